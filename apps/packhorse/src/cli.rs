@@ -16,8 +16,8 @@ use crate::commands::tx::{self, Tx};
 use crate::commands::version::{VERSION, version};
 use crate::commands::{
     address, backup, bench, checker, clients, definitions, exchange, forward, generate, import,
-    journal, messages, network, operation, reference, request, send, status, store, topics, users,
-    vhost,
+    journal, messages, network, operation, policy, reference, request, send, status, store, topics,
+    users, vhost,
 };
 use clap::{CommandFactory, Parser, Subcommand};
 use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
@@ -88,6 +88,9 @@ pub(crate) enum Verb {
     /// Show the settings that apply to addresses
     #[command(subcommand)]
     Address(address::Verb),
+    /// Set, list and delete policies: settings by pattern that change at run time
+    #[command(subcommand)]
+    Policy(policy::PolicyVerb),
     /// Add, change, list and remove users
     #[command(subcommand)]
     User(users::User),
@@ -200,6 +203,7 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
 
         Verb::Exchange(verb) => exchange::run(verb),
         Verb::Vhost(verb) => vhost::run(verb),
+        Verb::Policy(verb) => policy::run(verb),
         Verb::Forward(verb) => forward::run(verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),

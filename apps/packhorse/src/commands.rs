@@ -16,6 +16,7 @@ pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod operation;
 pub(crate) mod parsers;
+pub(crate) mod policy;
 pub(crate) mod queue;
 pub(crate) mod receive;
 pub(crate) mod reference;

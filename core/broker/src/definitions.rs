@@ -140,6 +140,9 @@ impl Reconciler<'_> {
                 .coordinator()
                 .on_response(token, from, result.ok().as_deref()),
             ServiceEvent::Decided { token, result } => self.coordinator().on_decided(token, result),
+            ServiceEvent::Timer(token) if Topology::is_policy_timer(token) => {
+                self.topology.on_policy_timer(self.cx, token)
+            }
             ServiceEvent::Timer(token) => self.coordinator().on_timer(token),
             _ => {}
         }
@@ -184,6 +187,16 @@ impl Reconciler<'_> {
             }
             DefinitionsMail::RolledBack(command) => {
                 self.state.inquiries.on_rolled_back(self.cx, command)
+            }
+
+            DefinitionsMail::PoliciesChanged(changes) => {
+                self.topology.change_policies(self.cx, changes)
+            }
+            DefinitionsMail::PoliciesInForce(count) => {
+                self.topology.on_policies_in_force(self.cx, count)
+            }
+            DefinitionsMail::WhenPoliciesInForce(reply) => {
+                self.topology.await_policies(self.cx, reply)
             }
         }
     }

@@ -31,6 +31,9 @@ pub use packhorse_engine::command::{
     TxPage, TxPart, TxReport,
 };
 pub use packhorse_engine::command::{
+    AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply,
+};
+pub use packhorse_engine::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
     RoutingCommand, RoutingReply, VirtualHost,
 };

@@ -37,6 +37,8 @@ pub enum Kind {
     Undo = 15,
     /// A page of the XA branches that one of two nodes has begun without the other.
     BranchStarts = 16,
+    /// A policy or an operator policy.
+    Policy = 17,
 }
 
 impl Kind {
@@ -59,6 +61,7 @@ impl Kind {
             Kind::SoleConsumer,
             Kind::Undo,
             Kind::BranchStarts,
+            Kind::Policy,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -73,6 +76,7 @@ impl Kind {
                 | Kind::Binding
                 | Kind::DeclaredQueue
                 | Kind::VirtualHost
+                | Kind::Policy
         )
     }
 
@@ -105,6 +109,7 @@ impl Kind {
             Kind::SoleConsumer => "exclusive consumer",
             Kind::Undo => "undo record",
             Kind::BranchStarts => "XA starts",
+            Kind::Policy => "policy",
         }
     }
 }

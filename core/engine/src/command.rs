@@ -5,6 +5,7 @@ mod clients;
 mod management;
 mod messages;
 mod network;
+mod policies;
 mod replay;
 mod retained;
 mod routing;
@@ -30,6 +31,7 @@ pub use network::{
     NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
 };
 pub use packhorse_content::{NewMessage, TraceParent};
+pub use policies::{AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply};
 pub use replay::{
     ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
 };

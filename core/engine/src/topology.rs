@@ -413,7 +413,7 @@ impl Topology {
         }
 
         // Failed messages need somewhere to go, so the other limits spare dead-letter queues.
-        if kind == QueueKind::Queue && self.is_dead_letter_queue(&cx.config, name) {
+        if kind == QueueKind::Queue && self.is_needed_for_letters(&cx.config, name) {
             return Ok(());
         }
 

@@ -26,6 +26,7 @@ pub mod messages;
 pub mod network;
 pub mod nodes;
 pub mod operations;
+pub mod policies;
 pub mod problem;
 pub mod queues;
 pub mod retention;

@@ -3,6 +3,7 @@
 #[cfg(feature = "schema")]
 mod schema;
 
+use crate::policies::AppliedPolicies;
 use packhorse_model::{PolicyPatch, PolicySetting, SettingKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -61,7 +62,12 @@ pub struct AddressSettings {
     pub settings: Settings,
     /// The matching patterns, each overriding those before it.
     pub matches: Vec<AddressPattern>,
-    /// The queue's own settings, which override the patterns.
+    /// The policies, which override the patterns.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub policies: AppliedPolicies,
+    /// The queue's own settings, which override the patterns, and the policies except for lower
+    /// limits.
     pub own: Settings,
     /// The node that is the queue's home now, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

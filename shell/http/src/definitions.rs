@@ -21,8 +21,8 @@ use axum::response::{IntoResponse, Response};
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_broker::{
-    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, QueueDeclaration,
-    Reply, SubscriptionDefinition, VirtualHost,
+    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, PolicyDefinition,
+    QueueDeclaration, Reply, SubscriptionDefinition, VirtualHost,
 };
 use packhorse_model::{PolicyPatch, ShardId};
 
@@ -39,6 +39,7 @@ enum Definition {
     Bridge(Box<Bridge>),
     Forward(ForwardingRule),
     Vhost(VirtualHost),
+    Policy(Box<PolicyDefinition>),
     Exchange(ExchangeDefinition),
     Binding(BindingDefinition),
     /// Never exported, and never changed by an import.
@@ -92,6 +93,7 @@ impl Definition {
                 )
             }
             Definition::Vhost(host) => format!("vhost {:?}", host.name),
+            Definition::Policy(policy) => policy.id.to_string(),
             Definition::Exchange(exchange) => format!("exchange {:?}", exchange.name),
             Definition::Binding(binding) => binding_identity(binding),
             Definition::User(name, _) => format!("user {name:?}"),
@@ -140,7 +142,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     }
 }
 
-/// Export the definitions of virtual hosts, queues, topics, durable subscriptions, exchanges, forwarding rules and bridges
+/// Export the definitions of virtual hosts, policies, queues, topics, durable subscriptions, exchanges, forwarding rules and bridges
 ///
 /// The document has no messages, users or passwords, and nothing from the configuration file.
 #[cfg_attr(test, utoipa::path(

@@ -38,6 +38,7 @@ mod nodes;
 mod openapi;
 mod operations;
 mod permanence;
+mod policies;
 mod problem;
 mod purge;
 mod queues;

@@ -6,6 +6,7 @@ mod exchanges;
 mod lists;
 mod messages;
 mod node;
+mod policies;
 mod queues;
 mod rates;
 
@@ -21,11 +22,12 @@ use axum::routing::any;
 use axum::{Json, Router};
 use call::Call;
 use percent_encoding::percent_decode_str;
+use policies::OPERATOR_POLICIES;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RESOURCES: [&str; 7] = [
+const RESOURCES: [&str; 9] = [
     "overview",
     "whoami",
     "vhosts",
@@ -33,6 +35,8 @@ const RESOURCES: [&str; 7] = [
     "exchanges",
     "bindings",
     "connections",
+    "policies",
+    OPERATOR_POLICIES,
 ];
 
 struct Server {
@@ -120,6 +124,12 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
         ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
         ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
         ("DELETE", ["connections", name]) => node::close_connection(call, name).await?,
+        ("PUT", [sort @ ("policies" | OPERATOR_POLICIES), host, name]) => {
+            policies::put(call, host, name, *sort == OPERATOR_POLICIES).await?
+        }
+        ("DELETE", [sort @ ("policies" | OPERATOR_POLICIES), host, name]) => {
+            policies::delete(call, host, name, *sort == OPERATOR_POLICIES).await?
+        }
         ("PUT", ["queues", host, name]) => {
             queues::declare(call, queues::qualify_shared(call, host, name).await?).await?
         }
@@ -193,6 +203,14 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
             .into_iter()
             .filter(|connection| connection["vhost"] == *host)
             .collect(),
+        [sort @ ("policies" | OPERATOR_POLICIES), host, name] => {
+            return policies::get(call, host, name, *sort == OPERATOR_POLICIES)
+                .await
+                .map(Some);
+        }
+        [sort @ ("policies" | OPERATOR_POLICIES), rest @ ..] if rest.len() < 2 => {
+            policies::list(call, host, *sort == OPERATOR_POLICIES).await?
+        }
         ["queues"] | ["queues", _] => queues::list(call, host).await?,
         ["exchanges"] | ["exchanges", _] => exchanges::list(call, host).await?,
         ["bindings"] | ["bindings", _] => exchanges::all_bindings(call, host).await?,

@@ -14,7 +14,7 @@ use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
-    purge, queues, reload, settings, status, stuck, topics, transactions, vhosts,
+    policies, purge, queues, reload, settings, status, stuck, topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -29,6 +29,7 @@ use packhorse_api::network::{
     Bridge, BridgeArguments, BridgePage, ClusterStatus, LanePage, RemovedBridge,
 };
 use packhorse_api::operations::{Operation, OperationList};
+use packhorse_api::policies::{Policy, PolicyArguments, PolicyPage};
 use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
 use packhorse_api::retention::{EraseArguments, ReplayArguments, RestorableList, Trace};
 use packhorse_api::routing::{
@@ -189,6 +190,10 @@ routes! {
         GET "/forwards" Viewer => forwards::list_forwards() -> ForwardPage;
         PUT "/forwards/{name}" Admin => forwards::put_forward(name; ForwardArguments) -> Forward;
         DELETE "/forwards/{name}" Admin => forwards::delete_forward(name) -> Forward;
+        GET "/policies" Login => policies::list_policies() -> PolicyPage;
+        GET "/policies/{name}" Login => policies::get_policy(name) -> Policy;
+        PUT "/policies/{name}" Permission => policies::put_policy(name; PolicyArguments) -> Policy;
+        DELETE "/policies/{name}" Permission => policies::delete_policy(name) -> Policy;
         GET "/bridges" Viewer => network::list_bridges() -> BridgePage;
         GET "/bridges/{bridge}" Viewer => network::get_bridge(bridge) -> Bridge;
         PUT "/bridges/{bridge}" Admin => network::put_bridge(bridge; BridgeArguments) -> Bridge;

@@ -28,7 +28,7 @@ fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
     )
 }
 
-/// Adds every setting that the queue itself or an address pattern sets.
+/// Adds every setting that the queue itself, a policy or an address pattern sets.
 pub(crate) async fn add_configured(
     settings: &mut Settings,
     app: &App,
@@ -47,7 +47,9 @@ pub(crate) async fn add_configured(
     let is_configured = |name: &str| {
         let patterns = report.rules.iter().map(|rule| &rule.settings);
         let mut layers = patterns.chain(&report.own);
+        let mut from_policies = report.from_policies.iter();
         layers.any(|layer| layer.get(name).is_some())
+            || from_policies.any(|(setting, _)| *setting == name)
     };
     let configured = of_policy(&report.policy, is_configured);
     settings.0.extend(configured.0);
@@ -179,6 +181,7 @@ pub(crate) async fn get_address(
     Ok(Json(AddressSettings {
         settings: of_policy(&report.policy, |_| true),
         matches: report.rules.iter().map(address_pattern).collect(),
+        policies: crate::policies::of_address(&report),
         own: Settings(report.own.as_ref().map(settings_json).unwrap_or_default()),
         name: report.name,
         home_node: report.home_node,

@@ -212,10 +212,17 @@ impl Translator<'_> {
     /// Defines every virtual host that the file declares or mentions. A host's limits come from its
     /// own entry, or else from a `vhost-limits` parameter.
     fn hosts(&mut self, root: &Value) {
-        let named = ["queues", "exchanges", "bindings", "permissions"]
-            .iter()
-            .flat_map(|key| list(&root[key]))
-            .map(host);
+        let named = [
+            "queues",
+            "exchanges",
+            "bindings",
+            "permissions",
+            "policies",
+            "parameters",
+        ]
+        .iter()
+        .flat_map(|key| list(&root[key]))
+        .map(host);
         let declared = list(&root["vhosts"])
             .iter()
             .map(|vhost| text(&vhost["name"]));
@@ -264,7 +271,7 @@ impl Translator<'_> {
         }
     }
 
-    /// Defines a queue with its own arguments and those that its policies add.
+    /// Defines a queue with its arguments.
     fn queue(&mut self, queue: &Value, policies: &Policies<'_>) {
         if self.leaves_host("queue", queue) {
             return;

@@ -7,6 +7,7 @@ use crate::client::url::encode;
 use crate::output::format::text;
 use crate::output::table::Table;
 use clap::Subcommand;
+use packhorse_api::policies::AppliedPolicies;
 use packhorse_api::settings::{AddressPatterns, AddressSettings};
 use serde_json::{Map, Value};
 
@@ -66,24 +67,70 @@ fn list(answer: Answer<AddressPatterns>) {
     table.print();
 }
 
+/// Returns the policy that gives a setting its value.
+fn policy_of(policies: &AppliedPolicies, setting: &str) -> Option<String> {
+    match policies.sources.get(setting)?.as_str() {
+        "operator_policy" => Some(format!(
+            "operator policy {}",
+            policies.operator_policy.as_ref()?
+        )),
+        _ => Some(format!("policy {}", policies.policy.as_ref()?)),
+    }
+}
+
+/// Returns whether a setting has the value that was given for it, where `{queue}` stands for a name.
+fn follows(value: &Value, given: &Value) -> bool {
+    if let Some(value) = value.as_str()
+        && let Some((before, after)) = given.as_str().and_then(|name| name.split_once("{queue}"))
+    {
+        return value.contains(before) && value.ends_with(after);
+    }
+    value == given
+}
+
+/// Says where a setting's value comes from.
+fn origin(address: &AddressSettings, setting: &str, value: &Value) -> String {
+    if let Some(policy) = policy_of(&address.policies, setting) {
+        return policy;
+    }
+
+    let rule = address.matches.iter().rfind(|rule| {
+        let given = rule.settings.0.get(setting);
+        given.is_some_and(|given| follows(value, given))
+    });
+    match (address.own.0.get(setting), rule) {
+        (Some(own), _) if own == value => "queue".into(),
+        (Some(own), _) => format!(
+            "default, because the user who chose {} may not send there",
+            text(own)
+        ),
+        (None, Some(rule)) => format!("[[address]] {}", rule.pattern),
+        (None, None) => "default".into(),
+    }
+}
+
 fn show(address: Answer<AddressSettings>) {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for (name, value) in &address.body.settings.0 {
-        let rule = address
-            .body
-            .matches
-            .iter()
-            .rfind(|rule| rule.settings.0.get(name) == Some(value));
-        let origin = match (address.body.own.0.get(name), rule) {
-            (Some(own), _) if own == value => "queue".into(),
-            (Some(own), _) => format!(
-                "default, because the user who chose {} may not send there",
-                text(own)
-            ),
-            (None, Some(rule)) => format!("[[address]] {}", rule.pattern),
-            (None, None) => "default".into(),
-        };
+        let origin = origin(&address.body, name, value);
         table.row([name.clone(), setting_text(value), origin]);
+    }
+
+    let policies = &address.body.policies;
+    for (sort, name) in [
+        ("policy", &policies.policy),
+        ("operator_policy", &policies.operator_policy),
+    ] {
+        if let Some(name) = name {
+            table.row([sort.into(), name.clone(), "highest priority".into()]);
+        }
+    }
+    for (key, value) in &policies.definition {
+        if !address.body.settings.0.contains_key(key)
+            && let Some(policy) = policy_of(policies, key)
+        {
+            table.row([key.clone(), text(value), policy]);
+        }
     }
 
     if let Some(node) = &address.body.home_node {

@@ -166,12 +166,9 @@ impl Executor<'_> {
         own: &PolicyPatch,
     ) -> Result<(), Refusal> {
         let actual = self.topology.initial_policy(&self.cx.config, queue);
-        let mut wanted = self
-            .topology
-            .address_policy(&self.cx.config, queue.name.as_str());
-        // An address rule never deletes a declared queue.
-        wanted.auto_delete = false;
-        own.apply(&mut wanted);
+        let wanted =
+            self.topology
+                .policy_for_address(&self.cx.config, queue.name.as_str(), Some(own));
 
         if *actual != wanted
             && let Some(setting) = PolicySetting::ALL

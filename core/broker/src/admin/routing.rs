@@ -1,17 +1,18 @@
-//! Commands about forwarding rules, virtual hosts and exchanges, on the registry.
+//! Commands about forwarding rules, virtual hosts, exchanges and policies, on the registry.
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
 use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
 use packhorse_content::table::Table;
 use packhorse_engine::command::{
-    self, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, Reply,
-    RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
+    self, BindingDefinition, ExchangeDefinition, ForwardingRule, PolicyCommand, QueueDeclaration,
+    Refusal, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Body, CommandStep, ExchangeChange, HostLimits, Principal, QueueAction, REGISTRY,
+    AgentMail, Body, CommandStep, DefinitionsMail, ExchangeChange, HostLimits, Principal,
+    QueueAction, REGISTRY,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::{
@@ -95,6 +96,7 @@ impl Executor<'_> {
                     if_empty,
                 },
             ),
+            RoutingCommand::Policies(command) => return self.run_policy_command(id, user, command),
             _ => return self.run_as_admin(id, user, command),
         };
 
@@ -106,6 +108,31 @@ impl Executor<'_> {
             .outbox
             .post(AgentMail::Manage(id, intent, parse(&name)?, action).into());
         Ok(None)
+    }
+
+    fn run_policy_command(&mut self, id: u64, user: &Principal, command: PolicyCommand) -> Step {
+        let is_change = matches!(command, PolicyCommand::Put(_) | PolicyCommand::Delete(_));
+        let retry = retry_mail(id, user, RoutingCommand::Policies(command.clone()));
+        if is_change && self.cx.may_await_currency() {
+            self.cx.when_current(Due::mail(REGISTRY, retry));
+            return Ok(None);
+        }
+
+        let (change, reply) = match self
+            .topology
+            .prepare_policy_command(self.cx, user, &command)
+        {
+            Ok(prepared) => prepared,
+            Err(refusal) if is_change => return self.refuse_change(id, refusal),
+            Err(refusal) => return Err(refusal),
+        };
+
+        let reply = wrap(RoutingReply::Policies(reply));
+        let Some(change) = change else {
+            return Ok(Some(reply));
+        };
+        let in_force = DefinitionsMail::WhenPoliciesInForce(reply_mail(id, reply));
+        self.submit(id, change, Due::mail(REGISTRY, in_force.into()), retry)
     }
 
     /// Runs a command about forwarding rules, hosts or exchanges, which needs the role admin.
@@ -135,22 +162,30 @@ impl Executor<'_> {
             topology: self.topology,
         };
         match prepare(editor, user, command) {
-            Ok((change, reply)) => {
-                let outcomes = Outcomes {
-                    done: reply_mail(id, wrap(reply)),
-                    retry,
-                    fail: move |error: Error| reply_mail(id, Reply::Refused(error.into())),
-                };
-                change.submit(self.cx, self.topology, outcomes);
-            }
-            Err(refusal) if self.cx.mode() == Mode::Single => return Err(refusal),
-            // The refusal may rest on an outdated catalog, or on a change that other nodes lack.
-            Err(refusal) => {
-                check_current(self.cx)?;
-                self.cx
-                    .when_replicated(reply_mail(id, Reply::Refused(refusal)));
-            }
+            Ok((change, reply)) => self.submit(id, change, reply_mail(id, wrap(reply)), retry),
+            Err(refusal) => self.refuse_change(id, refusal),
         }
+    }
+
+    fn submit(&mut self, id: u64, change: RouteChange, done: Due, retry: Body) -> Step {
+        let outcomes = Outcomes {
+            done,
+            retry,
+            fail: move |error: Error| reply_mail(id, Reply::Refused(error.into())),
+        };
+        change.submit(self.cx, self.topology, outcomes);
+        Ok(None)
+    }
+
+    fn refuse_change(&mut self, id: u64, refusal: Refusal) -> Step {
+        if self.cx.mode() == Mode::Single {
+            return Err(refusal);
+        }
+
+        // The refusal may rest on an outdated catalog, or on a change that other nodes lack.
+        check_current(self.cx)?;
+        self.cx
+            .when_replicated(reply_mail(id, Reply::Refused(refusal)));
         Ok(None)
     }
 }

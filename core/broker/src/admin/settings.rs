@@ -95,10 +95,12 @@ impl Executor<'_> {
     fn show_settings(&self, text: &str) -> Step {
         let name = self.address_name(text)?;
         let config = &self.cx.config;
-        let queue = self
-            .find(text)
-            .ok()
-            .and_then(|id| self.topology.directory().by_id(id));
+        let directory = self.topology.directory();
+        let queue = match Address::parse(text) {
+            _ if let Ok(id) = self.find(text) => directory.by_id(id),
+            Ok(Address::Topic(_)) => directory.topic(name.as_str()),
+            _ => None,
+        };
         let address = queue.map_or(name.as_str(), |queue| queue.address());
 
         let mut policy = match queue.and_then(|queue| self.topology.policy(queue.id)) {
@@ -131,13 +133,10 @@ impl Executor<'_> {
             .cloned()
             .collect();
 
-        Ok(Some(Reply::Settings(Box::new(SettingsReport::new(
-            name.to_string(),
-            policy,
-            own,
-            rules,
-            home_node,
-        )))))
+        let mut report = SettingsReport::new(name.to_string(), policy, own, rules, home_node);
+        report.applied = self.topology.applied_policies(queue, address);
+        report.from_policies = self.topology.settings_from_policies(config, queue, address);
+        Ok(Some(Reply::Settings(Box::new(report))))
     }
 
     pub(super) fn change_limits(&mut self, id: u64, name: &str, limits: QueueLimits) -> Step {

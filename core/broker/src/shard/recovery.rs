@@ -167,6 +167,9 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
 
 /// Rebuilds the routes between the recovered queues, and starts the services.
 fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
+    owners.topology.finish_policy_recovery(&mut owners.cx);
+    owners.deliver_events(connections);
+
     let Owners {
         cx,
         topology,

@@ -57,6 +57,7 @@ mod ownership;
 mod paging;
 mod permissions;
 mod poison;
+mod policies;
 mod purge;
 mod random;
 mod relay;

@@ -17,6 +17,7 @@ mod log;
 mod logins;
 mod matching;
 mod plain;
+mod policies;
 mod propagation;
 mod replay;
 mod replies;

@@ -245,7 +245,13 @@ impl Execution<'_> {
             // The default host always exists. Its record has only its settings.
             Kind::VirtualHost if name != "/" => {
                 let prefix = host_prefix(name);
-                for kind in [Kind::Queue, Kind::DeclaredQueue, Kind::Home, Kind::Exchange] {
+                for kind in [
+                    Kind::Queue,
+                    Kind::DeclaredQueue,
+                    Kind::Home,
+                    Kind::Exchange,
+                    Kind::Policy,
+                ] {
                     pending.extend(
                         records
                             .list(kind, &prefix)

@@ -1,5 +1,7 @@
 //! Commands about forwarding rules, virtual hosts and exchanges.
 
+use super::{PolicyCommand, PolicyReply};
+
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -102,7 +104,7 @@ pub struct BindingDefinition {
 
 /// A command about forwarding rules, virtual hosts, exchanges or queue declarations.
 ///
-/// Only `QueueDeclare`, `QueuePurge` and `QueueDelete` are open to users who are not
+/// Only `QueueDeclare`, `QueuePurge`, `QueueDelete` and `Policies` are open to users who are not
 /// administrators. Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -157,6 +159,8 @@ pub enum RoutingCommand {
         /// Fail if it has messages.
         if_empty: bool,
     },
+    /// A command about policies. Answered by [`RoutingReply::Policies`].
+    Policies(PolicyCommand),
 }
 
 /// The reply to a [`RoutingCommand`].
@@ -184,4 +188,6 @@ pub enum RoutingReply {
     Declarations(Vec<Option<QueueDeclaration>>),
     /// The change is made.
     Done,
+    /// The reply to a command about policies.
+    Policies(PolicyReply),
 }

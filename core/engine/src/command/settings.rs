@@ -1,5 +1,6 @@
 //! Commands about address rules and the settings of single queues.
 
+use super::{AppliedPolicies, PolicyId};
 use packhorse_model::{AddressRule, Policy, PolicyPatch};
 
 /// A command about address rules or the settings of a queue.
@@ -49,6 +50,10 @@ pub struct SettingsReport {
     pub rules: Vec<AddressRule>,
     /// The name of the node that is the queue's home now. Only shard 0 knows it.
     pub home_node: Option<String>,
+    /// The stored policies that apply.
+    pub applied: AppliedPolicies,
+    /// The settings and RabbitMQ keys whose value comes from a stored policy, each with that policy.
+    pub from_policies: Vec<(&'static str, PolicyId)>,
 }
 
 impl SettingsReport {
@@ -66,6 +71,8 @@ impl SettingsReport {
             own,
             rules,
             home_node,
+            applied: AppliedPolicies::default(),
+            from_policies: Vec::new(),
         }
     }
 }

@@ -137,7 +137,8 @@ impl Service {
             | Kind::Exchange
             | Kind::Binding
             | Kind::DeclaredQueue
-            | Kind::VirtualHost => Service::Definitions,
+            | Kind::VirtualHost
+            | Kind::Policy => Service::Definitions,
         }
     }
 

@@ -1,8 +1,9 @@
 //! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on
 //! their shards, and deletes them from the cluster.
 
-use super::{AGENT_COMMANDS, Body, Caller, Choosers, Receipt, RemovalIntent};
+use super::{AGENT_COMMANDS, Body, Caller, Choosers, Due, Receipt, RemovalIntent};
 use crate::command::By;
+use bytes::Bytes;
 use packhorse_catalog::{Condition, Disposal, Key};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, PolicyPatch, QueueId};
@@ -50,6 +51,13 @@ pub enum DefinitionsMail {
     /// To each shard from the last to the registry, at a graceful shutdown: adds the shard's queues
     /// that have messages. The registry records the list, and then leaves the log.
     ListHoldings(Vec<Holding>),
+
+    /// From the registry to each shard: these records of policies have new values, or are deleted.
+    PoliciesChanged(Vec<(String, Option<Bytes>)>),
+    /// A shard has put this many `PoliciesChanged` in force.
+    PoliciesInForce(u32),
+    /// Send this reply once all shards have put all changes of policies in force.
+    WhenPoliciesInForce(Due),
 }
 
 impl From<DefinitionsMail> for Body {

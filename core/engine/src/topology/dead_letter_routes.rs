@@ -225,16 +225,36 @@ wire_struct! {
 impl Topology {
     /// Returns the route of a message that is dead-lettered from `queue` now.
     pub fn dead_letter_route(&self, access: &Access, queue: &str) -> DeadLetterRoute {
-        let Some(declared) = self.exchanges.queues().get(queue) else {
+        let own = self.exchanges.queues().get(queue);
+        let Some(declared) = self.queue_in_force(queue) else {
             return DeadLetterRoute::Unknown;
         };
         let Some((exchange, key)) = declared.dead_letter_route() else {
-            return DeadLetterRoute::Discard;
+            return match own {
+                Some(_) => DeadLetterRoute::Discard,
+                None => DeadLetterRoute::Unknown,
+            };
         };
         let allowed = DeadLetterRoute::Exchange {
             exchange: exchange.into(),
             key: key.map(Into::into),
         };
+
+        let own_route = own.and_then(DeclaredQueue::dead_letter_route);
+        if own_route != Some((exchange, key))
+            && !self.may_policy_route(access, queue, exchange, key)
+        {
+            return DeadLetterRoute::Denied;
+        }
+        if own_route.is_none() {
+            // A publisher chooses the routing key, so a policy must not let it name any queue.
+            return match self.creator_as_declarer(queue, declared) {
+                Some(creator) if (exchange, key) == ("", None) => {
+                    DeadLetterRoute::ByRoutingKey(vec![creator])
+                }
+                _ => allowed,
+            };
+        }
 
         // A queue that the broker itself or a guest has declared has no declarers, so there are no
         // rights to check.
@@ -257,6 +277,20 @@ impl Topology {
         allowed
     }
 
+    fn creator_as_declarer(&self, queue: &str, declared: &DeclaredQueue) -> Option<Declarer> {
+        let login = match &declared.creator {
+            Some(login) => login.clone(),
+            None => self
+                .creators
+                .of(self.directory.by_name(queue)?.id)?
+                .to_string(),
+        };
+        Some(Declarer {
+            user: StoredUser { login, id: None },
+            targets: Vec::new(),
+        })
+    }
+
     pub(crate) fn is_quorum_queue(&self, id: QueueId) -> bool {
         self.policy(id)
             .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))
@@ -270,7 +304,7 @@ impl Topology {
         queue: &str,
         own_keys: impl FnOnce() -> Option<Vec<&'a str>>,
     ) -> bool {
-        let declared = self.exchanges.queues().get(queue);
+        let declared = self.queue_in_force(queue);
         let Some((exchange, key)) = declared.and_then(DeclaredQueue::dead_letter_route) else {
             return false;
         };

@@ -11,7 +11,7 @@ use packhorse_routing::{KeySearch, Keys};
 use std::ops::Bound;
 use std::sync::Arc;
 
-const PREDEFINED: [(&str, ExchangeKind); 5] = [
+pub(super) const PREDEFINED: [(&str, ExchangeKind); 5] = [
     ("amq.direct", ExchangeKind::Direct),
     ("amq.fanout", ExchangeKind::Fanout),
     ("amq.topic", ExchangeKind::Topic),
@@ -28,6 +28,8 @@ type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 #[derive(Debug)]
 pub struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,
+    /// The alternate exchanges that policies give, by the name of the exchange.
+    alternates: SortedMap<String, String>,
     queues: SortedMap<String, DeclaredQueue>,
     /// The users who have declared each queue that has a dead-letter exchange.
     declarers: SortedMap<String, Declarers>,
@@ -131,6 +133,7 @@ impl Exchanges {
     pub(super) fn new(seed: Seed) -> Exchanges {
         let mut exchanges = Exchanges {
             by_name: SortedMap::new(),
+            alternates: SortedMap::new(),
             queues: SortedMap::new(),
             declarers: SortedMap::new(),
             exclusive: SortedSet::new(),
@@ -164,6 +167,24 @@ impl Exchanges {
 
     pub fn all(&self) -> &SortedMap<Arc<str>, Exchange> {
         &self.by_name
+    }
+
+    pub(super) fn set_alternate_of_policy(&mut self, name: &str, alternate: Option<String>) {
+        match alternate {
+            Some(alternate) => self.alternates.insert(name.into(), alternate),
+            None => self.alternates.remove(name),
+        };
+    }
+
+    /// Returns an exchange's own alternate, or else that of its policy.
+    pub(super) fn alternate_of<'a>(
+        &'a self,
+        name: &str,
+        exchange: &'a Exchange,
+    ) -> Option<&'a str> {
+        let own = exchange.alternate.as_ref();
+        own.or_else(|| self.alternates.get(name))
+            .map(String::as_str)
     }
 
     pub fn queues(&self) -> &SortedMap<String, DeclaredQueue> {
@@ -374,9 +395,9 @@ impl Exchanges {
                 }
             }
 
-            if let Some(alternate) = &exchange.alternate
-                && !is_routed
+            if !is_routed
                 && !is_held
+                && let Some(alternate) = self.alternate_of(name, exchange)
             {
                 reach(alternate);
             }

@@ -2,6 +2,7 @@
 //! one.
 
 use super::Record;
+use super::policies::stored::StoredPolicy;
 use crate::command::Hazard;
 use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_lane::wire::Wire;
@@ -17,6 +18,8 @@ pub fn find_hazard(kind: Kind, old: &[u8], new: &[u8]) -> Option<Hazard> {
             let old = DeclaredQueue::decode(old).ok();
             of_declaration(old.as_ref(), &DeclaredQueue::decode(new).ok()?)
         }
+        // The name of the record does not matter here.
+        Kind::Policy => StoredPolicy::decode("policy:", new)?.hazard(),
         _ => None,
     }
 }

@@ -34,11 +34,13 @@ fn has_ttl(declared: &DeclaredQueue) -> bool {
 impl Topology {
     /// Returns the names of the queues that dead-letter exchanges reach, without work queues.
     pub fn letter_queues(&self) -> SortedSet<String> {
-        let declarations = self.exchanges.queues();
-        let mut sources = SortedMap::<Route<'_>, Vec<&String>>::new();
-        for name in self.exchanges.declarers().keys() {
-            if let Some(route) = Route::of(name, &declarations[name]) {
-                sources.entry(route).or_default().push(name);
+        let declared = self.exchanges.declarers().keys().map(String::as_str);
+        let mut sources = SortedMap::<Route<'_>, Vec<String>>::new();
+        for name in SortedSet::from_iter(declared.chain(self.queues_with_keys())).iter() {
+            if let Some(declared) = self.queue_in_force(name)
+                && let Some(route) = Route::of(name, declared)
+            {
+                sources.entry(route).or_default().push((*name).to_owned());
             }
         }
         let targets = Vec::from_iter(sources.keys().map(|route| self.letter_targets(route)));
@@ -47,8 +49,10 @@ impl Topology {
         let mut found = SortedSet::new();
         for ((route, sources), targets) in sources.iter().zip(&targets) {
             // A retry queue takes dead letters, and sends them back to work when they expire.
-            let is_retry_queue = |name: &&String| {
-                reached.contains(name) && has_ttl(&declarations[*name]) && !targets.contains(name)
+            let is_retry_queue = |name: &String| {
+                reached.contains(&name)
+                    && self.queue_in_force(name).is_some_and(has_ttl)
+                    && !targets.contains(name)
             };
             if sources.iter().all(is_retry_queue) {
                 continue;
@@ -56,7 +60,7 @@ impl Topology {
 
             for name in targets {
                 // A queue with a route of its own expects a consumer to reject its messages.
-                let is_work_queue = declarations.get(name).is_some_and(|declared| {
+                let is_work_queue = self.queue_in_force(name).is_some_and(|declared| {
                     !has_ttl(declared) && Route::of(name, declared).is_some_and(|own| own != *route)
                 });
                 if !is_work_queue {
@@ -99,7 +103,7 @@ impl Topology {
                 }
             }
             if let Some(defined) = self.exchanges.all().get(exchange) {
-                pending.extend(defined.alternate.as_deref());
+                pending.extend(self.exchanges.alternate_of(exchange, defined));
             }
         }
         targets

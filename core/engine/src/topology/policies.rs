@@ -1,6 +1,8 @@
 //! Derives each queue's *policy*, the settings that are in force for it. Matching address rules
 //! override the broker's defaults, and the queue's own settings override the rules. The exception
 //! is own settings that are only [a protocol's defaults](defaults), which the rules override.
+//! [Stored policies](stored) rank between the rules and the own settings, and their
+//! limits also apply where they are lower than the queue's.
 //!
 //! A *target* is a dead-letter or expiry queue. The *chooser* of a target is the user who
 //! configured it, and who must have the right to send there.
@@ -9,25 +11,34 @@
 //! declared are stored.
 
 mod defaults;
+mod layers;
+mod roles;
+pub(super) mod stored;
+mod templates;
 
 use super::{Topology, default_settings};
+use crate::command::PolicyId;
 use crate::config::Config;
 use crate::context::Context;
 use crate::mail::{
     Body, Choosers, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail,
 };
 use crate::options::Options;
+use layers::Layers;
 use packhorse_access::Right;
 use packhorse_catalog::DeclaredQueue;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     AddressRule, FullName, Host, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE,
     Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings,
-    REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet, holds_private_letters,
+    REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet,
 };
 use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
+use std::ops::Bound;
 use std::sync::Arc;
+use stored::{Selection, StoredPolicies};
+use templates::Template;
 
 /// The suffix of a stored line that names the chooser of a setting, as in `dead_letter.by=alice`.
 const CHOOSER_SUFFIX: &str = ".by";
@@ -47,6 +58,7 @@ pub(super) struct Policies {
     expiry_queue: QueueName,
     discard_expired: bool,
     rules: Vec<AddressRule>,
+    stored: StoredPolicies,
     declared: SortedMap<QueueId, Declared>,
     in_force: SortedMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
@@ -61,6 +73,7 @@ impl Policies {
             expiry_queue: options.expiry_queue.clone(),
             discard_expired: options.discard_expired,
             rules: options.addresses.clone(),
+            stored: StoredPolicies::default(),
             declared: SortedMap::new(),
             in_force: SortedMap::new(),
             recent: Arc::default(),
@@ -115,11 +128,28 @@ impl Topology {
             self.refresh_policy(cx, id);
         }
 
+        let mut has_template = false;
         for rule in old.iter().chain(self.rules()) {
             for name in rule.settings.targets() {
+                has_template |= Template::parse(name).is_some();
                 self.update_dead_letter_role(cx, name);
             }
         }
+        if has_template {
+            for queue in self.directory.owned(cx.shard(), None) {
+                self.update_dead_letter_role(cx, queue.name.as_str());
+            }
+        }
+    }
+
+    /// Returns the first queue or topic from this id on.
+    pub(super) fn next_queue(&self, from: Bound<QueueId>) -> Option<QueueId> {
+        let (id, _) = self
+            .policies
+            .in_force
+            .range((from, Bound::Unbounded))
+            .next()?;
+        Some(*id)
     }
 
     /// Returns the settings in force for a queue, unless it was deleted.
@@ -129,24 +159,62 @@ impl Topology {
 
     /// Returns the settings that an address gets on first use.
     pub fn address_policy(&self, config: &Config, address: &str) -> Policy {
-        self.apply_rules(config, address, QueueKind::Queue, default_settings(config))
+        self.policy_for_address(config, address, None)
     }
 
-    fn apply_rules(
+    /// Returns the settings that a new queue gets. `own` is given if it is declared.
+    pub fn policy_for_address(
         &self,
         config: &Config,
         address: &str,
-        kind: QueueKind,
-        stored: QueueSettings,
+        own: Option<&PolicyPatch>,
     ) -> Policy {
+        let layers = Layers {
+            address,
+            rules: self.rules_for(address, QueueKind::Queue),
+            policies: &self.selection_for_address(address),
+            own: &own.cloned().unwrap_or_default(),
+            is_declared: own.is_some(),
+        };
+        layers.apply_to(self.default_policy(config, default_settings(config)))
+    }
+
+    fn default_policy(&self, config: &Config, stored: QueueSettings) -> Policy {
         let mut policy = Policy::from(stored);
         policy.expiry = Some(self.policies.expiry_queue.clone());
         policy.discard_expired = self.policies.discard_expired;
         policy.auto_create = config.auto_create;
-        for rule in self.rules_for(address, kind) {
-            rule.settings.apply(&mut policy);
-        }
         policy
+    }
+
+    /// Returns the settings and keys whose values come from a stored policy, for a queue or for a
+    /// missing one at `address`.
+    pub fn settings_from_policies(
+        &self,
+        config: &Config,
+        queue: Option<&QueueDefinition>,
+        address: &str,
+    ) -> Vec<(&'static str, PolicyId)> {
+        let policies = match queue {
+            Some(queue) => self.selection_of(queue),
+            None => self.selection_for_address(address),
+        };
+        let own = queue.map(|queue| self.own_settings_under(config, queue, &policies));
+
+        let layers = Layers {
+            address,
+            rules: self.rules_for(
+                address,
+                queue.map_or(QueueKind::Queue, |queue| queue.id.kind()),
+            ),
+            policies: &policies,
+            own: &own.unwrap_or_default(),
+            is_declared: queue.is_some_and(|queue| self.is_declared(queue.id)),
+        };
+        let mut sources = layers.sources();
+        sources
+            .extend(policies.sources_of_keys(queue.and_then(|queue| self.declaration_of(queue))));
+        sources
     }
 
     /// Returns the rules that apply to an address, each overriding those before it.
@@ -177,7 +245,7 @@ impl Topology {
         PolicyPatch::difference(&(*queue.settings).clone().into(), &defaults.into())
     }
 
-    fn declaration_of(&self, queue: &QueueDefinition) -> Option<&DeclaredQueue> {
+    pub(super) fn declaration_of(&self, queue: &QueueDefinition) -> Option<&DeclaredQueue> {
         if queue.id.kind() != QueueKind::Queue || queue.id.is_transient() {
             return None;
         }
@@ -191,20 +259,37 @@ impl Topology {
         declaration.map(defaults::queue_type) == Some(packhorse_model::QueueType::Quorum)
     }
 
-    /// Returns a queue's own settings, without the protocol's defaults that address rules override.
+    /// Returns a queue's own settings, without the protocol's defaults that address rules or stored
+    /// policies override.
     pub fn own_settings_in_force(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
+        self.own_settings_under(config, queue, &self.selection_of(queue))
+    }
+
+    fn own_settings_under(
+        &self,
+        config: &Config,
+        queue: &QueueDefinition,
+        policies: &Selection,
+    ) -> PolicyPatch {
         let mut own = self.own_settings(config, queue);
         if let Some(declaration) = self.declaration_of(queue)
             && let Some(choosers) = self.policies.choosers(queue.id)
         {
             let rules = self.rules_for(queue.address(), queue.id.kind());
-            defaults::remove_overridden(&mut own, choosers, declaration, &rules);
+            defaults::remove_overridden(&mut own, choosers, declaration, &rules, policies);
         }
         own
     }
 
-    /// Computes a queue's policy from the defaults, the address rules and its `own` settings.
-    fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
+    /// Computes a queue's policy from the defaults, the address rules, its stored `policies` and its
+    /// `own` settings.
+    fn derive_policy(
+        &self,
+        config: &Config,
+        queue: &QueueDefinition,
+        policies: &Selection,
+        own: &PolicyPatch,
+    ) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
             // A system queue holds messages on their way to other queues. If the destination
             // refuses one, it is retried every second, without a limit.
@@ -216,18 +301,18 @@ impl Topology {
             return policy;
         }
 
-        let is_declared = self.policies.declared.contains_key(&queue.id);
         let stored = QueueSettings {
             delivery_limit: queue.settings.delivery_limit,
             ..QueueSettings::default()
         };
-        let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
-
-        // An address rule never deletes a declared queue, but the queue's own settings may.
-        if is_declared {
-            policy.auto_delete = false;
-        }
-        own.apply(&mut policy);
+        let layers = Layers {
+            address: queue.address(),
+            rules: self.rules_for(queue.address(), queue.id.kind()),
+            policies,
+            own,
+            is_declared: self.is_declared(queue.id),
+        };
+        let mut policy = layers.apply_to(self.default_policy(config, stored));
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
 
         // Only stored queues and topics are deleted automatically.
@@ -240,8 +325,9 @@ impl Topology {
 
     /// Returns the policy of a queue that may not be in the directory yet.
     pub fn initial_policy(&self, config: &Config, queue: &QueueDefinition) -> Arc<Policy> {
-        let own = self.own_settings_in_force(config, queue);
-        self.share(self.derive_policy(config, queue, &own))
+        let policies = self.selection_of(queue);
+        let own = self.own_settings_under(config, queue, &policies);
+        self.share(self.derive_policy(config, queue, &policies, &own))
     }
 
     /// Wraps a policy in an `Arc`, and reuses the most recent one if it is equal.
@@ -256,11 +342,13 @@ impl Topology {
     /// Derives a queue's policy again. Tells the queue, its producers and its targets of any
     /// change.
     pub(super) fn refresh_policy(&mut self, cx: &mut Context, id: QueueId) {
+        self.apply_stored_policies(cx, id);
         let Some(queue) = self.directory.by_id(id) else {
             return;
         };
-        let own = self.own_settings_in_force(&cx.config, queue);
-        let policy = self.share(self.derive_policy(&cx.config, queue, &own));
+        let policies = self.selection_of(queue);
+        let own = self.own_settings_under(&cx.config, queue, &policies);
+        let policy = self.share(self.derive_policy(&cx.config, queue, &policies, &own));
 
         let (old, old_targets) = self.policies.take(id);
         for name in own.targets() {
@@ -285,10 +373,17 @@ impl Topology {
     /// Derives the policy of a queue again, after a change of its declaration.
     pub fn on_redeclared(&mut self, cx: &mut Context, name: &str) {
         if let Some(id) = self.directory.by_name(name).map(|queue| queue.id) {
-            self.refresh_policy(cx, id);
-            if self.is_default_target(&cx.config, name) {
-                self.update_dead_letter_role(cx, name);
-            }
+            self.on_policies_changed(cx, id);
+        }
+    }
+
+    /// Derives the policy of a queue again, after a change of its arguments or stored policies.
+    pub(super) fn on_policies_changed(&mut self, cx: &mut Context, id: QueueId) {
+        self.refresh_policy(cx, id);
+        if let Some(queue) = self.directory.by_id(id)
+            && self.is_default_target(&cx.config, queue.name.as_str())
+        {
+            self.update_dead_letter_role(cx, queue.name.as_str());
         }
     }
 
@@ -296,6 +391,7 @@ impl Topology {
         if self.policies.declared.remove(&id).is_some() && cx.owns(id) {
             store(cx, id, None);
         }
+        self.forget_stored_policies(cx, id);
         let (_, targets) = self.policies.take(id);
         for name in targets {
             self.update_dead_letter_role(cx, name.as_str());
@@ -418,49 +514,6 @@ impl Topology {
         }
     }
 
-    /// Returns whether a name is that of the default dead-letter or expiry queue in its host.
-    fn is_default_target(&self, config: &Config, name: &str) -> bool {
-        let local = FullName::parse(name).local();
-        local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
-    }
-
-    /// Returns whether a queue's declaration makes it unsafe for keeping dead letters, because the
-    /// queue has its own dead-letter exchange or may be deleted automatically.
-    fn is_unfit_for_letters(&self, name: &str) -> bool {
-        let declaration = self.exchanges.queues().get(name);
-        declaration.is_some_and(|declared| {
-            declared.dead_letter_route().is_some()
-                || declared.expires_ms().is_some()
-                || declared.auto_delete
-                || declared.owner.is_some()
-        })
-    }
-
-    /// Returns whether an application has declared an ordinary queue under the name of the default
-    /// dead-letter or expiry queue, with options that could lose the dead letters sent there.
-    pub fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
-        self.is_default_target(config, name)
-            && self.is_unfit_for_letters(name)
-            && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
-    }
-
-    /// Returns whether any setting names this queue as a dead-letter or expiry queue. Having the
-    /// default name is not enough if the queue's declaration makes it unsafe for dead letters.
-    pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
-        let local = FullName::parse(name.as_str()).local();
-        if self.is_default_target(config, name.as_str())
-            && !self.is_unfit_for_letters(name.as_str())
-        {
-            return true;
-        }
-        if holds_private_letters(name.as_str()) || self.policies.source_of(name).is_some() {
-            return true;
-        }
-
-        let mut rule_targets = self.rules().iter().flat_map(|rule| rule.settings.targets());
-        rule_targets.any(|target| target == name.as_str() || target == local)
-    }
-
     /// Returns the name of the queue that takes the messages that leave `source` for `reason`.
     /// If an application uses the configured name for a queue that could lose them, they go to the
     /// queue for private messages instead.
@@ -557,6 +610,11 @@ impl Topology {
             && let Some(chooser) = self.chooser(source, setting)
             && let Some(user) = cx.access.user(chooser)
             && !user.rights(&target).contains(Right::Send)
+        {
+            return within_host(host, default);
+        }
+        if !self.policies.targets.contains(&(named.clone(), source))
+            && !self.may_policy_send(&cx.access, source, setting, &target)
         {
             return within_host(host, default);
         }

@@ -4,10 +4,12 @@
 //! `/queue/orders`, stays reachable under that name.
 
 use super::Topology;
+use super::exchanges::PREDEFINED;
 use super::forwarding::{Rule, Rules};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AgentMail, Body, ReplayMail, TopologyMail};
+use bytes::Bytes;
 use packhorse_catalog::{Command, Disposal, Kind, Mode};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
@@ -102,6 +104,10 @@ impl Topology {
 
     /// Registry only: puts the catalog's value of a routing definition in force on all shards.
     pub fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
+        if kind == Kind::Policy {
+            return self.share_policies(cx, name);
+        }
+
         // A deleted queue stays exclusive, and keeps its dead-letter exchange, until it is gone.
         if kind == Kind::DeclaredQueue
             && cx.mode() != Mode::Single
@@ -169,9 +175,18 @@ impl Topology {
             self.hosts.apply(name, value);
             // The default host exists even without a record.
             let exists = value.is_some() || name == "/";
-            self.exchanges.predefine(&host_prefix(name), exists);
+            let prefix = host_prefix(name);
+            self.exchanges.predefine(&prefix, exists);
+            for (exchange, _) in PREDEFINED {
+                self.select_for_exchange(&format!("{prefix}{exchange}"));
+            }
+        } else if kind == Kind::Policy {
+            self.set_stored_policy(name, value.map(Bytes::copy_from_slice));
         } else {
             self.exchanges.apply(kind, name, value);
+            if kind == Kind::Exchange {
+                self.select_for_exchange(name);
+            }
         }
     }
 

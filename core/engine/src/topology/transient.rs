@@ -55,6 +55,10 @@ impl Topology {
             return true;
         }
 
+        if self.selection_of(queue).sets(setting) {
+            return false;
+        }
+
         // The last rule with the setting is the one in force.
         let rules = self.rules_for(queue.address(), queue.id.kind());
         let in_force = rules

@@ -77,6 +77,13 @@ impl Applicant {
             values.insert(key, Some(value));
         }
 
+        // An operator has accepted these policies of the cluster, which this broker may lack.
+        for key in self.dispute.conceded.iter() {
+            if key.kind == Kind::Policy {
+                values.entry(key.clone()).or_insert(None);
+            }
+        }
+
         let offer = |(key, value)| Offer {
             gives_way: self.dispute.conceded.contains(&key),
             key,

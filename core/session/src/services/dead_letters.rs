@@ -261,7 +261,7 @@ fn fallback_queue(broker: &Broker<'_>, origin: &Origin<'_>) -> Result<QueueName,
 /// wait for a route. This turns false when that queue is deleted.
 fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
     let name = origin.host.qualify(origin.queue);
-    let Some(declared) = broker.topology.exchanges().queues().get(&name) else {
+    let Some(declared) = broker.topology.queue_in_force(&name) else {
         return false;
     };
 

@@ -2,7 +2,6 @@
 //! node renews the queue's *lease*.
 
 use crate::links::Broker;
-use packhorse_catalog::DeclaredQueue;
 use packhorse_engine::mail::Service;
 use packhorse_model::{QueueName, SortedMap, SortedSet};
 
@@ -49,12 +48,7 @@ impl Leases {
     /// Begins a new lease of `x-expires`. A queue that `had_consumers` is not examined again before
     /// [`MIN_INTERVAL_MS`].
     fn restart(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {
-        let duration = broker
-            .topology
-            .exchanges()
-            .queues()
-            .get(name.as_str())
-            .and_then(DeclaredQueue::expires_ms);
+        let duration = broker.topology.expires_ms(&broker.cx.config, name);
         let now = broker.mono_ms();
         let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
         let lease = duration.map(|duration_ms| Lease {

@@ -5,7 +5,7 @@ use crate::api::{App, refusal};
 use crate::messages::pause;
 use crate::problem::Problem;
 use crate::request::next_cursor;
-use crate::{exchanges, forwards, network, settings_json, vhosts};
+use crate::{exchanges, forwards, network, policies, settings_json, vhosts};
 use futures_util::future::try_join_all;
 use packhorse_api::routing::VhostArguments;
 use packhorse_broker::{
@@ -32,10 +32,14 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
     }
 
     let hosts = vhosts::all(app).await?.into_iter().map(Definition::Vhost);
+    let policies = policies::all(app, None, None)
+        .await?
+        .into_iter()
+        .map(|policy| Definition::Policy(Box::new(policy)));
     let queues = queues
         .into_iter()
         .map(|(name, state)| Definition::Queue(name, state));
-    Ok(hosts.chain(queues).chain(others).collect())
+    Ok(hosts.chain(policies).chain(queues).chain(others).collect())
 }
 
 /// The state of each exported queue, by name.
@@ -192,6 +196,11 @@ pub(super) fn table(definition: Definition) -> Option<String> {
             return None;
         }
         Definition::Vhost(host) => ("vhost", host.name.clone(), limits_of(&host)),
+        Definition::Policy(policy) => (
+            "policy",
+            policy.id.name.clone(),
+            fields_of(policies::shape(*policy)),
+        ),
         Definition::Exchange(exchange) => (
             "exchange",
             exchange.name.clone(),

@@ -4,18 +4,19 @@ use super::export::{address, limits_of};
 use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
 use crate::access::Caller;
 use crate::api::App;
-use crate::forwards;
 use crate::operations::Progress;
 use crate::problem::Problem;
+use crate::{forwards, policies};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_access::{Access, Role};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{
-    Command, ForwardingRule, MessageCommand, NetworkCommand, Reply, RoutingCommand,
+    Command, ForwardingRule, MessageCommand, NetworkCommand, PolicyCommand, Reply, RoutingCommand,
     SettingsCommand, TopicCommand, TopicReply,
 };
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
+use std::cmp::Reverse;
 
 /// Returns the settings of a definition that an import can change.
 fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> {
@@ -40,6 +41,7 @@ fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> 
         | Definition::Binding(_)
         | Definition::User(..) => Map::new(),
         Definition::Vhost(host) => limits_of(host),
+        Definition::Policy(policy) => fields_of(policies::shape((**policy).clone())),
         Definition::Forward(rule) => fields_of(forwards::shape(rule.clone())),
         Definition::Bridge(bridge) => {
             let mut fields = crate::network::bridge_fields((**bridge).clone());
@@ -242,6 +244,7 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
     for (line, definition) in wanted {
         let needed = match definition {
             Definition::Queue(name, _) => [host(name), None],
+            Definition::Policy(policy) => [host(&policy.id.key()), None],
             Definition::Exchange(declared) => [host(&declared.name), None],
             Definition::Binding(binding) if binding.to_exchange => {
                 [exchange(&binding.source), exchange(&binding.destination)]
@@ -289,7 +292,8 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 
 /// Applies the changes in phases.
 ///
-/// Bridges and rules follow the queues, because they would create those with default settings. A
+/// Policies come one at a time, by falling priority, so that none applies for a moment where a later
+/// one outranks it. Bridges and rules follow the queues, because they would create those with default settings. A
 /// bridge would also empty those that are to be paused. Users come last, because the first one ends
 /// the rights of an anonymous caller.
 pub(super) async fn apply(
@@ -299,6 +303,7 @@ pub(super) async fn apply(
     progress: &Progress,
 ) -> Result<(), Problem> {
     let mut hosts = Vec::new();
+    let mut policies = SortedMap::new();
     let mut destinations = Vec::new();
     let mut routes = Vec::new();
     let mut users = Vec::new();
@@ -306,6 +311,9 @@ pub(super) async fn apply(
         match change.definition {
             Definition::User(name, user) => users.push((name, *user)),
             Definition::Vhost(_) => hosts.push(change),
+            Definition::Policy(ref policy) => {
+                policies.insert((Reverse(policy.priority), policy.id.key()), change);
+            }
             Definition::Bridge(_) | Definition::Forward(_) | Definition::Binding(_) => {
                 routes.push(change)
             }
@@ -313,11 +321,17 @@ pub(super) async fn apply(
         }
     }
 
-    for changes in [hosts, destinations, routes] {
+    let phases = [
+        (hosts, CONCURRENT),
+        (policies.into_values().collect(), 1),
+        (destinations, CONCURRENT),
+        (routes, CONCURRENT),
+    ];
+    for (changes, concurrency) in phases {
         let run = |change: Change| change.apply_and_count(app, progress);
         stream::iter(changes)
             .map(Ok)
-            .try_for_each_concurrent(CONCURRENT, run)
+            .try_for_each_concurrent(concurrency, run)
             .await?;
     }
 
@@ -365,6 +379,9 @@ impl Change {
             Definition::User(..) => unreachable!("users are added together"),
             Definition::Vhost(host) => {
                 forwards::ask(app, RoutingCommand::HostPut(host)).await?;
+            }
+            Definition::Policy(policy) => {
+                policies::ask(app, None, PolicyCommand::Put(policy)).await?;
             }
             Definition::Exchange(exchange) => {
                 forwards::ask(app, RoutingCommand::ExchangePut(exchange)).await?;

@@ -10,10 +10,11 @@ use crate::values::{
     find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of,
 };
 use crate::{check_tls_files, exchanges, has_credentials, parse_bridge, vhosts};
+use packhorse_api::policies::PolicyArguments;
 use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_api::users::UserArguments;
-use packhorse_broker::{QueueDeclaration, Selector};
+use packhorse_broker::{PolicyId, QueueDeclaration, Selector};
 use packhorse_model::{Address, Pattern, SettingKind};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -73,7 +74,8 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 /// Returns each definition with its offset in the document.
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], \
-                            [[bridge]], [[vhost]], [[exchange]], [[binding]] or [[user]]";
+                            [[bridge]], [[vhost]], [[policy]], [[exchange]], [[binding]] \
+                            or [[user]]";
     let text = str::from_utf8(bytes)
         .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
@@ -95,6 +97,8 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
                 "subscription" => table.subscription(),
                 "forward" => table.forward(),
                 "vhost" => table.vhost(),
+                // The plural has lost its last letter.
+                "policy" | "policie" => table.policy(),
                 "exchange" => table.exchange(),
                 "binding" => table.binding(),
                 "user" => table.user(),
@@ -167,6 +171,29 @@ impl Table {
         let host = vhosts::definition(name, &given);
         host.check().map_err(|why| self.locate(why))?;
         Ok(Definition::Vhost(host))
+    }
+
+    fn policy(mut self) -> Result<Definition, Mistake> {
+        let mut vhost = String::from("/");
+        if self.fields.contains_key("vhost") {
+            vhost = self.take("vhost", |name| Ok(name.into()))?;
+        }
+
+        let mut is_operator = false;
+        if let Some(value) = self.fields.remove("operator") {
+            let invalid = || {
+                (
+                    value.span().start,
+                    "operator: must be true or false".to_owned(),
+                )
+            };
+            is_operator = parse_flag(&text_of(value.get_ref())).ok_or_else(invalid)?;
+        }
+
+        let (name, given) = self.split::<PolicyArguments>("name")?;
+        let policy = crate::policies::definition(PolicyId::new(&vhost, &name, is_operator), given)
+            .map_err(|why| self.locate(why))?;
+        Ok(Definition::Policy(Box::new(policy)))
     }
 
     fn exchange(mut self) -> Result<Definition, Mistake> {

@@ -36,6 +36,7 @@ impl Notice {
             | "vhosts/{name}"
             | "exchanges/{name}"
             | "forwards/{name}"
+            | "policies/{name}"
             | "bridges/{bridge}"
             | "users/{user}/tokens"
             | "definitions" => Some(Notice::HeaderAndField),

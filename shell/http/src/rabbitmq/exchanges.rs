@@ -8,7 +8,7 @@ use crate::service::{Draft, body_field, encode};
 use axum::http::StatusCode;
 use packhorse_access::Role;
 use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
-use packhorse_broker::{BindingDefinition, ExchangeDefinition, RoutingCommand};
+use packhorse_broker::{BindingDefinition, ExchangeDefinition, PolicyCommand, RoutingCommand};
 use packhorse_model::{DuplicateId, FullName, Host, host_prefix};
 use serde_json::{Value, json};
 
@@ -76,6 +76,7 @@ pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, 
     }
 
     shown.extend(declared.iter().map(show));
+    super::policies::add_applied(call, &mut shown, PolicyCommand::OfExchanges).await?;
     Ok(shown)
 }
 

@@ -10,7 +10,9 @@ use crate::problem::Problem;
 use crate::routes;
 use axum::http::StatusCode;
 use packhorse_api::queues::{Counts, Queue};
-use packhorse_broker::{Command, QueueDeclaration, Reply, RoutingCommand, TopicCommand};
+use packhorse_broker::{
+    Command, PolicyCommand, QueueDeclaration, Reply, RoutingCommand, TopicCommand,
+};
 use packhorse_model::{FullName, Host, is_system_queue};
 use serde_json::{Map, Value, json};
 
@@ -83,11 +85,13 @@ async fn show_all(call: &Call, queues: &[Queue]) -> Result<Vec<Value>, Problem> 
         queues.iter().map(|queue| queue.name.clone()).collect(),
     )
     .await?;
-    Ok(queues
+    let mut shown: Vec<_> = queues
         .iter()
         .zip(declared)
         .map(|(queue, declared)| show(call, queue, declared.as_ref()))
-        .collect())
+        .collect();
+    super::policies::add_applied(call, &mut shown, PolicyCommand::OfQueues).await?;
+    Ok(shown)
 }
 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {

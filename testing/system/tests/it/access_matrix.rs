@@ -19,6 +19,9 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
             "GET",
             "operations" | "dead-letters" | "vhosts" | "listeners" | "trace" | "restorable",
         ) => &["admin", "viewer", "permitted", "owner"],
+        ("GET", "policies") if !path.contains("{name}") => {
+            &["admin", "viewer", "permitted", "owner"]
+        }
         (_, "operations") => &["admin", "permitted", "owner"],
         ("GET", "queues") => &["admin", "viewer", "permitted"],
         ("GET", "addresses") if path.contains("{name}") => &["admin", "viewer", "permitted"],
@@ -50,6 +53,7 @@ fn example(method: &str, path: &str) -> (String, &'static str) {
     let body = match method {
         "PUT" if path.ends_with("/password") => r#"{"password": "hunter2"}"#,
         "PUT" if path.ends_with("{pattern}") => r#"{"rights": ["send"]}"#,
+        "PUT" if path.contains("/policies/") => r#"{"match": "q"}"#,
         "POST" if path.ends_with("/messages") => r#"{"body": ""}"#,
         "POST" if path.ends_with("/move") => r#"{"to": "other"}"#,
         "POST" if path.ends_with("/delete") => r#"{"all": true}"#,

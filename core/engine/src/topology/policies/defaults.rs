@@ -1,9 +1,10 @@
 //! The settings that a declared queue has only because RabbitMQ's queues have them by default.
 //!
 //! They are stored among the queue's own settings, where nodes of older versions expect them. But
-//! nobody has chosen them, so an operator's address rule ranks above them.
+//! nobody has chosen them, so an operator's address rule or stored policy ranks above them.
 
 use crate::mail::Choosers;
+use crate::topology::policies::stored::Selection;
 use packhorse_catalog::DeclaredQueue;
 use packhorse_model::{AddressRule, PolicyPatch, QueueType, REROUTING_QUEUE};
 
@@ -72,19 +73,20 @@ pub(super) fn needs_chooser(setting: &str) -> bool {
     setting != "dead_letter" && DEFAULTS.iter().any(|default| default.setting == setting)
 }
 
-/// Removes the defaults that `rules` override from the own settings of a declared queue.
+/// Removes the defaults that `rules` or `policies` override from the own settings of a declared queue.
 pub(super) fn remove_overridden(
     own: &mut PolicyPatch,
     choosers: &Choosers,
     declaration: &DeclaredQueue,
     rules: &[&AddressRule],
+    policies: &Selection,
 ) {
-    // Returns the value that the rules give a setting. The last rule takes precedence.
+    // Returns the value that the last rule or policy with a setting gives it. RabbitMQ's keys are
+    // left out, because they imply nothing beyond RabbitMQ's behavior.
     let ruled = |setting| {
-        rules
-            .iter()
-            .rev()
-            .find_map(|rule| rule.settings.get(setting))
+        let of_rules = rules.iter().map(|rule| &rule.settings);
+        let layers = of_rules.chain(policies.settings());
+        layers.filter_map(|layer| layer.get(setting)).last()
     };
 
     // A rule limits the deliveries. `DEFAULTS` lists `max_deliveries` before `dead_letter`, so this
@@ -119,9 +121,10 @@ pub(super) fn remove_overridden(
             "dead_letter" => has_ruled_limit,
             _ => false,
         };
-        if ruled(setting).is_some() || is_implied {
+        if ruled(setting).is_some() || policies.sets(setting) || is_implied {
             own.unset(setting);
-            has_ruled_limit |= setting == "max_deliveries" && ruled(setting) != Some("0");
+            has_ruled_limit |=
+                setting == "max_deliveries" && ruled(setting).is_some_and(|limit| limit != "0");
         }
     }
 }

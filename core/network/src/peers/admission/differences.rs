@@ -5,6 +5,7 @@ use crate::peers::frames::{Conflict, Offer};
 use crate::peers::users;
 use bytes::Bytes;
 use packhorse_catalog::{Command, DeclaredQueue, Disposal, Exchange, Key, Kind};
+use packhorse_engine::command::PolicyDefinition;
 use packhorse_engine::context::Context;
 use packhorse_engine::topology::{
     Record, find_hazard, have_same_host_settings, merge_host_records,
@@ -42,7 +43,8 @@ pub(super) fn compare(
 ) -> Result<Command, Vec<Conflict>> {
     let mut command = Command::new();
     let mut conflicts = Vec::new();
-    for offer in offers {
+    let lacking = lacking_policies(cx, offers, contribution);
+    for offer in offers.iter().chain(&lacking) {
         let Key { kind, name } = &offer.key;
         if *kind == Kind::User && contribution != Contribution::All {
             continue;
@@ -64,6 +66,11 @@ pub(super) fn compare(
         } else if is_replacement && !is_implicit && !cx.access.is_open() {
             Some(Difference {
                 text: "was defined while the node lacked the cluster's users",
+                is_resolvable: true,
+            })
+        } else if contribution != Contribution::Nothing && endangers_cluster(cx, offer) {
+            Some(Difference {
+                text: "could remove messages in the cluster, which lacks it",
                 is_resolvable: true,
             })
         } else {
@@ -88,6 +95,45 @@ pub(super) fn compare(
     } else {
         Err(conflicts)
     }
+}
+
+fn endangers_cluster(cx: &Context, offer: &Offer) -> bool {
+    let (Kind::Policy, Some(value)) = (offer.key.kind, &offer.value) else {
+        return false;
+    };
+
+    let destinations = [Kind::Queue, Kind::Topic]
+        .into_iter()
+        .flat_map(|kind| cx.catalog.list(kind, ""));
+    PolicyDefinition::endangers(&offer.key.name, value, destinations.map(|(name, _)| name))
+}
+
+/// Returns an empty offer for each policy of the cluster that a new broker lacks, and that could
+/// remove its messages.
+fn lacking_policies(cx: &Context, offers: &[Offer], contribution: Contribution) -> Vec<Offer> {
+    let mut lacking = Vec::new();
+    if contribution != Contribution::All {
+        return lacking;
+    }
+
+    let offered = SortedSet::from_iter(offers.iter().map(|offer| &offer.key));
+    for (name, record) in cx.catalog.state().list(Kind::Policy, "") {
+        let key = Key::new(Kind::Policy, name);
+        let destinations = offered
+            .iter()
+            .filter(|key| matches!(key.kind, Kind::Queue | Kind::Topic))
+            .map(|key| key.name.as_str());
+        if !offered.contains(&&key)
+            && PolicyDefinition::endangers(name, &record.value, destinations)
+        {
+            lacking.push(Offer {
+                key,
+                value: None,
+                gives_way: false,
+            });
+        }
+    }
+    lacking
 }
 
 fn conflict(offer: &Offer, present: Option<&Bytes>, difference: &Difference) -> Conflict {
@@ -180,6 +226,17 @@ fn difference(offer: &Offer, present: Option<&Bytes>) -> Option<Difference> {
             have_same_host_settings(offered, present),
             "has other settings in the cluster",
         ),
+        Kind::Policy if offer.value.is_none() => (
+            false,
+            "of the cluster could remove messages of the joining broker, which lacks it",
+        ),
+        Kind::Policy => {
+            let definition = |value| PolicyDefinition::decode(&offer.key.name, value);
+            (
+                definition(offered) == definition(present),
+                "is defined differently in the cluster",
+            )
+        }
         _ => (offered == present, "is defined differently in the cluster"),
     };
     (!is_same).then_some(Difference {

@@ -40,8 +40,9 @@ pub(in crate::peers) fn additions(cx: &Context) -> Command {
 /// Returns a command for each definition that a member has made while it ran without its cluster.
 /// It is rejected if the cluster has the name, or has deleted what the definition depends on.
 pub(in crate::peers) fn made_outside_cluster(cx: &Context) -> Vec<Command> {
-    const PARENTS_FIRST: [Kind; 7] = [
+    const PARENTS_FIRST: [Kind; 8] = [
         Kind::VirtualHost,
+        Kind::Policy,
         Kind::Queue,
         Kind::Topic,
         Kind::Subscription,
@@ -78,7 +79,7 @@ fn prerequisites(cx: &Context, kind: Kind, name: &str, value: &[u8]) -> Option<C
             }
             None => Some(prerequisites_in_host(name)),
         },
-        Kind::Exchange => Some(prerequisites_in_host(name)),
+        Kind::Exchange | Kind::Policy => Some(prerequisites_in_host(name)),
         Kind::Binding => {
             let binding = ExchangeBinding::decode(value).ok()?;
             let target = if binding.to_exchange {

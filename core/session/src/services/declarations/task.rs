@@ -276,8 +276,9 @@ impl Task {
             return;
         };
         let declared = self.request.declared(broker);
+        let in_force = broker.topology.queue_in_force(self.request.name.as_str());
         let counts = QueueCounts {
-            timeout_ms: declared.and_then(|queue| queue.effective(CONSUMER_TIMEOUT)?.parse().ok()),
+            timeout_ms: in_force.and_then(|queue| queue.effective(CONSUMER_TIMEOUT)?.parse().ok()),
             is_classic: declared.is_some_and(|queue| queue.effective("x-queue-type").is_none()),
             ..self.round.counts
         };

@@ -100,8 +100,10 @@ impl Usage<'_> {
         let may_be_collected = declared.auto_delete
             && declared.owner.is_none()
             && (is_declaration || matches!(self.request.action, QueueAction::Consume(_)));
-        let may_expire =
-            declared.expires_ms().is_some() && !leases.is_recent(broker, &self.request.name);
+        let expires_ms = broker
+            .topology
+            .expires_ms(&broker.cx.config, &self.request.name);
+        let may_expire = expires_ms.is_some() && !leases.is_recent(broker, &self.request.name);
         if broker.cx.mode() == Mode::Log && (may_be_collected || may_expire) {
             return Some(records::touch(name, record, None));
         }

@@ -1,5 +1,7 @@
 //! Export and import of definitions.
 
+mod policies;
+
 use super::*;
 use serde_json::json;
 

@@ -1,0 +1,135 @@
+//! Who may set policies, and what a policymaker's policy may do.
+
+use super::{DLX, TO_DLX, command, deletion, put, reject, set};
+use crate::amqp091::client::Rabbit;
+use crate::amqp091::virtual_hosts::put_host;
+use crate::permissions::{run_as, users};
+use crate::world::{World, each};
+use packhorse_access::Regex;
+use packhorse_broker::PolicyCommand;
+use packhorse_model::Host;
+
+/// Sets the users. The policymaker `ann` has `permissions`, and `rex` has regular expressions.
+fn set_users(world: &mut World, permissions: &str) {
+    let mut all = users(&[
+        ("admin", "admin"),
+        ("viewer", "viewer"),
+        ("untagged", "#=all"),
+        ("ann", permissions),
+        ("rex", ""),
+    ]);
+
+    for name in ["ann", "rex"] {
+        let user = all.get_mut(name).unwrap();
+        user.set_tags(vec!["policymaker".into()]).unwrap();
+    }
+    for expression in ["^app-.*", r"^(?!amq\.|secret|app)"] {
+        let rex = all.get_mut("rex").unwrap();
+        let regex = Regex::new(expression).unwrap();
+        rex.grant_regex(Host::DEFAULT, regex, "all".parse().unwrap())
+            .unwrap();
+    }
+    world.set_users(all);
+}
+
+#[test]
+fn a_policy_needs_an_administrator_or_a_policymaker_with_the_rights_for_all_that_it_does() {
+    each(|world| {
+        world.ask(put_host("h", None));
+        set_users(world, "app.#=all log.#=receive");
+        set(world, "general # max-length=5");
+
+        for (user, policy, outcome) in [
+            ("admin", "a # operator=true max-length=1", "done"),
+            ("viewer", "p app.#", "forbidden"),
+            ("untagged", "p app.#", "forbidden"),
+            ("ann", "p app.# max-length=1", "done"),
+            (
+                "ann",
+                r"p ~^app\.(a|b) dead-letter-exchange=app.dlx",
+                "done",
+            ),
+            ("ann", "p app.# dead_letter=app.dead.{queue}", "done"),
+            ("ann", "p log.# message-ttl=5", "done"),
+            ("ann", "p log.# expires=5", "forbidden"),
+            ("ann", "p app.# operator=true", "forbidden"),
+            ("ann", "p app.# vhost=h", "forbidden"),
+            ("ann", "p #", "forbidden"),
+            ("ann", "general app.#", "forbidden"),
+            ("ann", r"p ~^app\.|secret", "forbidden"),
+            ("ann", r"p ~app\.", "forbidden"),
+            ("ann", "p app.# dead_letter=secret", "forbidden"),
+            ("ann", "p app.# expiry=DLQ.{queue}", "forbidden"),
+            ("ann", "p app.# dead-letter-exchange=secret", "forbidden"),
+            ("ann", "p app.# dead-letter-exchange=", "forbidden"),
+            ("ann", "p app.# alternate-exchange=secret", "forbidden"),
+            ("rex", "r ~^app-[0-9] dead-letter-exchange=app-dlx", "done"),
+            ("rex", r"r ~^(?!amq\.|secret|app) max-length=1", "done"),
+            ("rex", "r ~^app", "forbidden"),
+            ("rex", "r ~.*", "forbidden"),
+        ] {
+            assert_eq!(run_as(world, user, put(policy)), outcome, "{user} {policy}");
+        }
+        assert_eq!(run_as(world, "ann", deletion("general")), "forbidden");
+        assert_eq!(run_as(world, "ann", deletion("p")), "done");
+
+        let list = || command(PolicyCommand::List(Some("/".into())));
+        assert_eq!(
+            ["viewer", "ann", "untagged"].map(|user| run_as(world, user, list())),
+            ["done", "done", "forbidden"]
+        );
+    });
+}
+
+#[test]
+fn a_policymaker_who_loses_a_right_gets_no_more_dead_letters() {
+    for route in [TO_DLX, "dead_letter=dead"] {
+        each(|world| {
+            set_users(world, "q=all dlx=all dead=all");
+            let mut c = Rabbit::connect_as(world, "admin");
+            c.expect(world, &format!("{DLX}; queue q"), "");
+            assert_eq!(run_as(world, "ann", put(&format!("p q {route}"))), "done");
+            reject(world, &mut c, "q", "a");
+
+            set_users(world, "dlx=all dead=all");
+            reject(world, &mut c, "q", "b");
+            c.drain(world, "dead", "a");
+            c.drain(world, "DLQ", "b");
+        });
+    }
+}
+
+#[test]
+fn a_policymakers_routing_key_does_not_borrow_the_rights_of_the_queues_declarer() {
+    each(|world| {
+        set_users(world, "q=all");
+        let mut c = Rabbit::connect_as(world, "admin");
+        c.expect(world, "queue secret; queue q x-dead-letter-exchange=", "");
+        let policy = put("p q dead-letter-routing-key=secret");
+        assert_eq!(run_as(world, "ann", policy), "done");
+
+        reject(world, &mut c, "q", "x");
+        c.drain(world, "secret", "");
+        c.drain(world, "DLQ", "x");
+    });
+}
+
+#[test]
+fn a_publisher_cannot_choose_any_queue_through_a_policy_with_the_default_exchange() {
+    each(|world| {
+        set_users(world, "app.#=all");
+        set(world, "p app.q dead-letter-exchange=");
+        let mut admin = Rabbit::connect_as(world, "admin");
+        admin.expect(world, "queue secret", "");
+
+        let mut c = Rabbit::connect_as(world, "ann");
+        let setup = "exchange app.e fanout; queue app.q; queue app.own; bind app.e app.q -";
+        c.expect(world, setup, "");
+        c.expect(world, "send app.e secret a; send app.e app.own b", "");
+        c.expect(world, "get app.q; get app.q; reject 1; reject 2", "a b");
+
+        admin.drain(world, "secret", "");
+        admin.drain(world, "app.own", "b");
+        admin.drain(world, "DLQ", "a");
+    });
+}

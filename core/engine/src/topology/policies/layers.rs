@@ -1,0 +1,73 @@
+//! Applies the layers of settings for one address in their order.
+
+use super::templates;
+use crate::command::PolicyId;
+use crate::topology::policies::stored::{Contribution, Selection};
+use packhorse_model::{AddressRule, Policy, PolicyPatch};
+
+const TARGETS: [&str; 2] = ["dead_letter", "expiry"];
+
+/// All that overrides the broker's defaults for an address.
+pub(super) struct Layers<'a> {
+    pub(super) address: &'a str,
+    /// Each overrides those before it.
+    pub(super) rules: Vec<&'a AddressRule>,
+    pub(super) policies: &'a Selection,
+    pub(super) own: &'a PolicyPatch,
+    /// The queue was declared, and not created by its first use.
+    pub(super) is_declared: bool,
+}
+
+impl Layers<'_> {
+    /// Returns the settings that are in force because of stored policies.
+    fn contributions(&self) -> Vec<Contribution<'_>> {
+        let ruled = |setting: &str| {
+            let mut latest_first = self.rules.iter().rev();
+            latest_first.find_map(|rule| rule.settings.get(setting))
+        };
+
+        let mut all = self.policies.contributions(self.own, ruled);
+        if self.is_declared {
+            all.retain(|found| found.setting.name != "auto_delete");
+        }
+        all
+    }
+
+    /// Returns the settings whose values come from stored policies, each with its policy.
+    pub(super) fn sources(&self) -> Vec<(&'static str, PolicyId)> {
+        let contributions = self.contributions().into_iter();
+        contributions
+            .map(|found| (found.setting.name, found.source.id.clone()))
+            .collect()
+    }
+
+    pub(super) fn apply_to(&self, defaults: Policy) -> Policy {
+        let default_expiry = defaults.expiry.clone();
+        let mut policy = defaults;
+        for rule in &self.rules {
+            rule.settings.apply(&mut policy);
+        }
+
+        // Only its own settings can have a declared queue deleted.
+        if self.is_declared {
+            policy.auto_delete = false;
+        }
+        self.own.apply(&mut policy);
+
+        let mut contributed = PolicyPatch::default();
+        for found in self.contributions() {
+            contributed
+                .set(found.setting.name, found.value)
+                .expect("a policy holds valid values");
+        }
+        contributed.apply(&mut policy);
+
+        // A queue's own targets are plain names.
+        for setting in TARGETS {
+            if self.own.get(setting).is_none() {
+                templates::expand(&mut policy, setting, self.address, default_expiry.as_ref());
+            }
+        }
+        policy
+    }
+}

@@ -1,0 +1,99 @@
+//! Decides which queues are dead-letter queues: those that any setting names as a dead-letter or
+//! expiry queue. Such a queue keeps its messages, whatever its other settings are.
+
+use super::templates::Template;
+use crate::config::Config;
+use crate::topology::Topology;
+use packhorse_model::{FullName, QueueName, REROUTING_QUEUE, holds_private_letters};
+
+impl Topology {
+    /// Returns whether a name is that of the default dead-letter or expiry queue in its host.
+    pub(super) fn is_default_target(&self, config: &Config, name: &str) -> bool {
+        let local = FullName::parse(name).local();
+        local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
+    }
+
+    /// Returns whether a queue's declaration makes it unsafe for keeping dead letters, because the
+    /// queue has a dead-letter exchange or may be deleted automatically. The keys of a stored
+    /// policy count only if an application has declared the queue.
+    fn is_unfit_for_letters(&self, name: &str) -> bool {
+        if !self.exchanges.queues().contains_key(name) {
+            return false;
+        }
+
+        self.queue_in_force(name).is_some_and(|declared| {
+            declared.dead_letter_route().is_some()
+                || declared.expires_ms().is_some()
+                || declared.auto_delete
+                || declared.owner.is_some()
+        })
+    }
+
+    /// Returns whether an application has declared an ordinary queue under the name of the default
+    /// dead-letter or expiry queue, with options that could lose the dead letters sent there.
+    pub fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
+        self.is_default_target(config, name)
+            && self.is_unfit_for_letters(name)
+            && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
+    }
+
+    /// Returns whether any setting names this queue as a dead-letter or expiry queue. Having the
+    /// default name is not enough if the queue's declaration makes it unsafe for dead letters.
+    pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
+        self.is_named_as_target(config, name) || !self.sources_by_template(name.as_str()).is_empty()
+    }
+
+    /// Like [`Topology::is_dead_letter_queue`], but the target of a template counts only while its
+    /// source exists. Otherwise clients could create any number of queues beyond the limits.
+    pub(in crate::topology) fn is_needed_for_letters(
+        &self,
+        config: &Config,
+        name: &QueueName,
+    ) -> bool {
+        let has_letters = |source: &String| match self.directory.by_name(source) {
+            Some(queue) => !self.is_dead_letter_queue(config, &queue.name),
+            None => self.directory.topic(source).is_some(),
+        };
+
+        self.is_named_as_target(config, name)
+            || self
+                .sources_by_template(name.as_str())
+                .iter()
+                .any(has_letters)
+    }
+
+    /// Returns whether a setting has this very name as its target.
+    fn is_named_as_target(&self, config: &Config, queue: &QueueName) -> bool {
+        let name = queue.as_str();
+        if self.is_default_target(config, name) && !self.is_unfit_for_letters(name) {
+            return true;
+        }
+        if name == REROUTING_QUEUE
+            || holds_private_letters(name)
+            || self.policies.source_of(queue).is_some()
+            || self.policies.stored.has_shared_target(name)
+        {
+            return true;
+        }
+
+        let local = FullName::parse(name).local();
+        let mut rule_targets = self.rules().iter().flat_map(|rule| rule.settings.targets());
+        rule_targets.any(|target| target == name || target == local)
+    }
+
+    /// Returns the addresses to which a template gives `name` as their own target. They need not
+    /// exist, because their dead letters outlast them.
+    fn sources_by_template(&self, name: &str) -> Vec<String> {
+        let mut sources = Vec::from_iter(self.policies.stored.sources_of(name));
+        for rule in self.rules() {
+            for template in rule.settings.targets().filter_map(Template::parse) {
+                if let Some(source) = template.source_of(name)
+                    && (rule.pattern.as_str() == "#" || rule.pattern.matches(&source))
+                {
+                    sources.push(source);
+                }
+            }
+        }
+        sources
+    }
+}

@@ -1,0 +1,197 @@
+//! Answers the commands about policies, and turns changes into commands for the catalog.
+
+use super::policy::{self, StoredPolicy};
+use super::rights;
+use crate::command::{
+    AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply, Refusal, conflict,
+    invalid, missing,
+};
+use crate::context::Context;
+use crate::error::Error;
+use crate::mail::Principal;
+use crate::topology::{RouteChange, StoredUser, Topology, command_in_host};
+use packhorse_access::Role;
+use packhorse_catalog::{Command, Disposal, Key, Kind};
+use packhorse_model::host_prefix;
+
+/// A new queue is matched against every policy of its virtual host.
+const MAX_POLICIES_PER_HOST: usize = 2_000;
+/// Every shard has a copy of all policies.
+const MAX_POLICIES: usize = 20_000;
+
+/// The change that must be in force before a command is answered, if any, and the reply.
+type Prepared = Result<(Option<RouteChange>, PolicyReply), Refusal>;
+
+impl Topology {
+    /// Registry only: checks a user's command about policies.
+    pub fn prepare_policy_command(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        command: &PolicyCommand,
+    ) -> Prepared {
+        let editor = PolicyEditor {
+            cx,
+            topology: self,
+            user,
+        };
+        editor.prepare(command)
+    }
+}
+
+/// Reads and changes policies for a user.
+struct PolicyEditor<'a> {
+    cx: &'a Context,
+    topology: &'a Topology,
+    user: &'a Principal,
+}
+
+fn reply_with(policy: &StoredPolicy, is_new: bool) -> PolicyReply {
+    PolicyReply::Policy {
+        definition: Box::new(policy.definition()),
+        is_new,
+    }
+}
+
+impl PolicyEditor<'_> {
+    fn prepare(&self, command: &PolicyCommand) -> Prepared {
+        let reply = match command {
+            PolicyCommand::Put(definition) => return self.put(definition),
+            PolicyCommand::Delete(id) => return self.delete(id),
+            PolicyCommand::List(vhost) => self.list(vhost.as_deref())?,
+            PolicyCommand::Get(id) => {
+                rights::authorize_reading(self.cx, self.user, &id.vhost)?;
+                let is_new = false;
+                reply_with(self.find(id)?, is_new)
+            }
+            PolicyCommand::OfQueues(names) => self.applied(names, |name| {
+                let queue = self.topology.directory.by_name(name);
+                self.topology.applied_policies(queue, name)
+            }),
+            PolicyCommand::OfExchanges(names) => {
+                self.applied(names, |name| self.topology.policies_of_exchange(name))
+            }
+        };
+        Ok((None, reply))
+    }
+
+    fn list(&self, vhost: Option<&str>) -> Result<PolicyReply, Refusal> {
+        if let Some(vhost) = vhost {
+            rights::authorize_reading(self.cx, self.user, vhost)?;
+            self.check_host(vhost)?;
+        }
+
+        let mut definitions = Vec::new();
+        for (_, policy) in self.topology.policies.stored.table.iter() {
+            let is_listed = match vhost {
+                Some(vhost) => policy.id.vhost == vhost,
+                None => rights::may_read(&self.cx.access, self.user, &policy.prefix),
+            };
+            if is_listed {
+                definitions.push(policy.definition());
+            }
+        }
+        Ok(PolicyReply::List(definitions))
+    }
+
+    /// Looks up the policies of the names on which the user has any right.
+    fn applied(&self, names: &[String], find: impl Fn(&str) -> AppliedPolicies) -> PolicyReply {
+        let visible = |name: &String| {
+            if self.cx.access.rights(self.user, name).is_empty() {
+                AppliedPolicies::default()
+            } else {
+                find(name)
+            }
+        };
+        PolicyReply::Applied(names.iter().map(visible).collect())
+    }
+
+    fn check_host(&self, vhost: &str) -> Result<(), Refusal> {
+        let hosts = self.topology.hosts.by_prefix();
+        if hosts.contains_key(&host_prefix(vhost)) {
+            return Ok(());
+        }
+
+        let detail = format!("there is no virtual host {vhost:?}");
+        Err(missing("vhost-not-found", detail))
+    }
+
+    fn find(&self, id: &PolicyId) -> Result<&StoredPolicy, Refusal> {
+        let found = self.topology.policies.stored.table.get(&id.key());
+        found.ok_or_else(|| missing("policy-not-found", format!("there is no {id}")))
+    }
+
+    fn put(&self, definition: &PolicyDefinition) -> Prepared {
+        let id = &definition.id;
+        let key = id.key();
+        rights::authorize_policymaker(self.cx, self.user, id)?;
+        self.check_host(&id.vhost)?;
+
+        let author = match self.cx.access.role(self.user) {
+            Some(Role::Admin) => None,
+            _ => StoredUser::of(self.user),
+        };
+        let value = policy::encode(definition, author)
+            .map_err(|why| invalid("invalid-policy", format!("{id}: {why}")))?;
+        let new = StoredPolicy::decode(&key, &value).expect("a checked policy decodes");
+        rights::authorize_effects(self.cx, self.user, &new)?;
+
+        let old = self.recorded(&key);
+        match &old {
+            Some(old) => rights::authorize_removal(self.cx, self.user, old)?,
+            None => self.check_capacity(id)?,
+        }
+
+        let reply = reply_with(&new, old.is_none());
+        let recorded = self.cx.catalog.value(Kind::Policy, &key);
+        if recorded.is_some_and(|recorded| *recorded == value) {
+            let change = RouteChange::Unchanged(Key::new(Kind::Policy, &key));
+            return Ok((Some(change), reply));
+        }
+
+        let command = command_in_host(self.cx, &key)
+            .require(self.cx.catalog.unchanged(Kind::Policy, &key))
+            .put(Kind::Policy, &key, value);
+        Ok((Some(RouteChange::Command(command)), reply))
+    }
+
+    /// Returns the policy that a change would replace. The catalog can be ahead of the table.
+    fn recorded(&self, key: &str) -> Option<StoredPolicy> {
+        StoredPolicy::decode(key, self.cx.catalog.value(Kind::Policy, key)?)
+    }
+
+    fn check_capacity(&self, id: &PolicyId) -> Result<(), Refusal> {
+        let table = &self.topology.policies.stored.table;
+        let limit = if table.in_host_of(&id.key()).count() >= MAX_POLICIES_PER_HOST {
+            format!("a virtual host can have at most {MAX_POLICIES_PER_HOST} policies")
+        } else if table.iter().count() >= MAX_POLICIES {
+            format!("there can be at most {MAX_POLICIES} policies")
+        } else if self.cx.storage.pressure().low_space {
+            return Err(Error::disk_full().into());
+        } else {
+            return Ok(());
+        };
+        Err(conflict(
+            "policy-limit",
+            format!("cannot create {id}: {limit}"),
+        ))
+    }
+
+    fn delete(&self, id: &PolicyId) -> Prepared {
+        rights::authorize_policymaker(self.cx, self.user, id)?;
+        let key = id.key();
+        let Some(old) = self.recorded(&key) else {
+            return Err(missing("policy-not-found", format!("there is no {id}")));
+        };
+        rights::authorize_removal(self.cx, self.user, &old)?;
+
+        let command = Command::new()
+            .require(self.cx.catalog.unchanged(Kind::Policy, &key))
+            .delete(Kind::Policy, &key, Disposal::Discard);
+        let is_new = false;
+        Ok((
+            Some(RouteChange::Command(command)),
+            reply_with(&old, is_new),
+        ))
+    }
+}

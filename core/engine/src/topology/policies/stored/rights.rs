@@ -1,0 +1,316 @@
+//! Who may read and change policies.
+//!
+//! Besides administrators, a *policymaker* may: a user with that tag, in the virtual hosts where it
+//! has any right. Its policy must do nothing that it could not do itself, so it needs its rights on
+//! every name that the pattern can match, including names that do not exist yet.
+
+use super::keys;
+use super::policy::{Matcher, StoredPolicy, Subject};
+use crate::command::PolicyId;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::Principal;
+use crate::topology::Topology;
+use crate::topology::policies::templates::Template;
+use packhorse_access::{Access, Right, Role};
+use packhorse_model::{Host, Pattern, QueueId, host_prefix};
+
+const POLICYMAKER: &str = "policymaker";
+
+fn is_policymaker(access: &Access, user: &Principal, prefix: &str) -> bool {
+    match access.role(user) {
+        Some(Role::Admin) => true,
+        Some(Role::User) => {
+            access.has_tag(user, POLICYMAKER) && access.authorize_host(user, prefix).is_ok()
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn may_read(access: &Access, user: &Principal, prefix: &str) -> bool {
+    access.role(user) == Some(Role::Viewer) || is_policymaker(access, user, prefix)
+}
+
+fn not_a_policymaker(user: &Principal, action: &str, vhost: &str) -> Error {
+    let text = format!(
+        "user {:?} may not {action} the policies of vhost {vhost:?}; that needs the role admin, or the tag \
+         {POLICYMAKER} and a permission in that host",
+        user.name()
+    );
+    Error::new(ErrorKind::Unauthorized, text)
+}
+
+pub(super) fn authorize_reading(cx: &Context, user: &Principal, vhost: &str) -> Result<(), Error> {
+    if may_read(&cx.access, user, &host_prefix(vhost)) {
+        return Ok(());
+    }
+    Err(not_a_policymaker(user, "read", vhost))
+}
+
+/// Checks that a user may change any policies of this sort in this virtual host.
+pub(super) fn authorize_policymaker(
+    cx: &Context,
+    user: &Principal,
+    id: &PolicyId,
+) -> Result<(), Error> {
+    if id.is_operator && cx.access.role(user) != Some(Role::Admin) {
+        let text = "changing an operator policy needs the role admin";
+        return Err(Error::new(ErrorKind::Unauthorized, text));
+    }
+    if !is_policymaker(&cx.access, user, &host_prefix(&id.vhost)) {
+        return Err(not_a_policymaker(user, "change", &id.vhost));
+    }
+    Ok(())
+}
+
+/// Returns whether a regular expression may have a `|` outside all groups.
+fn may_have_alternatives(regex: &str) -> bool {
+    // A class can have parentheses that are not groups.
+    if regex.contains('[') {
+        return regex.contains('|');
+    }
+
+    let mut depth = 0;
+    let mut characters = regex.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => _ = characters.next(),
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            '|' if depth == 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns the text that all matches of a regular expression begin with.
+fn literal_start(regex: &str) -> String {
+    let mut start = String::new();
+    // An alternative need not begin at the start of the name, and a comment can hide that the
+    // preceding character is optional.
+    if may_have_alternatives(regex) || regex.contains("(?#") {
+        return start;
+    }
+    let Some(rest) = regex.strip_prefix('^') else {
+        return start;
+    };
+
+    let mut characters = rest.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => match characters.next() {
+                Some(escaped @ ('.' | '-' | '_' | '/')) => start.push(escaped),
+                _ => break,
+            },
+            // These make the preceding character optional.
+            '?' | '*' | '{' => {
+                start.pop();
+                break;
+            }
+            '-' | '_' | '/' => start.push(character),
+            _ if character.is_ascii_alphanumeric() => start.push(character),
+            _ => break,
+        }
+    }
+    start
+}
+
+/// Returns a wildcard pattern that covers every name that a policy can match.
+fn scope_of(policy: &StoredPolicy) -> String {
+    match &policy.matcher {
+        Matcher::Wildcards(pattern) => pattern.to_string(),
+        Matcher::Regex(regex) => match literal_start(regex.as_str()).rsplit_once('.') {
+            Some((segments, _)) => format!("{}{segments}.*.#", policy.prefix),
+            None => format!("{}#", policy.prefix),
+        },
+    }
+}
+
+/// Checks a right on all the names that `scope` stands for.
+fn authorize_all(
+    cx: &Context,
+    user: &Principal,
+    right: Right,
+    scope: &str,
+    policy: &StoredPolicy,
+) -> Result<(), Error> {
+    cx.authorize(user, right, scope).map_err(|error| Error {
+        text: format!("{} can affect all of {scope:?}: {}", policy.id, error.text),
+        ..error
+    })
+}
+
+/// Returns whether one of the user's regular expressions gives a right on all that a policy's
+/// expression matches. That is known if the two are the same, or if the user's matches every name
+/// with the literal start of the policy's.
+fn is_covered_by_regex(
+    access: &Access,
+    user: &Principal,
+    right: Right,
+    policy: &StoredPolicy,
+) -> bool {
+    let (Matcher::Regex(regex), Ok(Some(account))) = (&policy.matcher, access.account(user)) else {
+        return false;
+    };
+
+    let start = literal_start(regex.as_str());
+    let mut granted = account
+        .regex_permissions()
+        .in_host(Host::of(&policy.prefix));
+    account.has_own_permissions()
+        && granted.any(|permission| {
+            permission.rights.contains(right)
+                && (permission.regex == regex
+                    || permission.regex.matches_all_with_prefix(&start) == Ok(true))
+        })
+}
+
+/// Checks a right on every name that a policy can match.
+fn authorize_matches(
+    cx: &Context,
+    user: &Principal,
+    right: Right,
+    policy: &StoredPolicy,
+) -> Result<(), Error> {
+    if is_covered_by_regex(&cx.access, user, right, policy) {
+        return Ok(());
+    }
+    authorize_all(cx, user, right, &scope_of(policy), policy)
+}
+
+/// Checks the rights for deleting or replacing a policy.
+///
+/// Any policy decides what becomes of the messages that it matches, if only by outranking another.
+pub(super) fn authorize_removal(
+    cx: &Context,
+    user: &Principal,
+    policy: &StoredPolicy,
+) -> Result<(), Error> {
+    authorize_matches(cx, user, Right::Receive, policy)
+}
+
+/// Checks the rights for all that a new policy does.
+pub(super) fn authorize_effects(
+    cx: &Context,
+    user: &Principal,
+    policy: &StoredPolicy,
+) -> Result<(), Error> {
+    let host = Host::of(&policy.prefix);
+    let scope = scope_of(policy);
+    let need = |right, names: &str| authorize_all(cx, user, right, names, policy);
+    authorize_matches(cx, user, Right::Receive, policy)?;
+
+    if policy.argument(keys::EXPIRES).is_some() || policy.setting("auto_delete") == Some("true") {
+        authorize_matches(cx, user, Right::Delete, policy)?;
+    }
+
+    for target in &policy.targets {
+        let names = match Template::parse(target).map(|template| template.target_of(&scope)) {
+            None => host.qualify(target),
+            Some(pattern) if Pattern::new(&pattern).is_ok() => pattern,
+            // The template has put a wildcard inside a segment.
+            Some(_) => host.qualify("#"),
+        };
+        need(Right::Send, &names)?;
+        need(Right::Create, &names)?;
+    }
+
+    if let Some(alternate) = policy.argument(keys::ALTERNATE_EXCHANGE)
+        && policy.is_for(Subject::Exchange)
+    {
+        cx.authorize_route(user, &host.qualify(alternate))?;
+    }
+
+    match policy.argument(keys::DEAD_LETTER_EXCHANGE) {
+        // The default exchange takes the routing key as the name of a queue.
+        Some("") => {
+            let key = policy.argument(keys::DEAD_LETTER_ROUTING_KEY);
+            need(Right::Send, &host.qualify(key.unwrap_or("#")))
+        }
+        Some(exchange) => cx.authorize_route(user, &host.qualify(exchange)),
+        None => Ok(()),
+    }
+}
+
+impl Topology {
+    /// Returns a queue's ordinary policy with the policymaker who has set it, if that user exists.
+    fn author_of(&self, access: &Access, queue: QueueId) -> Option<(&StoredPolicy, Principal)> {
+        let policy = self.policies.stored.queues.get(&queue)?.ordinary()?;
+        Some((policy, policy.author.as_ref()?.principal(access)?))
+    }
+
+    /// Returns whether the policymaker behind a queue's dead-letter route still has the rights for
+    /// it. The route may combine the policy's routing key with the queue's own exchange.
+    pub(in crate::topology) fn may_policy_route(
+        &self,
+        access: &Access,
+        queue: &str,
+        exchange: &str,
+        key: Option<&str>,
+    ) -> bool {
+        let source = self.directory.by_name(queue);
+        let Some((_, author)) = source.and_then(|source| self.author_of(access, source.id)) else {
+            return true;
+        };
+
+        let host = Host::of(queue);
+        let may_send = if exchange.is_empty() {
+            let targets = host.qualify(key.unwrap_or("#"));
+            access.rights(&author, &targets).contains(Right::Send)
+        } else {
+            let exchange = host.qualify(exchange);
+            access.authorize_route(&author, &exchange).is_ok()
+        };
+        may_send && access.rights(&author, queue).contains(Right::Receive)
+    }
+
+    /// As [`Topology::may_policy_route`], for the queue that the setting `dead_letter` or `expiry`
+    /// names.
+    pub(in crate::topology) fn may_policy_send(
+        &self,
+        access: &Access,
+        source: QueueId,
+        setting: &str,
+        target: &str,
+    ) -> bool {
+        let Some((policy, author)) = self.author_of(access, source) else {
+            return true;
+        };
+        if policy.settings.get(setting).is_none() {
+            return true;
+        }
+
+        let may_read = self.directory.by_id(source).is_some_and(|queue| {
+            let rights = access.rights(&author, queue.address());
+            rights.contains(Right::Receive)
+        });
+        may_read && access.rights(&author, target).contains(Right::Send)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::literal_start;
+
+    #[test]
+    fn the_literal_start_has_only_what_every_match_has() {
+        for (regex, start) in [
+            (r"^app\..*", "app."),
+            (r"^app-[0-9]+$", "app-"),
+            (r"^app\.?", "app"),
+            (r"^app\.{0}", "app"),
+            (r"^a\.b+", "a.b"),
+            (r"^a.b", "a"),
+            (r"^a\d", "a"),
+            (r"^app\.|secret", ""),
+            (r"^app\.(a|b)", "app."),
+            (r"^app\.\(|b", ""),
+            (r"^app\.[(]|b", ""),
+            (r"app\.", ""),
+            (r"(?i)^app\.", ""),
+        ] {
+            assert_eq!(literal_start(regex), start, "{regex}");
+        }
+    }
+}

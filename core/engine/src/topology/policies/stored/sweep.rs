@@ -1,0 +1,264 @@
+//! Puts changed policies in force. Each shard *sweeps* over all queues and exchanges, in slices,
+//! and then reports to the registry. A change that arrives during a sweep waits for the next one.
+
+use super::policy::StoredPolicy;
+use crate::context::Context;
+use crate::mail::{DefinitionsMail, REGISTRY, Service};
+use crate::storage::Due;
+use crate::topology::Topology;
+use bytes::Bytes;
+use packhorse_catalog::{Kind, Mode};
+use packhorse_model::QueueId;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The work of one turn, in matches of a pattern.
+const SLICE_COST: usize = 2_048;
+/// The cost of looking at a queue or an exchange.
+const VISIT_COST: usize = 4;
+/// The cost of deriving a queue's settings, and telling the queue.
+const REFRESH_COST: usize = 32;
+
+/// How long a sweep may delay the acknowledgement of a change in a cluster. It is well below a
+/// node's lease, which would run out otherwise.
+const MAX_HOLD_MS: u64 = 1_000;
+
+/// The tokens of two timers of the service for definitions, which counts its others up from 0.
+const SLICE_TIMER: u64 = u64::MAX;
+const HOLD_TIMER: u64 = u64::MAX - 1;
+
+/// The changes that one sweep puts in force.
+#[derive(Debug, Default)]
+struct Changes {
+    /// The number of [`DefinitionsMail::PoliciesChanged`].
+    count: u32,
+    /// The old and new policies that name dead-letter or expiry queues.
+    with_targets: Vec<Arc<StoredPolicy>>,
+}
+
+/// The last thing that a sweep has visited.
+#[derive(Debug)]
+enum Position {
+    Queues(Bound<QueueId>),
+    Exchanges(Bound<Arc<str>>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sweeps {
+    running: Option<(Position, Changes)>,
+    next: Option<Changes>,
+    /// Registry only: the reports that are still to come, one per change and shard.
+    unreported: u32,
+    /// Registry only: the replies that wait for those reports.
+    replies: Vec<Due>,
+    /// Registry only: the catalog does not count the changes as in force yet.
+    holds_catalog: bool,
+}
+
+impl Sweeps {
+    fn release_hold(&mut self, cx: &mut Context) {
+        if std::mem::take(&mut self.holds_catalog) {
+            cx.catalog.release();
+            cx.set_timer(Service::Definitions, HOLD_TIMER, None);
+        }
+    }
+
+    /// Sends the replies, unless a shard has yet to report.
+    fn answer(&mut self, cx: &mut Context) {
+        if self.unreported > 0 {
+            return;
+        }
+
+        self.release_hold(cx);
+        for reply in self.replies.drain(..) {
+            reply.send(&mut cx.outbox);
+        }
+    }
+}
+
+impl Topology {
+    /// Registry only: gives the catalog's policies to all shards, if the one named `key` has changed.
+    ///
+    /// All changes go together, because a node that catches up learns of them in the order of their
+    /// names. One at a time, a limit could apply before the policy that exempts a queue from it.
+    pub(in crate::topology) fn share_policies(&mut self, cx: &mut Context, key: &str) {
+        let table = &self.policies.stored.table;
+        if table.value(key) == cx.catalog.value(Kind::Policy, key) {
+            return;
+        }
+
+        let mut changes = Vec::new();
+        for (key, record) in cx.catalog.state().list(Kind::Policy, "") {
+            if table.value(key) != Some(&record.value) {
+                changes.push((key.to_owned(), Some(record.value.clone())));
+            }
+        }
+        for (key, policy) in table.iter() {
+            if cx.catalog.get(Kind::Policy, key).is_none() {
+                cx.outbox.info(format!("{} deleted", policy.id));
+                changes.push((key.clone(), None));
+            }
+        }
+
+        let sweeps = &mut self.policies.stored.sweeps;
+        sweeps.unreported += u32::from(cx.config.shards);
+        if cx.mode() != Mode::Single && !sweeps.holds_catalog {
+            sweeps.holds_catalog = true;
+            let until_ms = cx.now.mono_ms() + MAX_HOLD_MS;
+            cx.set_timer(Service::Definitions, HOLD_TIMER, Some(until_ms));
+            cx.catalog.hold();
+        }
+
+        cx.outbox
+            .send_to_others(|| DefinitionsMail::PoliciesChanged(changes.clone()).into());
+        self.change_policies(cx, changes.clone());
+        for (key, _) in &changes {
+            if let Some(policy) = self.policies.stored.table.get(key) {
+                cx.outbox.info(format!("{} set", policy.id));
+            }
+        }
+    }
+
+    /// Handles [`DefinitionsMail::PoliciesChanged`].
+    pub fn change_policies(&mut self, cx: &mut Context, changes: Vec<(String, Option<Bytes>)>) {
+        for (key, value) in changes {
+            self.set_stored_policy(&key, value);
+        }
+        self.policies
+            .stored
+            .sweeps
+            .next
+            .get_or_insert_default()
+            .count += 1;
+        schedule_slice(cx);
+    }
+
+    /// Handles [`DefinitionsMail::PoliciesInForce`].
+    pub fn on_policies_in_force(&mut self, cx: &mut Context, count: u32) {
+        let sweeps = &mut self.policies.stored.sweeps;
+        sweeps.unreported -= count;
+        sweeps.answer(cx);
+    }
+
+    /// Handles [`DefinitionsMail::WhenPoliciesInForce`].
+    pub fn await_policies(&mut self, cx: &mut Context, reply: Due) {
+        let sweeps = &mut self.policies.stored.sweeps;
+        sweeps.replies.push(reply);
+        sweeps.answer(cx);
+    }
+
+    /// Changes this shard's table of policies, and schedules a sweep.
+    pub(in crate::topology) fn set_stored_policy(&mut self, key: &str, value: Option<Bytes>) {
+        let mut changed = self.policies.stored.table.set(key, value);
+        changed.retain(|policy| !policy.targets.is_empty());
+
+        let next = self.policies.stored.sweeps.next.get_or_insert_default();
+        next.with_targets.extend(changed);
+    }
+
+    /// Puts the recovered policies in force. None applies before, because one that is recovered
+    /// early might apply where a later one outranks it.
+    pub fn finish_policy_recovery(&mut self, cx: &mut Context) {
+        self.policies.stored.is_recovered = true;
+        while self.is_sweeping() {
+            self.continue_sweep(cx);
+        }
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.policies.stored.sweeps.running.is_some() || self.policies.stored.sweeps.next.is_some()
+    }
+
+    /// Returns whether a timer of the service for definitions is for [`Topology::on_policy_timer`].
+    pub fn is_policy_timer(token: u64) -> bool {
+        matches!(token, SLICE_TIMER | HOLD_TIMER)
+    }
+
+    /// Runs the next slice of a sweep, or ends the hold on the catalog.
+    pub fn on_policy_timer(&mut self, cx: &mut Context, token: u64) {
+        if token == HOLD_TIMER {
+            return self.policies.stored.sweeps.release_hold(cx);
+        }
+
+        if self.is_sweeping() {
+            self.continue_sweep(cx);
+        }
+        if self.is_sweeping() {
+            schedule_slice(cx);
+        }
+    }
+
+    fn continue_sweep(&mut self, cx: &mut Context) {
+        let sweeps = &mut self.policies.stored.sweeps;
+        let (mut position, changes) = sweeps.running.take().unwrap_or_else(|| {
+            let changes = sweeps.next.take().unwrap_or_default();
+            (Position::Queues(Bound::Unbounded), changes)
+        });
+
+        let mut cost = 0;
+        while cost < SLICE_COST {
+            cost += VISIT_COST;
+            position = match position {
+                Position::Queues(after) => match self.next_queue(after) {
+                    Some(id) => {
+                        cost += self.visit_queue(cx, id, &changes);
+                        Position::Queues(Bound::Excluded(id))
+                    }
+                    None => Position::Exchanges(Bound::Unbounded),
+                },
+                Position::Exchanges(after) => {
+                    let mut rest = self
+                        .exchanges
+                        .all()
+                        .range::<Arc<str>>((after, Bound::Unbounded));
+                    let Some(name) = rest.next().map(|(name, _)| name.clone()) else {
+                        return report(cx, &changes);
+                    };
+                    cost += self.select_for_exchange(&name);
+                    Position::Exchanges(Bound::Excluded(name))
+                }
+            };
+        }
+        self.policies.stored.sweeps.running = Some((position, changes));
+    }
+
+    /// Updates a queue's settings and its role as a dead-letter queue. Returns the cost.
+    fn visit_queue(&mut self, cx: &mut Context, id: QueueId, changes: &Changes) -> usize {
+        let before = self.policies.stored.serials_of(id);
+        let mut cost = self.select_for_queue(id);
+        if self.policies.stored.serials_of(id) != before {
+            self.on_policies_changed(cx, id);
+            cost += REFRESH_COST;
+        }
+
+        if cx.owns(id)
+            && let Some(queue) = self.directory.by_id(id)
+        {
+            let name = queue.name.as_str();
+            let is_named = |policy: &Arc<StoredPolicy>| {
+                policy.has_shared_target(name) || policy.source_of(name).is_some()
+            };
+            if changes.with_targets.iter().any(is_named) {
+                self.update_dead_letter_role(cx, name);
+            }
+            cost += changes.with_targets.len();
+        }
+        cost
+    }
+}
+
+/// Asks for a slice of the sweep. Timers fire once per turn.
+fn schedule_slice(cx: &mut Context) {
+    cx.set_timer(Service::Definitions, SLICE_TIMER, Some(0));
+}
+
+/// Tells the registry that a sweep has ended.
+fn report(cx: &mut Context, changes: &Changes) {
+    // The sweep after recovery puts no change in force.
+    if changes.count > 0 {
+        cx.outbox.send(
+            REGISTRY,
+            DefinitionsMail::PoliciesInForce(changes.count).into(),
+        );
+    }
+}
