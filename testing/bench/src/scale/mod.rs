@@ -7,6 +7,7 @@ mod disk;
 mod keys;
 mod large;
 mod memory;
+mod policies;
 mod results;
 mod retention;
 mod returns;
@@ -44,6 +45,8 @@ enum Part {
     Keys,
     /// Memory, restart and trace with many retained messages and with a tenth of them; replay, also of artemis-embedded
     Retention,
+    /// Packhorse alone: the cost of a message with 1,000 policies, and the longest stall while one changes
+    Policies,
 }
 
 #[derive(Args)]
@@ -76,7 +79,7 @@ pub(crate) struct Options {
     /// MiB of consumed traffic in the disk cases of memory
     #[arg(long, default_value_t = 2560, value_parser = value_parser!(u32).range(320..=1 << 20))]
     traffic: u32,
-    /// Queues for B9 and keys; memory uses two sets of four times as many, up to 40,000 each
+    /// Queues for B9, keys and policies; memory uses two sets of four times as many, up to 40,000 each
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..=100_000))]
     queues: u32,
     /// Connections for B10 and memory
@@ -139,7 +142,13 @@ async fn measure(
     results: &mut Results,
 ) -> Result<()> {
     match part {
-        Part::Memory | Part::Backlog | Part::Returns | Part::Slow | Part::Large | Part::Keys
+        Part::Memory
+        | Part::Backlog
+        | Part::Returns
+        | Part::Slow
+        | Part::Large
+        | Part::Keys
+        | Part::Policies
             if system.is_peer() =>
         {
             Ok(())
@@ -153,6 +162,7 @@ async fn measure(
         Part::Slow => slow::run(options, results).await,
         Part::Large => large::run(options, results).await,
         Part::Retention => retention::run(options, system, results).await,
+        Part::Policies => policies::run(options, results).await,
         Part::Keys => keys::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
         Part::Returns => returns::run(options, results).await,
