@@ -63,6 +63,10 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     if tags.iter().any(|tag| *tag != ADMINISTRATOR) {
         fields["tags"] = json!(tags);
     }
+    if tags.contains(&"policymaker") && !tags.contains(&ADMINISTRATOR) {
+        let why = "as a policymaker, it can set policies only within its own permissions";
+        translator.omit(&what, why);
+    }
     if tags.contains(&"impersonator") {
         let why = "the tag impersonator has no effect, so user_id must be the sender's name";
         translator.omit(&what, why);
