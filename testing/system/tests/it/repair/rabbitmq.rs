@@ -32,12 +32,12 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
         "must be classic or quorum",
         "x-consistent-hash",
         "log\" is not imported",
-        "changed: 5",
+        "changed: 4",
     ] {
         assert!(report.contains(part), "{part} in {report}");
     }
     rig.run("definitions import definitions.toml");
-    assert_eq!(rig.run("definitions import old.json"), "7 unchanged\n");
+    assert_eq!(rig.run("definitions import old.json"), "8 unchanged\n");
     assert!(
         rig.run("queue explain vhost:shop.orders")
             .contains("with the key \"a.*\"")
