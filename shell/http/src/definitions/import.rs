@@ -293,7 +293,9 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 /// Applies the changes in phases.
 ///
 /// Policies come one at a time, by falling priority, so that none applies for a moment where a later
-/// one outranks it. Bridges and rules follow the queues, because they would create those with default settings. A
+/// one outranks it.
+///
+/// Bridges and rules follow the queues, because they would create those with default settings. A
 /// bridge would also empty those that are to be paused. Users come last, because the first one ends
 /// the rights of an anonymous caller.
 pub(super) async fn apply(
