@@ -30,7 +30,7 @@ mod rounds;
 pub(crate) use body::SharedBody;
 pub(crate) use draft::send_to_targets;
 pub(crate) use outcome::Outcome;
-pub(crate) use record::{annotate, overlay_of};
+pub(crate) use record::annotate;
 pub(crate) use reservations::{Reservation, Reservations, ReservedEntry, ReservedRound};
 pub(crate) use rounds::TopicCopy;
 pub use rounds::{LastRound, Rounds};

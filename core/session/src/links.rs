@@ -48,6 +48,7 @@ pub use packhorse_engine::topology::{
 pub use peer::PeerReport;
 pub(crate) use producer::Files;
 pub use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
+pub use qualified::is_wildcard_queue;
 pub(crate) use settle::UNCONVERTIBLE;
 pub use settle::{RETURN_SEEN, Settlement, Settling};
 pub use spool::{Spool, SpoolReader};

@@ -21,6 +21,17 @@ pub(crate) fn target(text: &str) -> Result<QueueName, String> {
     }
 }
 
+/// As [`target`], for a table, which may also name a topic.
+fn queue_or_topic(text: &str) -> Result<String, String> {
+    match Address::parse(text) {
+        Ok(Address::Topic(name)) if Pattern::of_topic(&name).has_wildcards() => {
+            Err("must not have wildcards".into())
+        }
+        Ok(Address::Topic(name)) if !name.is_temporary() => Ok(format!("topic://{name}")),
+        _ => target(text).map(|name| name.to_string()),
+    }
+}
+
 /// Parses the value of the key `address` in the file `text`. `place` turns an offset into an
 /// origin.
 pub(crate) fn parse(
@@ -112,7 +123,7 @@ fn parse_rules(
         };
 
         let value = match setting.kind {
-            SettingKind::Queue => target(&value).map(|name| name.to_string()),
+            SettingKind::Queue => queue_or_topic(&value),
             _ => parse_address_setting(setting, &value),
         };
         value
@@ -248,7 +259,7 @@ mod tests {
                 "must be a number from 1 to 1000",
             ),
             ("expiry = false", "must be a string"),
-            ("expiry = 'topic://t'", "must name a durable queue"),
+            ("expiry = 'topic://t.#'", "must not have wildcards"),
             ("ttl = 1\nttl_ms = 2", "already sets it"),
         ] {
             let actual = read(lines).unwrap_err();

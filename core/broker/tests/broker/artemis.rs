@@ -10,6 +10,7 @@ mod connections;
 mod consuming;
 mod duplicate_ids;
 mod failover;
+mod letter_topics;
 mod messages;
 mod permissions;
 mod producing;

@@ -1,7 +1,7 @@
 //! Messages for the agent, which runs schedules, answers requests and distributes advisories on the
 //! registry.
 
-use super::{Body, Caller, Declaration, LinkRef, Principal, QueueCounts, Receipt};
+use super::{Body, Caller, Declaration, LinkRef, Principal, QueueCounts};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -11,10 +11,13 @@ use packhorse_model::{
 use packhorse_queue::ConsumerId;
 use std::sync::Arc;
 
-/// A client's request for a queue on an address. One answer follows.
+/// A client's request for a queue on an address.
 #[derive(Clone, Debug)]
 pub struct NewAnycastQueue {
-    pub receipt: Receipt,
+    pub link: LinkRef,
+    /// The tag of the one answer. Without one, the link is opening, and goes on when the rule is in
+    /// force.
+    pub tag: Option<u64>,
     pub user: Principal,
     /// The address, which may have wildcards.
     pub address: QueueName,

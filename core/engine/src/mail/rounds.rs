@@ -6,7 +6,7 @@ use super::{
 use crate::error::Error;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, DuplicateId, Head, HeadFlags, Identity, QueueId, QueueKind, Sequence, ShardId,
+    Content, DuplicateId, Head, HeadFlags, Identity, Overlay, QueueId, QueueKind, Sequence, ShardId,
 };
 use std::sync::Arc;
 
@@ -90,8 +90,8 @@ pub(crate) enum CopySource {
     Topic {
         /// Whether a target's default delay and time to live apply.
         applies_defaults: bool,
-        /// The topic's name, for wildcard subscriptions.
-        annotations: Option<Bytes>,
+        /// The topic's name for wildcard subscriptions, or the history of a dead letter.
+        overlay: Option<Box<Overlay>>,
     },
     /// The message comes straight from its producer, so each target checks it.
     Producer(RoutedSend),
@@ -102,7 +102,7 @@ pub(crate) struct RoundCopy {
     pub(crate) to: QueueId,
     /// An index into [`RoundContents::messages`].
     pub(crate) message: u32,
-    /// The copy gets the annotations of its topic.
+    /// The copy gets the overlay of its [`CopySource::Topic`].
     pub(crate) is_annotated: bool,
 }
 

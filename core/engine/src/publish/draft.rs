@@ -5,8 +5,7 @@ use crate::mail::{
     RoundMessage,
 };
 use crate::outbox::Outbox;
-use bytes::Bytes;
-use packhorse_model::{Content, Head, QueueId, Resident, ShardId, SortedMap};
+use packhorse_model::{Content, Head, Overlay, QueueId, Resident, ShardId, SortedMap};
 use std::sync::Arc;
 
 /// Estimated memory of a copy, with its vote and its operation in the record.
@@ -93,24 +92,23 @@ impl Draft {
     }
 
     /// Adds a copy of the latest message. All annotated copies of a message must have the same
-    /// annotations.
+    /// overlay.
     #[inline]
-    pub(super) fn add_copy(&mut self, shard: ShardId, to: QueueId, annotations: Option<&Bytes>) {
+    pub(super) fn add_copy(&mut self, shard: ShardId, to: QueueId, overlay: Option<&Overlay>) {
         let index = self.messages.len() - 1;
-        if let Some(annotations) = annotations
+        if let Some(overlay) = overlay
             && let CopySource::Topic {
-                annotations: shared,
-                ..
+                overlay: shared, ..
             } = &mut self.messages[index].source
         {
-            shared.get_or_insert_with(|| annotations.clone());
+            shared.get_or_insert_with(|| Box::new(overlay.clone()));
         }
 
         self.copies += 1;
         self.by_shard.entry(shard).or_default().push(RoundCopy {
             to,
             message: index as u32,
-            is_annotated: annotations.is_some(),
+            is_annotated: overlay.is_some(),
         });
     }
 

@@ -8,7 +8,6 @@ use super::Outcome;
 use super::draft::Offered;
 use crate::context::Context;
 use crate::mail::{CopySource, Payload, Position, RoundId, RoundMail, RoutedSend, Vote};
-use bytes::Bytes;
 use packhorse_model::{EntryKey, Head, Overlay, QueueId, ShardId, SortedMap};
 use packhorse_store::{Op, Stored, Ticket};
 
@@ -110,7 +109,7 @@ impl Placeholders {
         queue: QueueId,
         head: Head,
         content: Stored,
-        annotations: Option<&Bytes>,
+        overlay: Option<&Overlay>,
     ) {
         let batch = cx.storage.batch();
         let index = batch.ops().len();
@@ -122,9 +121,9 @@ impl Placeholders {
             volatile: !head.persistent(),
         });
         if head.persistent()
-            && let Some(annotations) = annotations
+            && let Some(overlay) = overlay
         {
-            batch.push(annotate(EntryKey { queue, sequence: 0 }, annotations));
+            batch.push(annotate(EntryKey { queue, sequence: 0 }, overlay));
         }
 
         let shard = cx.outbox.owner(queue);
@@ -173,25 +172,17 @@ impl Placeholders {
     }
 }
 
-/// Returns the overlay that gives a copy the annotations of its topic.
-pub(crate) fn overlay_of(annotations: &Bytes) -> Box<Overlay> {
-    Box::new(Overlay {
-        annotations: annotations.clone(),
-        dead_letter: None,
-    })
-}
-
-/// Returns the operation that stores the annotations of a new copy.
-pub(crate) fn annotate(entry: EntryKey, annotations: &Bytes) -> Op {
+/// Returns the operation that stores the overlay of a new copy.
+pub(crate) fn annotate(entry: EntryKey, overlay: &Overlay) -> Op {
     Op::Redeliver {
         entry,
         deliveries: 0,
         attempts: 0,
-        overlay: Some(overlay_of(annotations)),
+        overlay: Some(Box::new(overlay.clone())),
     }
 }
 
-/// Completes the placeholder at the start of `ops`, and the annotations that may follow it.
+/// Completes the placeholder at the start of `ops`, and the overlay that may follow it.
 fn fill_in(ops: &mut [Op], position: Position) {
     let [
         Op::Enqueue {

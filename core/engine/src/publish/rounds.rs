@@ -9,8 +9,7 @@ use super::refusing::RefusingTargets;
 use super::{SharedBody, is_recorded};
 use crate::context::Context;
 use crate::mail::{Body, CopySource, Due, Payload, RoundId, RoutedSend, Vote};
-use bytes::Bytes;
-use packhorse_model::{DuplicateId, Head, QueueId, ShardId, SortedMap, SortedSet};
+use packhorse_model::{DuplicateId, Head, Overlay, QueueId, ShardId, SortedMap, SortedSet};
 use std::collections::VecDeque;
 
 /// Memory of the topics' unanswered rounds above which no further message fans out.
@@ -30,7 +29,7 @@ pub(crate) struct TopicCopy<'a> {
     pub(crate) payload: &'a Payload<'a>,
     /// Whether the target's default delay and time to live apply.
     pub(crate) applies_defaults: bool,
-    pub(crate) annotations: Option<&'a Bytes>,
+    pub(crate) overlay: Option<&'a Overlay>,
 }
 
 #[derive(Debug)]
@@ -107,17 +106,17 @@ impl Rounds {
             *last_serial = Some(copy.serial);
             let source = CopySource::Topic {
                 applies_defaults: copy.applies_defaults,
-                annotations: None,
+                overlay: None,
             };
             draft.add_message(copy.head, copy.payload, source);
         }
-        draft.add_copy(cx.outbox.owner(copy.to), copy.to, copy.annotations);
+        draft.add_copy(cx.outbox.owner(copy.to), copy.to, copy.overlay);
 
         let head = copy.head.for_queue(copy.to);
         if is_recorded(&head, copy.payload) {
             let (_, stored) = body.keep(&mut cx.storage, copy.payload, true);
             let content = stored.expect("the body is in the batch");
-            placeholders.add(cx, draft.id(), copy.to, head, content, copy.annotations);
+            placeholders.add(cx, draft.id(), copy.to, head, content, copy.overlay);
         }
     }
 

@@ -9,10 +9,9 @@ use crate::context::Context;
 use crate::mail::{
     Answer, Completion, CopyVerdict, Message, Payload, Receipt, RoundMail, RoutedSend,
 };
-use crate::publish::{LastRound, Outcome, SharedBody, annotate, overlay_of, send_to_targets};
+use crate::publish::{LastRound, Outcome, SharedBody, annotate, send_to_targets};
 use crate::topology::Route;
-use bytes::Bytes;
-use packhorse_model::{EntryKey, Head, Identity, QueueId, QueueKind};
+use packhorse_model::{EntryKey, Head, Identity, Overlay, QueueId, QueueKind};
 use packhorse_queue::{Enqueue, Input};
 
 /// A queue of this shard that has checked its copy.
@@ -236,14 +235,14 @@ pub(super) fn enqueue_copy(
     head: Head,
     payload: &Payload<'_>,
     body: &mut SharedBody,
-    annotations: Option<&Bytes>,
+    overlay: Option<&Overlay>,
 ) {
     let (content, stored) = body.keep(&mut cx.storage, payload, head.persistent());
     let input = Input::Enqueue(Enqueue {
         head,
         content,
         stored,
-        overlay: annotations.map(overlay_of),
+        overlay: overlay.cloned().map(Box::new),
     });
     let entered = driver.apply(cx, slot, input);
 
@@ -256,9 +255,9 @@ pub(super) fn enqueue_copy(
     if stored.is_none() {
         cx.storage.register_volatile(content, head.level(), key());
     } else if head.persistent()
-        && let Some(annotations) = annotations
+        && let Some(overlay) = overlay
     {
-        cx.storage.batch().push(annotate(key(), annotations));
+        cx.storage.batch().push(annotate(key(), overlay));
     }
 }
 

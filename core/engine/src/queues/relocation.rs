@@ -4,8 +4,10 @@
 //! 2. The source writes one record for both queues.
 //! 3. When the record is durable, the target releases the entry to its consumers.
 
+mod letter_topics;
 mod promotion;
 
+use self::letter_topics::TopicTarget;
 use self::promotion::Promotion;
 use super::driver::Driver;
 use super::operator::Operator;
@@ -343,14 +345,23 @@ impl Driver {
                 .get(&command)
                 .map(|progress| progress.to),
             None => {
-                let name = &*topology.dead_letter_target(cx, from.queue, reason_of(relocation));
+                let reason = reason_of(relocation);
+                let mut name = &*topology.dead_letter_target(cx, from.queue, reason);
+                let mut topic = None;
+                match letter_topics::find(cx, topology, from.queue, name, reason) {
+                    Some(TopicTarget::Topic(id)) => topic = Some(id),
+                    Some(TopicTarget::Fallback(queue)) => name = queue,
+                    None => {}
+                }
+
                 if name == REROUTING_QUEUE
                     && let Some(slot) = self.slots.find(from.queue)
                 {
                     mark_route(cx, topology, &mut self.slots[slot], relocation);
                 }
 
-                let target = topology.directory().by_name(name).map(|queue| queue.id);
+                let queue = topology.directory().by_name(name).map(|queue| queue.id);
+                let target = topic.or(queue);
                 if target.is_none()
                     && let Ok(name) = QueueName::new(name)
                 {

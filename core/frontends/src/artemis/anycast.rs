@@ -9,19 +9,13 @@ use packhorse_artemis::Filter;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::NewAnycastQueue;
 use packhorse_model::QueueName;
-use packhorse_session::links::Broker;
+use packhorse_session::links::{Broker, is_wildcard_queue};
 use packhorse_session::session::clip;
 
 pub(super) fn has_wildcards(address: &str) -> bool {
     address
         .split('.')
         .any(|segment| matches!(segment, "*" | "#"))
-}
-
-/// Returns whether a queue is meant to get the messages of all queues that match its name. The
-/// wildcards of a virtual topic's queue select topics instead.
-pub(super) fn is_wildcard_queue(name: &str) -> bool {
-    has_wildcards(name) && !name.contains(".VirtualTopic.")
 }
 
 /// Returns whether an anycast rule has put `queue` on `address`.
@@ -63,7 +57,8 @@ pub(super) fn create_queue(
 
     let selector = parse_selector(&new.filter)?;
     broker.create_anycast_queue(NewAnycastQueue {
-        receipt: replies.receipt(),
+        link: replies.receipt().link,
+        tag: Some(replies.receipt().tag),
         user,
         address: QueueName::new(&new.address).map_err(Error::from)?,
         queue: QueueName::new(&new.name).map_err(Error::from)?,

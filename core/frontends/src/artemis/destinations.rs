@@ -3,7 +3,7 @@
 //! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared
 //! subscription.
 
-use super::anycast::{self, has_wildcards, is_wildcard_queue, lacks_own_queue};
+use super::anycast::{self, has_wildcards, lacks_own_queue};
 use super::named_temporaries::NamedTemporaries;
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait};
@@ -18,7 +18,9 @@ use packhorse_engine::options::Unprefixed;
 use packhorse_model::{Outcome, QueueName, SortedMap, Temporary};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
-use packhorse_session::links::{Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec};
+use packhorse_session::links::{
+    Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec, is_wildcard_queue,
+};
 use packhorse_session::session::{Link, clip};
 use std::sync::Arc;
 
@@ -191,7 +193,7 @@ impl Source {
         self
     }
 
-    /// Refuses a queue with wildcards in its name that another protocol has created. Its consumer
+    /// Refuses a queue with wildcards in its name that has no anycast rule. Its consumer
     /// would wait in vain for the messages of the matching queues.
     pub(super) fn check_wildcards(&self, broker: &Broker<'_>) -> Result<(), Stop> {
         if self.is_subscription()

@@ -110,7 +110,7 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Creates a queue on an address. One answer follows.
+    /// Asks the agent to create a queue on an address.
     pub fn create_anycast_queue(&mut self, request: NewAnycastQueue) {
         let mail = AgentMail::CreateAnycastQueue(Box::new(request));
         self.cx.outbox.send(REGISTRY, mail.into());

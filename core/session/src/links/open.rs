@@ -4,7 +4,7 @@
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or
 //! `Answer::Ended`.
 
-use super::qualified::NamedSubscription;
+use super::qualified::{NamedSubscription, is_wildcard_queue};
 use super::relay::Addressee;
 use super::{
     AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec,
@@ -14,7 +14,8 @@ use packhorse_access::Right;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName,
-    LinkRef, LinkRole, Numbering, OpenStep, Principal, REGISTRY, Request, Subscription,
+    LinkRef, LinkRole, NewAnycastQueue, Numbering, OpenStep, Principal, REGISTRY, Request,
+    Subscription,
 };
 use packhorse_engine::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_model::{Address, Outcome, Pattern, ProducerId, QueueId, Temporary, is_system_queue};
@@ -561,6 +562,25 @@ impl Broker<'_> {
             self.addresses().check_auto_create(user, address)?;
             if !spec.is_producer() && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));
+            }
+
+            // A new wildcard queue first needs the rule that gives it its messages.
+            if let (Address::Queue(name), LinkSpec::Consumer(spec)) = (address, spec)
+                && !spec.subscription.bridges
+                && is_wildcard_queue(name.as_str())
+                && self.addresses().anycast_queue(name.as_str()).is_none()
+            {
+                let request = NewAnycastQueue {
+                    link,
+                    tag: None,
+                    user: user.clone(),
+                    address: name.clone(),
+                    queue: name.clone(),
+                    selector: None,
+                    has_rule: false,
+                };
+                self.create_anycast_queue(request);
+                return Ok(());
             }
 
             let user = user.clone();

@@ -19,6 +19,12 @@ pub(super) struct NamedSubscription {
     queue: Option<QueueId>,
 }
 
+/// Returns whether a queue is meant to get the messages of all queues that match its name. The
+/// wildcards of a virtual topic's queue select topics instead.
+pub fn is_wildcard_queue(name: &str) -> bool {
+    name.split('.').any(|segment| matches!(segment, "*" | "#")) && !name.contains(".VirtualTopic.")
+}
+
 /// Returns an address without `queue://` or `topic://`, and whether its scheme was the latter.
 fn split_scheme(text: &str) -> (&str, Option<bool>) {
     if let Some(name) = text.strip_prefix("queue://") {

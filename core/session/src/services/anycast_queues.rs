@@ -5,17 +5,26 @@ use packhorse_access::Right;
 use packhorse_catalog::{Command, Kind};
 use packhorse_engine::command::ForwardingRule;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{AgentMail, Body, LinksMail, NewAnycastQueue, REGISTRY, Receipt};
+use packhorse_engine::mail::{
+    AgentMail, Answer, Body, LinkRef, LinksMail, NewAnycastQueue, OpenStep, REGISTRY, Receipt,
+};
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::{Outcomes, RouteChange, Rule, Waiter, command_in_host};
 use packhorse_model::{Address, Host, Pattern, QueueKind};
 
 /// Takes the next step of a request. The request returns here once its rule is in force.
 pub(super) fn create(broker: &mut Broker<'_>, request: Box<NewAnycastQueue>) {
-    let receipt = request.receipt;
+    let NewAnycastQueue { link, tag, .. } = *request;
     if request.has_rule {
+        let Some(tag) = tag else {
+            return broker
+                .cx
+                .outbox
+                .send(link.shard, OpenStep::Resolve.of(link));
+        };
+
         let address = Address::Queue(request.queue);
-        let waiter = Waiter::Receipt(receipt);
+        let waiter = Waiter::Receipt(Receipt { link, tag });
         return broker
             .topology
             .require_address(broker.cx, &request.user, address, waiter);
@@ -26,7 +35,7 @@ pub(super) fn create(broker: &mut Broker<'_>, request: Box<NewAnycastQueue>) {
 
     let command = match check(broker, &request).and_then(|()| add_rules(broker, &request)) {
         Ok(command) => command,
-        Err(error) => return refusal(receipt, error).send(&mut broker.cx.outbox),
+        Err(error) => return refusal(link, tag, error).send(&mut broker.cx.outbox),
     };
 
     let mut next = request.clone();
@@ -34,7 +43,7 @@ pub(super) fn create(broker: &mut Broker<'_>, request: Box<NewAnycastQueue>) {
     let outcomes = Outcomes {
         done: Due::mail(REGISTRY, mail(next)),
         retry: mail(request),
-        fail: move |error| refusal(receipt, error),
+        fail: move |error| refusal(link, tag, error),
     };
     RouteChange::Command(command).submit(broker.cx, broker.topology, outcomes);
 }
@@ -43,12 +52,15 @@ fn mail(request: Box<NewAnycastQueue>) -> Body {
     AgentMail::CreateAnycastQueue(request).into()
 }
 
-fn refusal(receipt: Receipt, error: Error) -> Due {
-    let answer = LinksMail::Answer {
-        to: receipt.link,
-        answer: receipt.refusal(error),
+fn refusal(link: LinkRef, tag: Option<u64>, error: Error) -> Due {
+    let answer = match tag {
+        Some(tag) => Receipt { link, tag }.refusal(error),
+        None => Answer::Ended(error),
     };
-    Due::mail(receipt.link.shard, Body::Links(answer))
+    Due::mail(
+        link.shard,
+        Body::Links(LinksMail::Answer { to: link, answer }),
+    )
 }
 
 /// Checks that the user may take the messages of the address, and may create the queue.
@@ -69,7 +81,7 @@ fn check(broker: &Broker<'_>, request: &NewAnycastQueue) -> Result<(), Error> {
     broker
         .cx
         .authorize(user, Right::Receive, address.as_str())?;
-    addresses.check_not_exclusive(request.receipt.link, address.as_str())?;
+    addresses.check_not_exclusive(request.link, address.as_str())?;
     addresses.check_new_destination(user, &Address::Queue(queue.clone()))?;
 
     // The rule exists if an equal request has come first. A queue that only stands for its address

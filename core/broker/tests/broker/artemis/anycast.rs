@@ -251,6 +251,15 @@ fn a_wildcard_queue_gets_a_copy_of_each_matching_message() {
 }
 
 #[test]
+fn an_amqp_consumer_creates_a_wildcard_queue() {
+    each(|world| {
+        assert_eq!(world.take("orders.#"), []);
+        world.fill("orders.eu", [1]);
+        assert_eq!(world.take("orders.#"), [(1, 0)]);
+    });
+}
+
+#[test]
 fn a_queue_that_only_has_wildcards_in_its_name_is_refused() {
     each(|world| {
         world.fill("orders.*", [1]);

@@ -55,6 +55,23 @@ fn an_amqp_consumer_reads_a_subscription_by_name_and_does_not_end_it() {
 }
 
 #[test]
+fn a_stomp_client_names_a_subscription_and_does_not_end_it() {
+    each(|world| {
+        let mut core = subscribe_twice(world);
+        for destination in ["t::s", "/topic/t::s", "/queue/t::s"] {
+            let stomp = world.stomp("");
+            stomp.expect(world, &format!("SEND destination:{destination}|1"), "");
+            let subscribe = format!("SUBSCRIBE id:0 destination:{destination}");
+            stomp.expect(world, &subscribe, "1");
+            stomp.expect(world, "UNSUBSCRIBE id:0", "");
+        }
+
+        core.fill(world, "topic://t", [2]);
+        assert_eq!([peek(world, "s"), peek(world, "other")], ["2", "2"]);
+    });
+}
+
+#[test]
 fn a_topic_consumer_creates_the_subscription_that_it_names() {
     each(|world| {
         assert_eq!(NAMED.take(world, "app"), [0; 0]);

@@ -171,15 +171,10 @@ fn a_subscriber_needs_the_right_to_receive_from_all_that_it_names() {
 }
 
 #[test]
-fn no_link_attaches_to_the_queue_of_a_subscription() {
+fn links_attach_to_the_queue_of_a_durable_subscription() {
     each(|world| {
-        GLOBAL.take(world, "a");
-        let c = world.client("c");
-        for link in [
-            world[c].sender("t::s"),
-            world[c].receiver("queue://t::s", 0),
-        ] {
-            assert_eq!(state(world, c, link), "amqp:invalid-field");
-        }
+        DURABLE.take(world, "a");
+        world.fill("t::a/s", [1]);
+        assert_eq!(world.take("queue://t::a/s"), [(1, 0)]);
     });
 }

@@ -6,11 +6,10 @@ use crate::mail::{
     Answer, CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId,
     RoutedSend, Vote,
 };
-use crate::publish::{Reservation, ReservedEntry, ReservedRound, is_recorded, overlay_of};
+use crate::publish::{Reservation, ReservedEntry, ReservedRound, is_recorded};
 use crate::queues::driver::Driver;
 use crate::queues::publish::Publisher;
-use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Identity, QueueKind, Resident};
+use packhorse_model::{Content, EntryKey, Head, Identity, Overlay, QueueKind, Resident};
 use packhorse_queue::{Enqueue, Input};
 
 /// Takes in the copies of an offer, and prepares the votes on them.
@@ -30,14 +29,14 @@ pub(super) fn reserve(publisher: &mut Publisher<'_>, cx: &mut Context, offer: Of
             CopySource::Producer(send) => intake.take_routed(copy, send),
             CopySource::Topic {
                 applies_defaults,
-                annotations,
+                overlay,
             } => {
-                let annotations = if copy.is_annotated {
-                    annotations.as_ref()
+                let overlay = if copy.is_annotated {
+                    overlay.as_deref()
                 } else {
                     None
                 };
-                intake.take_from_topic(copy, *applies_defaults, annotations);
+                intake.take_from_topic(copy, *applies_defaults, overlay);
             }
         }
     }
@@ -106,7 +105,7 @@ impl Intake<'_, '_> {
         &mut self,
         copy: &RoundCopy,
         applies_defaults: bool,
-        annotations: Option<&Bytes>,
+        overlay: Option<&Overlay>,
     ) {
         let offered = &self.contents.messages[copy.message as usize];
         let mut head = offered.head.for_queue(copy.to);
@@ -126,7 +125,7 @@ impl Intake<'_, '_> {
             .on_copy_received(slot, offered.content.length());
 
         if is_recorded {
-            return self.reserve_position(slot, copy, head, CopyVerdict::Accepted, annotations);
+            return self.reserve_position(slot, copy, head, CopyVerdict::Accepted, overlay);
         }
 
         let content = self.cache_body(copy.message, &head);
@@ -134,7 +133,7 @@ impl Intake<'_, '_> {
             head,
             content,
             stored: None,
-            overlay: annotations.map(overlay_of),
+            overlay: overlay.cloned().map(Box::new),
         });
         let key = self.add_entry(slot, copy, input);
         self.cx
@@ -148,7 +147,7 @@ impl Intake<'_, '_> {
         copy: &RoundCopy,
         head: Head,
         verdict: CopyVerdict,
-        annotations: Option<&Bytes>,
+        overlay: Option<&Overlay>,
     ) {
         let offered = &self.contents.messages[copy.message as usize];
         let is_recorded = is_recorded(&head, &self.contents.payload(offered));
@@ -161,7 +160,7 @@ impl Intake<'_, '_> {
             head,
             content,
             stored: is_recorded,
-            overlay: annotations.map(overlay_of),
+            overlay: overlay.cloned().map(Box::new),
         };
         let key = self.add_entry(slot, copy, input);
         let sequence = key.sequence;

@@ -97,12 +97,17 @@ impl TopicsMut<'_> {
         }
 
         let publisher = self.source_mut(slot).publishers.of(sequence);
+        let overlay = self.driver.slots[slot].overlay(head.level(), sequence);
+        let letter = overlay
+            .filter(|overlay| overlay.dead_letter.is_some())
+            .cloned();
         let publication = Publication {
             head,
             payload: &payload,
             prefix: &prefix,
             publisher,
             sequence,
+            letter: letter.as_ref(),
         };
         self.fan_out(cx, slot, &publication, &mut SharedBody::default());
 

@@ -9,7 +9,7 @@ use crate::publish::{SharedBody, TopicCopy};
 use crate::queues::copies::{enqueue_copy, remember_identity};
 use packhorse_content::{Location, MessageFields, topic_annotation};
 use packhorse_lane::wire::Audience;
-use packhorse_model::{EntryKey, Head, Sequence};
+use packhorse_model::{EntryKey, Head, Overlay, Sequence};
 use std::cell::LazyCell;
 
 /// Maximum pairs of a message and a target per turn. Further messages wait in their topic's queue.
@@ -23,6 +23,8 @@ pub(super) struct Publication<'a> {
     pub(super) prefix: &'a [u8],
     pub(super) publisher: ClientKey,
     pub(super) sequence: Sequence,
+    /// The history of a dead letter, which its copies keep.
+    pub(super) letter: Option<&'a Overlay>,
 }
 
 impl Source {
@@ -77,6 +79,7 @@ impl TopicsMut<'_> {
             prefix: &[],
             publisher: message.publisher,
             sequence,
+            letter: None,
         };
         self.fan_out(cx, slot, &publication, body);
         remember_identity(cx, self.driver, slot, message);
@@ -167,6 +170,7 @@ impl TopicsMut<'_> {
             prefix,
             publisher,
             sequence,
+            letter,
         } = *message;
 
         let start = payload.bytes().unwrap_or(prefix);
@@ -180,9 +184,17 @@ impl TopicsMut<'_> {
             queue: &topic,
             wall_offset_ms: cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()),
         };
-        let fields =
-            LazyCell::new(|| MessageFields::new(&head, start, payload.length()).at(location));
-        let annotation = LazyCell::new(|| topic_annotation(&head, start, &topic));
+        let fields = LazyCell::new(|| {
+            MessageFields::new(&head, start, payload.length())
+                .with_history(0, letter)
+                .at(location)
+        });
+        let topic_overlay = LazyCell::new(|| {
+            topic_annotation(&head, start, &topic).map(|annotations| Overlay {
+                annotations,
+                dead_letter: None,
+            })
+        });
 
         let takes = |target: &Target| {
             let selectors = &target.selectors;
@@ -193,17 +205,17 @@ impl TopicsMut<'_> {
         };
 
         // The targets' default delay and TTL apply only to local publishes. A forwarded message has
-        // already waited out its delay at the publisher's broker.
-        let applies_defaults = source.is_topic();
+        // already waited out its delay at the publisher's broker, and a dead letter must not expire.
+        let applies_defaults = source.is_topic() && letter.is_none();
         let mut is_routed = false;
         self.topics.serial += 1;
 
         for (&id, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
             is_routed = true;
-            let annotations = if target.is_annotated {
-                annotation.as_ref()
+            let overlay = if target.is_annotated && letter.is_none() {
+                topic_overlay.as_ref()
             } else {
-                None
+                letter
             };
 
             match target.place {
@@ -212,7 +224,7 @@ impl TopicsMut<'_> {
                     if applies_defaults {
                         self.driver.slots[to].apply_default_times(&mut head);
                     }
-                    enqueue_copy(cx, self.driver, to, head, payload, body, annotations);
+                    enqueue_copy(cx, self.driver, to, head, payload, body, overlay);
                 }
                 Place::Remote(mirror) => {
                     let copy = TopicCopy {
@@ -221,7 +233,7 @@ impl TopicsMut<'_> {
                         head,
                         payload,
                         applies_defaults,
-                        annotations,
+                        overlay,
                     };
                     self.topics.mirrors.on_copy_sent(mirror, payload.length());
                     self.driver.rounds.add_topic_copy(cx, &copy, body);

@@ -154,6 +154,7 @@ impl TopicsMut<'_> {
             prefix: &[],
             publisher,
             sequence: Sequence::MIN,
+            letter: None,
         };
         self.copy_to_targets(cx, slot, &source, &message, &mut SharedBody::default());
     }
