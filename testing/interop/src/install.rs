@@ -94,6 +94,13 @@ pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
     )
 }
 
+/// Prepares the programs that use Artemis's resource adapter.
+pub(crate) fn artemis(cache: &Path) -> Result<Recipe, String> {
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/java/artemis");
+    let downloads = cache.join("java");
+    java(&from, "src", "Main", &downloads.join("artemis"), &downloads)
+}
+
 /// Prepares the differential tests' program for AMQP 0-9-1.
 pub(crate) fn differential_pika(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
     require_tools(Kind::Proton)?;

@@ -171,6 +171,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         if kinds.contains(&Kind::QpidJms) {
             install::openwire(&cache, &sources)
                 .map_err(|missing| describe(Kind::QpidJms, missing))?;
+            install::artemis(&cache)?;
         }
         return Ok(true);
     }

@@ -1,5 +1,6 @@
 //! Checks with the stock ActiveMQ, Artemis and RabbitMQ clients, each on fresh brokers. Their Java side is in `clients/java/openwire`.
 
+mod artemis;
 mod codec;
 mod rabbitmq;
 mod spring_xa;
@@ -46,6 +47,8 @@ pub(crate) const CHECKS: &[Check] = &[
     ("core-starter", Size::Sample, |rig| {
         rig.on_fresh_broker(&["core-spring"]).map(Some)
     }),
+    ("core-beans", Size::Sample, artemis::beans),
+    ("core-addresses", Size::Sample, artemis::addresses),
     ("rabbitmq-spring", Size::Sample, |rig| {
         rig.on_fresh_broker(&["spring-amqp"]).map(Some)
     }),
@@ -137,21 +140,25 @@ impl Rig<'_> {
 
     /// Runs `Checks.java` against a broker, and returns its output.
     fn java(&self, broker: &Broker, arguments: &[&str]) -> Result<String> {
-        let mut java = self.java.clone();
-        for protocol in ["openwire", "amqp", "stomp"] {
-            java.environment.push((
-                protocol.to_uppercase(),
-                broker.listener(protocol)?.to_string(),
-            ));
-        }
-        Ok(Jvm::start(&java, arguments)?
-            .finish()
-            .map_err(|error| format!("{error}\n{}", broker.log_tail()))?)
+        run_java(self.java.clone(), broker, arguments)
     }
 
     fn on_fresh_broker(&self, arguments: &[&str]) -> Result<String> {
         self.java(&self.broker(&[])?, arguments)
     }
+}
+
+/// Runs a Java program with the broker's addresses in its environment, and returns its output.
+fn run_java(mut java: Recipe, broker: &Broker, arguments: &[&str]) -> Result<String> {
+    for protocol in ["openwire", "amqp", "stomp"] {
+        java.environment.push((
+            protocol.to_uppercase(),
+            broker.listener(protocol)?.to_string(),
+        ));
+    }
+    Ok(Jvm::start(&java, arguments)?
+        .finish()
+        .map_err(|error| format!("{error}\n{}", broker.log_tail()))?)
 }
 
 /// Each connection of this check reaches the next of three nodes.

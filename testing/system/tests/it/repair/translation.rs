@@ -110,6 +110,35 @@ fn artemis_patterns_get_no_stricter_limits_than_in_artemis() {
 }
 
 #[test]
+fn overlapping_artemis_patterns_keep_their_precedence() {
+    let rig = imported(
+        r##"<core><address-settings>
+        <address-setting match="#"><address-full-policy>FAIL</address-full-policy><max-size-messages>5</max-size-messages></address-setting>
+        <address-setting match="bulk.#"><address-full-policy>PAGE</address-full-policy></address-setting>
+        <address-setting match="*.eu"><max-delivery-attempts>2</max-delivery-attempts></address-setting>
+        <address-setting match="bulk.late.#"><max-delivery-attempts>3</max-delivery-attempts></address-setting>
+        <address-setting match="*.*.eu"><max-delivery-attempts>4</max-delivery-attempts></address-setting>
+        <address-setting match="*.small"><max-size-messages>1</max-size-messages></address-setting>
+        </address-settings><addresses>
+        <address name="bulk.in"><anycast><queue name="intake.eu"/></anycast></address></addresses></core>"##,
+    );
+    assert_settings(
+        &rig,
+        json!([
+            ["bulk.eu", "max_messages", null],
+            ["bulk.eu", "max_deliveries", 2],
+            ["other.eu", "max_messages", 5],
+            ["bulk.late.eu", "max_deliveries", 4],
+            ["bulk.late.us", "max_deliveries", 3],
+            ["bulk.small", "max_messages", null],
+            ["other.small", "max_messages", 1],
+            ["intake.eu", "max_messages", null],
+            ["intake.eu", "max_deliveries", 10],
+        ]),
+    );
+}
+
+#[test]
 fn a_policy_applies_only_where_rabbitmq_applies_it() {
     let policy = |pattern, priority, definition| json!({ "name": pattern, "pattern": pattern, "priority": priority, "definition": definition });
     let quorum = |name| json!({ "name": name, "arguments": { "x-queue-type": "quorum" } });
