@@ -43,7 +43,8 @@ pub use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub use options::AddressOptions;
 pub use packhorse_engine::mail::XaMode;
 pub use packhorse_engine::topology::{
-    ServiceName, arguments, check_not_service, exchange_address, located, virtual_topic_of,
+    ServiceName, arguments, check_new_name, check_not_service, exchange_address, located,
+    virtual_topic_of,
 };
 pub use peer::PeerReport;
 pub(crate) use producer::Files;

@@ -106,6 +106,15 @@ impl Executor<'_> {
         if right != Right::Send {
             self.topology.check_exclusive_user(self.cx, user, name)?;
         }
+
+        // An anycast queue holds the messages of its address.
+        if matches!(right, Right::Receive | Right::Browse | Right::Manage)
+            && let Some(queue) = self.topology.forwarding().anycast_queue(name)
+        {
+            self.cx
+                .access
+                .authorize(user, right, queue.address.as_str())?;
+        }
         Ok(self.cx.access.authorize(user, right, name)?)
     }
 

@@ -92,8 +92,8 @@ impl Outgoing<'_> {
         // The consumer of a wildcard subscription or queue learns the message's own address.
         let Target { name, is_topic } = self.source;
         let is_wildcard = |segment| matches!(segment, "*" | "#");
-        let is_pattern =
-            name.contains(['*', '#', '>']) && (is_topic || name.split('.').any(is_wildcard));
+        let has_wildcard_sign = name.bytes().any(|byte| matches!(byte, b'*' | b'#' | b'>'));
+        let is_pattern = has_wildcard_sign && (is_topic || name.split('.').any(is_wildcard));
         let topic = if is_pattern {
             derived::annotated_topic(overlay).or_else(|| amqp10::destination(view))
         } else {

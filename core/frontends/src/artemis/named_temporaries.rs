@@ -8,9 +8,8 @@ use super::shared::{Shared, Wait};
 use packhorse_catalog::DeclaredQueue;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, QueueAction};
-use packhorse_engine::topology::check_new_name;
 use packhorse_model::{PolicyPatch, QueueName, SortedSet};
-use packhorse_session::links::Broker;
+use packhorse_session::links::{Broker, check_new_name};
 
 #[derive(Default)]
 pub(super) struct NamedTemporaries {

@@ -93,7 +93,9 @@ impl Addresses<'_> {
                 .access
                 .authorize_send(user, queue.as_str(), is_topic);
         }
-        self.cx.access.authorize(user, right, queue.as_str())
+
+        self.cx.access.authorize(user, right, queue.as_str())?;
+        self.check_right_on_address(user, right, queue)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::client::*;
 use crate::any_node::xa::clusters;
-use crate::permissions::users;
+use crate::permissions::{run_as, users};
 use crate::world::{World, each, each_with, number};
 use packhorse_artemis::property;
 use packhorse_broker::{Command, ForwardingRule, Reply, RoutingCommand, TopicCommand};
@@ -301,6 +301,31 @@ fn a_queue_on_an_address_needs_the_right_to_receive_from_that() {
         Core::connect_as(world, "reader")
             .create_queue(world, QueueSpec::anycast("orders.*"))
             .fails(DENIED, "orders.*");
+    });
+}
+
+#[test]
+fn a_queue_does_not_outlast_the_right_on_its_address() {
+    each(|world| {
+        world.set_users(users(&[("app", "job=all mine=all")]));
+        let mut core = Core::connect_as(world, "app");
+        core.create_queue(world, on("job", "mine")).ok();
+        core.consume(world, "mine");
+
+        world.set_users(users(&[("app", "mine=all other=all")]));
+        assert_eq!(core.events(world), "ended");
+
+        let spec = ConsumerSpec {
+            queue: "mine",
+            ..ConsumerSpec::default()
+        };
+        core.create_consumer(world, spec).fails(DENIED, "job");
+        let command = Command::QueueMove {
+            from: "mine".into(),
+            to: "other".into(),
+            limit: 1,
+        };
+        assert_eq!(run_as(world, "app", command), "forbidden");
     });
 }
 
