@@ -1,7 +1,7 @@
 //! Translates the `activemq.xml` of ActiveMQ Classic.
 
 use crate::output::{
-    Convert, Output, count, duration, factor, flag, integer, millis, size, table, text,
+    Convert, OWN_NAME, Output, count, duration, factor, flag, integer, millis, size, table, text,
 };
 use crate::reasons;
 use crate::source::{Element, Url};
@@ -310,16 +310,11 @@ fn policy(entry: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>)
             .get("queueSuffix")
             .map(|item| item.text)
             .unwrap_or_default();
-        let name = format!("{prefix}{pattern}{suffix}");
+        let is_one_queue = !pattern.contains(['*', '#', ',']);
+        let source = if is_one_queue { pattern } else { OWN_NAME };
 
-        if pattern.contains(['*', '#', ',']) {
-            strategy.omit(format!(
-                "a pattern has one dead-letter queue, so these queues use {DEAD_LETTERS}; set dead_letter for each"
-            ));
-        } else {
-            strategy.expect("useQueueForQueueMessages", "true");
-            dead_letters(strategy, pattern, name, out);
-        }
+        strategy.expect("useQueueForQueueMessages", "true");
+        dead_letters(strategy, pattern, format!("{prefix}{source}{suffix}"), out);
     }
 
     for strategy in element.all("deadLetterStrategy/sharedDeadLetterStrategy") {

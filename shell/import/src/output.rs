@@ -6,6 +6,9 @@ use packhorse_model::{MAX_DURATION_MS, Pattern, QueueName};
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
+/// In the name of a dead-letter or expiry queue, this stands for the name of the source queue.
+pub(crate) const OWN_NAME: &str = "{queue}";
+
 /// Converts the text of a value, or says what it must be.
 pub(crate) type Convert = fn(&str) -> Result<Value, &'static str>;
 

@@ -141,6 +141,21 @@ fn diverts_and_composites_become_forwarding_rules() {
 }
 
 #[test]
+fn each_queue_of_a_classic_pattern_keeps_its_own_dead_letter_queue() {
+    let translation = run(
+        r#"<broker><destinationPolicy><policyMap><policyEntries><policyEntry queue=">">
+        <deadLetterStrategy><individualDeadLetterStrategy queuePrefix="DLQ."/></deadLetterStrategy>
+        </policyEntry></policyEntries></policyMap></destinationPolicy></broker>"#,
+    )
+    .unwrap();
+
+    let configuration = translation.configuration.parse::<Table>().unwrap();
+    let target = &configuration["address"][0]["dead_letter"];
+    assert_eq!(target.as_str(), Some("DLQ.{queue}"));
+    assert_eq!(omitted(&translation), []);
+}
+
+#[test]
 fn a_classic_memory_limit_limits_only_a_queue_that_stays_in_memory() {
     let translation = run(r#"<broker><destinationPolicy><policyMap><policyEntries>
         <policyEntry queue="a.>" memoryLimit="1kb"><pendingQueuePolicy><vmQueueCursor/></pendingQueuePolicy></policyEntry>

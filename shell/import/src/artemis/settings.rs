@@ -5,7 +5,9 @@
 
 use super::layout::Layout;
 use super::overlaps::{self, covers, has_wildcards};
-use crate::output::{Convert, Output, count, duration, factor, flag, millis, size, table, text};
+use crate::output::{
+    Convert, OWN_NAME, Output, count, duration, factor, flag, millis, size, table, text,
+};
 use crate::reasons;
 use crate::source::{Element, Item};
 use packhorse_model::{AddressRule, Pattern, PolicyPatch};
@@ -32,6 +34,35 @@ const PLAIN: [(&str, &str, Convert); 7] = [
     ("auto-create-queues", "auto_create", flag),
     ("default-exclusive-queue", "exclusive", flag),
 ];
+
+/// The elements that say where dead letters or expired messages go.
+struct LetterElements {
+    key: &'static str,
+    address: &'static str,
+    /// The switch that gives each address a queue of its own, named with a prefix and a suffix.
+    per_address: &'static str,
+    prefix: &'static str,
+    default_prefix: &'static str,
+    suffix: &'static str,
+}
+
+const DEAD_LETTERS: LetterElements = LetterElements {
+    key: "dead_letter",
+    address: "dead-letter-address",
+    per_address: "auto-create-dead-letter-resources",
+    prefix: "dead-letter-queue-prefix",
+    default_prefix: "DLQ.",
+    suffix: "dead-letter-queue-suffix",
+};
+
+const EXPIRED: LetterElements = LetterElements {
+    key: "expiry",
+    address: "expiry-address",
+    per_address: "auto-create-expiry-resources",
+    prefix: "expiry-queue-prefix",
+    default_prefix: "EXP.",
+    suffix: "expiry-queue-suffix",
+};
 
 struct AddressSetting<'a> {
     pattern: String,
@@ -189,6 +220,11 @@ impl<'a> Translator<'a, '_> {
         let mut wanted = defaults(&values);
         wanted.retain(|key, _| inherited.contains_key(key));
         wanted.extend(values);
+        for key in [DEAD_LETTERS.key, EXPIRED.key] {
+            if let Some(Value::String(target)) = wanted.get_mut(key) {
+                *target = target.replace(OWN_NAME, address);
+            }
+        }
 
         for (key, value) in wanted {
             if inherited.get(&key) != Some(&value) {
@@ -214,8 +250,8 @@ impl<'a> Translator<'a, '_> {
             );
         }
 
-        values.extend(self.letter_target(hierarchy, "dead-letter-address", "dead_letter", out));
-        values.extend(self.letter_target(hierarchy, "expiry-address", "expiry", out));
+        values.extend(self.letter_target(hierarchy, &DEAD_LETTERS, out));
+        values.extend(self.letter_target(hierarchy, &EXPIRED, out));
         values.extend(last_value_key(hierarchy, out));
         values.extend(size_limits(hierarchy, out));
         values.extend(self.auto_delete(hierarchy));
@@ -226,14 +262,27 @@ impl<'a> Translator<'a, '_> {
     fn letter_target(
         &self,
         hierarchy: &Hierarchy<'_>,
-        name: &'static str,
-        key: &str,
+        names: &LetterElements,
         out: &Output<'_>,
     ) -> Option<(String, Value)> {
+        let prefix = hierarchy.get(names.prefix).map(|item| item.text);
+        let prefix = prefix.unwrap_or(names.default_prefix.into());
+        let suffix = hierarchy.get(names.suffix).map(|item| item.text);
+        let suffix = suffix.unwrap_or_default();
+        let is_per_address = hierarchy.is_true(names.per_address);
+
         hierarchy.0.iter().find_map(|element| {
-            let mut item = element.get(name)?;
-            item.text = self.layout.letter_target(&item);
-            out.setting("#", key, Some(item), text)
+            let mut item = element.get(names.address)?;
+            if is_per_address && !item.text.is_empty() {
+                item.text = format!("{prefix}{OWN_NAME}{suffix}");
+                item.omit(format!(
+                    "these messages go only to ordinary queues named {}; consume them without this address",
+                    item.text
+                ));
+            } else {
+                item.text = self.layout.letter_target(&item);
+            }
+            out.setting("#", names.key, Some(item), text)
         })
     }
 

@@ -84,6 +84,21 @@ fn a_dead_letter_address_leads_to_its_queue_or_its_topic() {
 }
 
 #[test]
+fn each_address_keeps_its_own_dead_letter_queue() {
+    let translation = run(r##"<core><address-settings><address-setting match="#">
+        <dead-letter-address>dead</dead-letter-address><dead-letter-queue-suffix>.old</dead-letter-queue-suffix>
+        <auto-create-dead-letter-resources>true</auto-create-dead-letter-resources></address-setting></address-settings>
+        <addresses><address name="job"><anycast><queue name="jobs"/></anycast></address></addresses></core>"##)
+    .unwrap();
+
+    let expected = toml! {
+        address = [{ "match" = "#", dead_letter = "DLQ.{queue}.old" }, { "match" = "jobs", dead_letter = "DLQ.job.old" }]
+    };
+    assert_eq!(parse(&translation.configuration), expected);
+    assert_eq!(omitted(&translation), [(2, "<dead-letter-address>")]);
+}
+
+#[test]
 fn the_prefixes_of_all_acceptors_are_joined() {
     let translation = run(r#"<core><acceptors>
         <acceptor>tcp://127.0.0.1:1?protocols=CORE;anycastPrefix=jms.queue.,q.;multicastPrefix=/topic/</acceptor>
