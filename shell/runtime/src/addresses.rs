@@ -27,6 +27,9 @@ fn queue_or_topic(text: &str) -> Result<String, String> {
         Ok(Address::Topic(name)) if Pattern::of_topic(&name).has_wildcards() => {
             Err("must not have wildcards".into())
         }
+        Ok(Address::Topic(name)) if name.as_str().contains("{queue}") => {
+            Err("must name one topic, without {queue}".into())
+        }
         Ok(Address::Topic(name)) if !name.is_temporary() => Ok(format!("topic://{name}")),
         _ => target(text).map(|name| name.to_string()),
     }
@@ -260,6 +263,7 @@ mod tests {
             ),
             ("expiry = false", "must be a string"),
             ("expiry = 'topic://t.#'", "must not have wildcards"),
+            ("expiry = 'topic://{queue}'", "must name one topic"),
             ("ttl = 1\nttl_ms = 2", "already sets it"),
         ] {
             let actual = read(lines).unwrap_err();
