@@ -311,7 +311,11 @@ fn policy(entry: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>)
             .map(|item| item.text)
             .unwrap_or_default();
         let is_one_queue = !pattern.contains(['*', '#', ',']);
-        let source = if is_one_queue { pattern } else { OWN_NAME };
+        let source = if is_one_queue {
+            pattern.as_str()
+        } else {
+            OWN_NAME
+        };
 
         strategy.expect("useQueueForQueueMessages", "true");
         dead_letters(strategy, pattern, format!("{prefix}{source}{suffix}"), out);
