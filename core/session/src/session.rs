@@ -10,6 +10,7 @@
 mod admission;
 mod download;
 mod heartbeats;
+mod hosts;
 mod inspect;
 mod login;
 mod node_login;
@@ -23,6 +24,7 @@ mod transactions;
 
 pub use admission::{Credentials, Introduction};
 pub use heartbeats::Intervals;
+pub use hosts::MessageAddresses;
 pub use inspect::{LinkEnd, LinkPart, Part, clip};
 pub use login::LoginStep;
 pub use node_login::NodeLogin;
@@ -197,6 +199,8 @@ pub struct Session {
     pub peer: Peer,
     /// The connection's work in transactions.
     pub txns: TxnWork,
+    /// Puts the addresses of the peer's messages into its virtual host.
+    pub addresses: MessageAddresses,
     login: Login,
     admission: Admission,
     heartbeats: Heartbeats,
@@ -252,6 +256,7 @@ impl Session {
                 pause: None,
             },
             txns: TxnWork::default(),
+            addresses: MessageAddresses::default(),
             login: Login::new(origin.connection, channel, secret),
             admission: Admission::new(handshake_deadline_ms),
             heartbeats: Heartbeats::default(),

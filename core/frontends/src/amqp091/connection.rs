@@ -298,7 +298,6 @@ impl Connection {
         if reason != CloseReason::Shutdown {
             self.shared.release_queues(broker);
         }
-        self.shared.leave_host(broker);
         self.shared.session.log_out(broker);
     }
 

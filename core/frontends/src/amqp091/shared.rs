@@ -9,7 +9,7 @@ use packhorse_engine::io::Level;
 use packhorse_engine::mail::{
     ApplicantKey, CloseReason, Declaration, LinkRef, QueueCounts, Receipt,
 };
-use packhorse_model::{FullName, Host, QueueName, host_prefix};
+use packhorse_model::{FullName, Host, QueueName};
 use packhorse_session::links::{Broker, LinkSpec};
 use packhorse_session::session::{Link, Output, Session};
 use std::collections::VecDeque;
@@ -59,7 +59,6 @@ pub(crate) struct Shared {
     pub(super) has_exclusive_queues: bool,
     /// The connection has consumed from an auto-delete queue of a cluster.
     pub(super) awaits_collections: bool,
-    has_entered: bool,
     /// The monotonic time of the next check for an exceeded `x-consumer-timeout`.
     pub(super) next_timeout_check_ms: Option<u64>,
     /// The bytes of replies that were added since the output last had space.
@@ -92,7 +91,6 @@ impl Shared {
             turns: VecDeque::new(),
             has_exclusive_queues: false,
             awaits_collections: false,
-            has_entered: false,
             next_timeout_check_ms: None,
             excess_bytes: 0,
             copied_bytes: 0,
@@ -174,17 +172,13 @@ impl Shared {
     }
 
     pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {
-        self.session.peer.host_prefix = host_prefix(host).into();
-        self.has_entered = true;
-        self.declare(broker, Declaration::Enter(host_prefix(host)))
-            .map(drop)
-    }
-
-    pub(super) fn leave_host(&mut self, broker: &mut Broker<'_>) {
-        if std::mem::take(&mut self.has_entered) {
-            let request = Declaration::Leave(self.session.peer.host_prefix.to_string());
-            self.send_declaration(broker, request);
+        let has_entered = self.queue_stats.is_some();
+        if has_entered {
+            return Ok(());
         }
+
+        self.session.enter_host(broker, host);
+        self.retry_after(Wait::Answers(1))
     }
 
     /// Adds the virtual host's prefix to a client's name for a queue or exchange. Line breaks are

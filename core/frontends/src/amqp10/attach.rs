@@ -97,6 +97,10 @@ impl Request<'_> {
         // An attach without a source refers to an existing durable subscription.
         let lookup = match attach.source {
             Some(_) => None,
+            None if !self.peer.host_prefix.is_empty() => {
+                let text = "the attach has no source, and a virtual host has no subscriptions";
+                return Err(Refused::new("amqp:not-found", text));
+            }
             None => Some(Lookup::find(broker, attach, container, &self.peer.user)?),
         };
         let source = attach
@@ -170,10 +174,16 @@ impl Request<'_> {
                     format!("there is no temporary destination \"{}\"", clip(address)),
                 ))
             }
-            Some(address) => Ok(broker.find_node(NodeQuery::Address {
-                address,
-                bare_is_topic: node.bare_is_topic(),
-            })),
+            Some(address) => {
+                let bare_is_topic = node.bare_is_topic();
+                let address = self
+                    .peer
+                    .qualify(broker, address, bare_is_topic == Some(true))?;
+                Ok(broker.find_node(NodeQuery::Address {
+                    address: &address,
+                    bare_is_topic,
+                }))
+            }
             None => Ok(FoundNode::default()),
         }
     }
@@ -185,8 +195,12 @@ impl Request<'_> {
         found: &FoundNode,
         spec: LinkSpec,
     ) -> Result<(), Refused> {
+        let address = node
+            .address
+            .map(|address| self.peer.qualify(broker, address, found.bare_is_topic))
+            .transpose()?;
         let destination = Destination {
-            address: node.address,
+            address: address.as_deref(),
             bare_is_topic: found.bare_is_topic,
             client_id: self.peer.client_id.clone(),
             link_name: self.name.clone(),

@@ -19,7 +19,7 @@ use packhorse_sasl::Mechanism;
 use packhorse_session::frontend::{Closing, Frontend, Unwritten};
 use packhorse_session::links::{self, Broker, Settling};
 use packhorse_session::session::{
-    Notice, Pause, Session, SessionOptions, Status, Turn, TxnEvent, earliest,
+    Introduction, Notice, Pause, Session, SessionOptions, Status, Turn, TxnEvent, earliest,
 };
 
 /// Timeouts of a connection that this broker dials.
@@ -61,6 +61,8 @@ pub struct Connection {
     /// Set while a login or a claim to the container id is being checked. It collects the input
     /// that arrives meanwhile, which runs after the check.
     pub(super) pipelined: Option<Vec<u8>>,
+    /// What the peer's `open` has stated, while its entry into a virtual host is being checked.
+    pub(super) entering: Option<Box<Introduction>>,
 }
 
 impl Connection {
@@ -150,6 +152,7 @@ impl Connection {
             outcomes: Vec::new(),
             unread: Vec::new(),
             pipelined: None,
+            entering: None,
             session,
         }
     }
@@ -342,6 +345,11 @@ impl Frontend for Connection {
     fn on_event(&mut self, broker: &mut Broker<'_>, event: links::Event) {
         match event {
             _ if self.closed => {}
+            // The connection's virtual host was deleted.
+            links::Event::Link(link, Answer::Ended(error)) if link == self.session.peer.origin => {
+                self.expel(broker, &error.into())
+            }
+            links::Event::Declared(result) => self.on_entered(broker, result.map(drop)),
             links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
             links::Event::ProducerOpened { producer, floor } => {
                 self.accept_producer(broker, producer, floor)
@@ -357,7 +365,6 @@ impl Frontend for Connection {
             | links::Event::AccessChanged
             | links::Event::ClientId(_)
             | links::Event::Advisory(_)
-            | links::Event::Declared(..)
             | links::Event::Directory(_) => {}
 
             links::Event::Superseded => {

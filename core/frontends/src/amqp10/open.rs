@@ -5,10 +5,11 @@ use super::errors::Refused;
 use super::tunnel::{self, Tunnel};
 use packhorse_amqp10::codec::{self, Data, Map, Open, Symbols, ValueWriter};
 use packhorse_amqp10::transaction;
+use packhorse_engine::error::Error;
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::Exclusivity;
-use packhorse_model::ClientSession;
-use packhorse_session::links::Broker;
+use packhorse_model::{ClientSession, Host};
+use packhorse_session::links::{Broker, check_no_virtual_host};
 use packhorse_session::session::{Introduction, clip};
 
 const SOLE_CONNECTION: &str = "sole-connection-for-container";
@@ -48,15 +49,20 @@ impl Connection {
             exclusivity,
         });
 
+        match virtual_host(open) {
+            host if is_tunnel && let Err(error) = check_no_virtual_host(broker, host) => {
+                return self.refuse_open(broker, &error.into());
+            }
+            Some(host) if !is_tunnel && exclusivity.is_ok() => {
+                return self.enter_host(broker, host, introduction.unwrap_or_default());
+            }
+            _ => {}
+        }
+
         // A refusal of the user takes precedence over that of an invalid policy.
-        let host = open
-            .hostname
-            .and_then(|hostname| hostname.strip_prefix("vhost:"));
-        let admitted =
-            packhorse_session::links::check_no_virtual_host(broker, host).and_then(|()| {
-                self.session
-                    .admit_client(broker, introduction.unwrap_or_default())
-            });
+        let admitted = self
+            .session
+            .admit_client(broker, introduction.unwrap_or_default());
         if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
             self.refuse_open(broker, &why);
         } else if is_tunnel {
@@ -64,6 +70,28 @@ impl Connection {
         } else {
             // Further input waits until the container id is granted.
             self.pipelined = Some(Vec::new());
+        }
+    }
+
+    /// Asks to enter a virtual host. Further input waits until the client is admitted.
+    fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str, introduction: Introduction) {
+        self.session.enter_host(broker, host);
+        self.entering = Some(Box::new(introduction));
+        self.pipelined = Some(Vec::new());
+
+        // Equal container ids in two hosts must not exclude each other, or steal each other's links.
+        let peer = &mut self.session.peer;
+        peer.client_id = Host::of(&peer.host_prefix).qualify(&peer.client_id).into();
+    }
+
+    /// Admits or refuses a client after the answer to [`Connection::enter_host`].
+    pub(super) fn on_entered(&mut self, broker: &mut Broker<'_>, result: Result<(), Error>) {
+        let Some(introduction) = self.entering.take() else {
+            return;
+        };
+        let admitted = result.and_then(|()| self.session.admit_client(broker, *introduction));
+        if let Err(error) = admitted {
+            self.refuse_open(broker, &error.into());
         }
     }
 
@@ -136,6 +164,13 @@ impl Connection {
             broker.log(Level::Error, self.id, format!("cannot send open: {misuse}"));
         }
     }
+}
+
+/// Returns the virtual host that the peer asks for, unless that is `/`. As in RabbitMQ, a `hostname`
+/// without the prefix `vhost:` is only the name of the machine.
+fn virtual_host<'a>(open: &Open<'a>) -> Option<&'a str> {
+    let name = open.hostname?.strip_prefix("vhost:")?;
+    (!matches!(name, "" | "/")).then_some(name)
 }
 
 /// Reads whether and how the peer wants to be the only connection of its container.

@@ -117,7 +117,14 @@ impl Connection {
             let read = envelope
                 .update(broker, &self.session.txns, frame)
                 .and_then(|()| {
-                    envelope.read(broker, &mut inbound.producer, frame.payload, &self.limits)
+                    let addresses = &mut self.session.addresses;
+                    envelope.read(
+                        broker,
+                        addresses,
+                        &mut inbound.producer,
+                        frame.payload,
+                        &self.limits,
+                    )
                 });
             match read {
                 Ok((head, start)) => {

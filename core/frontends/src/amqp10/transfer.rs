@@ -12,7 +12,7 @@ use packhorse_content::amqp10 as content;
 use packhorse_engine::mail::{Pacing, Payload, TxnHandle};
 use packhorse_model::{Head, Identity};
 use packhorse_session::links::{Broker, LARGE_FROM_BYTES, Producer, TxnMark, TxnWork};
-use packhorse_session::session::{self, Message, Session, Upload};
+use packhorse_session::session::{self, Message, MessageAddresses, Session, Upload};
 use packhorse_txn::Cause;
 
 /// The `message-format` of a message that consists of the standard's sections.
@@ -72,14 +72,18 @@ impl Envelope {
     pub(super) fn read(
         &mut self,
         broker: &Broker<'_>,
+        addresses: &mut MessageAddresses,
         producer: &mut Producer,
         bytes: &[u8],
         limits: &Limits,
     ) -> Result<(Head, usize), Refused> {
         match self.format {
-            STANDARD_FORMAT => {
-                self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?)
-            }
+            STANDARD_FORMAT => self.read_sections(
+                broker,
+                addresses,
+                producer,
+                &MessageView::parse(bytes, limits)?,
+            ),
             _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
                 // The broker does not read other formats, but it still checks the user id. Many
@@ -98,12 +102,15 @@ impl Envelope {
     fn read_sections(
         &mut self,
         broker: &Broker<'_>,
+        addresses: &mut MessageAddresses,
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
         let to = if producer.producer_state().is_relay {
             let address = view.properties().to.ok_or_else(no_destination)?;
-            Some((address, content::is_for_topic(view)))
+            let bare_is_topic = content::is_for_topic(view);
+            let address = addresses.qualify(broker, address, bare_is_topic == Some(true))?;
+            Some((address, bare_is_topic))
         } else {
             None
         };
@@ -195,7 +202,10 @@ impl Partial {
 
         let (head, body) = match &mut self.body {
             Body::Memory(bytes) => {
-                let (head, start) = self.envelope.read(broker, producer, bytes, limits)?;
+                let addresses = &mut session.addresses;
+                let (head, start) = self
+                    .envelope
+                    .read(broker, addresses, producer, bytes, limits)?;
                 let content = Bytes::from(std::mem::take(bytes)).slice(start..);
                 (head, session::Body::Small(Payload::Shared(content)))
             }
@@ -222,6 +232,7 @@ impl Partial {
             _ => return Ok(()),
         };
 
+        let addresses = &mut session.addresses;
         let mut scan = None;
         let (head, start) = if self.envelope.format == STANDARD_FORMAT {
             // The sections before the body may still be incomplete. Their size has its own limit.
@@ -230,9 +241,11 @@ impl Partial {
             };
             let scan = scan.insert(view.body_scan(limits));
             scan.push(&bytes[view.layout().body_start()..])?;
-            self.envelope.read_sections(broker, producer, &view)?
+            self.envelope
+                .read_sections(broker, addresses, producer, &view)?
         } else {
-            self.envelope.read(broker, producer, bytes, limits)?
+            self.envelope
+                .read(broker, addresses, producer, bytes, limits)?
         };
 
         session.upload(

@@ -19,7 +19,7 @@ pub(crate) use subscriptions::{
 };
 pub(crate) use unacked::AckId;
 
-use super::rabbitmq::TOPIC_EXCHANGE;
+use super::rabbitmq::{TOPIC_EXCHANGE, maps_topics};
 use bytes::Bytes;
 use exchanges::Unbound;
 use links::Producers;
@@ -542,7 +542,7 @@ impl Channel {
 
             _ if self.is_closing => {}
             Event::ProducerOpened { mut producer, .. } => {
-                if broker.env().stomp_rabbitmq_topics && producer.producer_state().is_relay {
+                if maps_topics(broker, &self.session.peer) && producer.producer_state().is_relay {
                     producer.allow_unroutable(TOPIC_EXCHANGE);
                 }
                 self.wait = None;
@@ -631,9 +631,11 @@ impl Channel {
                 }
             }
 
-            // A subscription to an exchange has missed messages while this node was cut off.
+            // The virtual host was deleted, or a subscription to an exchange has missed messages
+            // while this node was cut off.
             Answer::Ended(error)
-                if link == self.session.peer.origin && error.kind == ErrorKind::NotJoined =>
+                if link == self.session.peer.origin
+                    && matches!(error.kind, ErrorKind::Deleted | ErrorKind::NotJoined) =>
             {
                 self.fail_channel(broker, CloseReason::Stolen, &error.text);
             }

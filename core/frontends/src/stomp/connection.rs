@@ -25,6 +25,8 @@ pub(super) enum Phase {
     Connecting,
     /// The `CONNECT` waits for its login or its client id.
     Admitting,
+    /// The `CONNECT` waits to enter a virtual host.
+    Entering,
     Open,
 }
 
@@ -156,7 +158,12 @@ impl Frontend for Connection {
     }
 
     fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        let result = self.channel.handle_event(broker, event);
+        let result = match event {
+            Event::Declared(result) if self.phase == Phase::Entering => {
+                self.on_entered(broker, result.map(drop))
+            }
+            event => self.channel.handle_event(broker, event),
+        };
         self.resume(broker, result);
     }
 

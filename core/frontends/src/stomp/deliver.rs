@@ -7,7 +7,7 @@ use packhorse_content as content;
 use packhorse_content::stream::Target;
 use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_engine::mail::Deliver;
-use packhorse_model::{EntryKey, QueueName};
+use packhorse_model::EntryKey;
 use packhorse_session::links::Broker;
 use packhorse_session::session::{Output, Piece, Stored};
 use packhorse_stomp::{AckToken, Command, ServerEncoder, Version};
@@ -74,7 +74,7 @@ impl Encoder for ServerEncoder {
             .header("message-id", &message_id)
             .optional("ack", has_ack.then_some(AckToken(id.subscriber, id.number)));
         if terms.has_wildcards
-            && env.stomp_rabbitmq_topics
+            && terms.maps_topics
             && let Some(topic) = message.topic_at(TOPIC_EXCHANGE)
         {
             frame.header("destination", topic);
@@ -123,7 +123,7 @@ impl Encoder for ServerEncoder {
         }
     }
 
-    fn queue_destination(queue: &QueueName) -> Box<str> {
+    fn queue_destination(queue: &str) -> Box<str> {
         format!("/queue/{queue}").into()
     }
 

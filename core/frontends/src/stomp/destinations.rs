@@ -8,6 +8,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::MAX_MEMBERS;
 use packhorse_model::{Temporary, split_options};
 use packhorse_session::links::Broker;
+use packhorse_session::session::Peer;
 use packhorse_stomp::{Frame, is_composite};
 
 const TEMP_QUEUE: &str = "/temp-queue/";
@@ -82,14 +83,16 @@ pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clon
 
 /// Resolves `text`, which is one destination of a `SEND` or `SUBSCRIBE`. Returns the destination
 /// without its options, and overwrites `address` with the link layer's address, including options.
+/// That address still has the name within the peer's virtual host.
 pub(super) fn destination<'a>(
     broker: &Broker<'_>,
+    peer: &Peer,
     temporaries: &'a Temporaries,
     frame: &'a Frame,
     text: &'a str,
     address: &mut String,
 ) -> Result<Target<'a>, Error> {
-    if broker.env().stomp_rabbitmq_topics
+    if rabbitmq::maps_topics(broker, peer)
         && let Some(name) = text.strip_prefix("/topic/")
     {
         *address = rabbitmq::topic_address(name);
@@ -117,7 +120,10 @@ pub(super) fn destination<'a>(
     address.extend([prefix, target.name, options]);
 
     // If the broker does not read the suffix as options, it is part of the name.
-    let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
+    let is_literal = !options.is_empty() && {
+        let qualified = peer.qualify(broker, address, false)?;
+        broker.options_in(&qualified).is_empty()
+    };
     Ok(if is_literal {
         Target::parse(text, target.is_topic)
     } else {

@@ -85,7 +85,8 @@ impl Connection {
     }
 
     fn is_waiting(&self) -> bool {
-        self.phase == Phase::Admitting || self.channel.channel_state().is_waiting
+        matches!(self.phase, Phase::Admitting | Phase::Entering)
+            || self.channel.channel_state().is_waiting
     }
 
     /// Runs frames until one is incomplete or must wait. Returns the rest of the input, which the

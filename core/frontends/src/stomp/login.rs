@@ -5,7 +5,8 @@ use super::connection::Phase;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{CloseReason, Exclusivity};
-use packhorse_session::links::{Broker, XaMode, check_no_virtual_host};
+use packhorse_model::Host;
+use packhorse_session::links::{Broker, XaMode};
 use packhorse_session::session::{Credentials, Intervals, LoginStep, Notice, clip};
 use packhorse_stomp::{HEART_BEAT, HeartBeat, Version, guess_unescaped};
 use std::sync::Arc;
@@ -32,6 +33,22 @@ pub(super) struct Handshake {
 enum Escapes {
     Decode,
     Keep,
+}
+
+/// Returns the virtual host that the header `host` asks for, unless that is `/`.
+///
+/// Many clients send the name of the broker's machine, so a name that no virtual host has means `/`.
+/// One with the prefix `vhost:` never does.
+fn virtual_host<'a>(broker: &Broker<'_>, header: Option<&'a str>) -> Option<&'a str> {
+    let header = header?.trim();
+    let name = if broker.has_host(header) {
+        header
+    } else {
+        // Some clients escape the colon, although `CONNECT` has no escapes.
+        let explicit = header.strip_prefix("vhost:");
+        explicit.or(header.strip_prefix("vhost\\c"))?
+    };
+    (name != "/").then_some(name)
 }
 
 impl Connection {
@@ -100,14 +117,33 @@ impl Connection {
             }
         }
 
-        self.admit(broker)
+        match virtual_host(broker, self.frame.get("host")) {
+            Some(host) => {
+                self.channel.session.enter_host(broker, host);
+                self.phase = Phase::Entering;
+                Ok(())
+            }
+            None => self.admit(broker),
+        }
+    }
+
+    /// Continues `CONNECT` after the answer to its request for a virtual host.
+    pub(super) fn on_entered(
+        &mut self,
+        broker: &mut Broker<'_>,
+        result: Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.phase = Phase::Admitting;
+        if self.channel.channel_state().is_closing {
+            return Ok(());
+        }
+        result.and_then(|()| self.admit(broker))
     }
 
     /// Admits a client whose credentials were accepted, and claims its client id if it has chosen
     /// one.
     fn admit(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let session = &mut self.channel.session;
-        check_no_virtual_host(broker, self.frame.get("host"))?;
         self.handshake.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
 
         let written = self
@@ -120,7 +156,10 @@ impl Connection {
             Some(id) if !broker.has_durable_subscriptions(id) => guess_unescaped(id),
             _ => None,
         };
-        let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
+        // Equal client ids in two hosts must not exclude each other.
+        let host = Host::of(&session.peer.host_prefix);
+        let chosen = unescaped.as_deref().or(written);
+        let chosen = chosen.map(|id| Arc::<str>::from(host.qualify(id)));
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
 

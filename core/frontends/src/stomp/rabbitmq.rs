@@ -7,6 +7,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::SubscriptionKey;
 use packhorse_model::{DuplicateId, Host, QueueName, Temporary};
 use packhorse_session::links::{Broker, exchange_address};
+use packhorse_session::session::Peer;
 use packhorse_stomp::Frame;
 
 pub(super) const TOPIC_EXCHANGE: &str = "amq.topic";
@@ -24,6 +25,12 @@ const RETENTION_HEADERS: [&str; 9] = [
     "x-overflow",
     "x-stream-offset",
 ];
+
+/// Returns whether `/topic/` stands for [`TOPIC_EXCHANGE`]. It always does in a virtual host, which
+/// has no other topics.
+pub(super) fn maps_topics(broker: &Broker<'_>, peer: &Peer) -> bool {
+    broker.env().stomp_rabbitmq_topics || !peer.host_prefix.is_empty()
+}
 
 /// Returns the address of the exchange and routing key that `/topic/NAME` stands for.
 pub(super) fn topic_address(name: &str) -> String {
@@ -92,6 +99,7 @@ pub(super) fn durable(
 /// Refuses the queue arguments in a `SUBSCRIBE`, unless its queue has them already.
 pub(super) fn check_queue_arguments(
     broker: &Broker<'_>,
+    host: Host<'_>,
     frame: &Frame,
     target: Target<'_>,
     durable: Option<&Durable>,
@@ -107,7 +115,7 @@ pub(super) fn check_queue_arguments(
             QUEUE_NAME => is_queue || matches!(durable, Some(Durable::Queue(_))),
             "x-queue-type" => value != "stream",
             _ if RETENTION_HEADERS.contains(&header) => {
-                is_queue && broker.queue_argument(queue, header) == Some(value)
+                is_queue && broker.queue_argument(&host.qualify(queue), header) == Some(value)
             }
             _ => true,
         };

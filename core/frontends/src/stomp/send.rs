@@ -97,10 +97,12 @@ impl Connection {
         let number = channel.channel_state().command;
         let env = broker.env();
 
+        let peer = &channel.session.peer;
         let mut members = members(&self.frame)?;
         let mut others = Vec::new();
         let to = destination(
             broker,
+            peer,
             &channel.temporaries,
             &self.frame,
             members.next().unwrap_or_default(),
@@ -108,8 +110,17 @@ impl Connection {
         )?;
         for member in members {
             let address = others.push_mut(String::new());
-            destination(broker, &channel.temporaries, &self.frame, member, address)?;
+            destination(
+                broker,
+                peer,
+                &channel.temporaries,
+                &self.frame,
+                member,
+                address,
+            )?;
+            *address = peer.qualify(broker, address, false)?.into_owned();
         }
+        let address = channel.session.addresses.qualify(broker, address, false)?;
         let default_durable = channel.producers.address_next(broker, address, others)?;
         // For ActiveMQ's applications, `expiration` is an ordinary property.
         let ttl_ms = if self.frame.get("expiration").is_some()

@@ -9,7 +9,7 @@ use packhorse_content::stomp::TRANSFORMATION;
 use packhorse_content::view::Target;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientKey, Subscription, SubscriptionKey};
-use packhorse_model::{Outcome, Pattern, QueueName, split_options};
+use packhorse_model::{Host, Outcome, Pattern, QueueName, split_options};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use packhorse_session::links::{
@@ -98,6 +98,10 @@ fn requested_prefetch(frame: &Frame, options: &str) -> Result<Option<u32>, Error
 }
 
 impl Connection {
+    fn host(&self) -> Host<'_> {
+        Host::of(&self.channel.session.peer.host_prefix)
+    }
+
     fn durable_key(&self) -> Result<Option<SubscriptionKey>, Error> {
         let Some(name) = self.frame.durable_name().transpose() else {
             return Ok(None);
@@ -116,7 +120,12 @@ impl Connection {
         }))
     }
 
-    fn read_terms(&self, target: Target<'_>, options: &str) -> Result<Terms, Error> {
+    fn read_terms(
+        &self,
+        broker: &Broker<'_>,
+        target: Target<'_>,
+        options: &str,
+    ) -> Result<Terms, Error> {
         let frame = &self.frame;
         let id = self.frame.subscription_id(self.channel.encoder.version)?;
         if self
@@ -158,6 +167,7 @@ impl Connection {
                 .unwrap_or(destination)
                 .into(),
             has_wildcards: has_wildcards(target) && target.is_topic,
+            maps_topics: rabbitmq::maps_topics(broker, &self.channel.session.peer),
             transformation: frame.identifier(TRANSFORMATION)?.map(Box::from),
             ack,
             browses,
@@ -169,7 +179,9 @@ impl Connection {
 
     /// Returns what the frame subscribes to, and the last destination that it names.
     fn read_sources(&self, broker: &Broker<'_>) -> Result<(Sources, Target<'_>), Error> {
+        let peer = &self.channel.session.peer;
         let mut sources = Sources {
+            host_prefix: peer.host_prefix.clone(),
             members: Vec::new(),
             patterns: Vec::new(),
             options: String::new(),
@@ -179,11 +191,13 @@ impl Connection {
             let mut address = String::new();
             target = destination(
                 broker,
+                peer,
                 &self.channel.temporaries,
                 &self.frame,
                 text,
                 &mut address,
             )?;
+            let address = peer.qualify(broker, &address, false)?.into_owned();
             sources.options = broker.options_in(&address).into();
             let destination = if text.starts_with("/temp-") {
                 text.into()
@@ -191,9 +205,8 @@ impl Connection {
                 target.to_string().into()
             };
             if has_wildcards(target) && !target.is_topic {
-                sources
-                    .patterns
-                    .push(Pattern::of_topic(&QueueName::new(target.name)?));
+                let pattern = QueueName::new(&self.host().qualify(target.name))?;
+                sources.patterns.push(Pattern::of_topic(&pattern));
             } else if sources
                 .members
                 .iter()
@@ -221,14 +234,20 @@ impl Connection {
     /// Translates `SUBSCRIBE`. Either a subscription name or RabbitMQ's headers make it durable.
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
-        let mut terms = self.read_terms(target, &sources.options)?;
+        let mut terms = self.read_terms(broker, target, &sources.options)?;
         let mut key = self.durable_key()?;
         let has_durable_name = key.is_some();
         if !has_durable_name && let Some(member) = sources.members.last() {
             terms.durable = rabbitmq::durable(&self.frame, &terms.name, target, &member.address)?;
         }
         Self::check_subscription(&sources, target, &terms, has_durable_name)?;
-        rabbitmq::check_queue_arguments(broker, &self.frame, target, terms.durable.as_ref())?;
+        rabbitmq::check_queue_arguments(
+            broker,
+            self.host(),
+            &self.frame,
+            target,
+            terms.durable.as_ref(),
+        )?;
         if let Some(Durable::Subscription(shared_key)) = &terms.durable {
             key = Some(shared_key.clone());
         }

@@ -37,8 +37,8 @@ impl TxnWork {
     }
 }
 
-/// Fails if `host` names a virtual host other than `/`. Protocols without virtual hosts call this,
-/// because their client would otherwise end up in `/` without noticing.
+/// Fails if `host` names a virtual host other than `/`. A lane tunnel cannot enter one, and its
+/// bridge would otherwise end up in `/` without noticing.
 pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<(), Error> {
     let prefix = packhorse_model::host_prefix(host.unwrap_or("/"));
     if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
@@ -46,7 +46,7 @@ pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<
     }
 
     let text = format!(
-        "only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
+        "a bridge cannot enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
     );
     Err(Error::new(ErrorKind::NotImplemented, text))
 }

@@ -2,12 +2,12 @@
 //! ids.
 
 use super::login::refusal;
-use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
+use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
 use crate::links::{Broker, XaMode};
 use packhorse_access::{Provider, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{ClientIdEvent, Exclusivity, Principal};
-use packhorse_model::ClientSession;
+use packhorse_engine::mail::{ClientIdEvent, Declaration, Exclusivity, Principal};
+use packhorse_model::{ClientSession, host_prefix};
 use packhorse_sasl::Mechanism;
 use std::sync::Arc;
 
@@ -71,6 +71,8 @@ pub(super) struct Admission {
     expires_ms: Option<u64>,
     /// The ids that the connection holds or waits for, oldest first.
     claims: Vec<Arc<str>>,
+    /// The connection has asked to enter its virtual host, and so must leave it.
+    has_entered_host: bool,
     is_logged_out: bool,
 }
 
@@ -81,6 +83,7 @@ impl Admission {
             deadline_ms,
             expires_ms: None,
             claims: Vec::new(),
+            has_entered_host: false,
             is_logged_out: false,
         }
     }
@@ -336,6 +339,22 @@ impl Session {
         Ok(())
     }
 
+    /// Asks to enter a virtual host, which checks the user's rights and the host's limit.
+    ///
+    /// `Event::Declared` follows, and after an error the front end must close the connection. So
+    /// must it after `Answer::Ended` for the connection's origin, which means that the host is gone.
+    pub fn enter_host(&mut self, broker: &mut Broker<'_>, name: &str) {
+        let prefix = host_prefix(name);
+        self.peer.host_prefix = prefix.as_str().into();
+        self.addresses = MessageAddresses::new(&prefix);
+        self.admission.has_entered_host = true;
+        broker.declare(
+            self.peer.origin,
+            &self.peer.user,
+            Declaration::Enter(prefix),
+        );
+    }
+
     /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`]
     /// follows.
     pub fn claim_client_id(
@@ -368,11 +387,16 @@ impl Session {
         self.admission.end_handshake();
     }
 
-    /// Rolls back unprepared work, and then releases the client ids, for which a successor may be
-    /// waiting.
+    /// Leaves the virtual host, rolls back unprepared work, and then releases the client ids, for
+    /// which a successor may be waiting.
     ///
     /// The connection's links must be closed. The socket may log in again.
     pub fn log_out(&mut self, broker: &mut Broker<'_>) {
+        if std::mem::take(&mut self.admission.has_entered_host) {
+            let request = Declaration::Leave(self.peer.host_prefix.to_string());
+            broker.declare(self.peer.origin, &self.peer.user, request);
+        }
+
         self.admission.expires_ms = None;
         if !self.admission.is_logged_out {
             self.admission.is_logged_out = true;

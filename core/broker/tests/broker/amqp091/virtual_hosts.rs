@@ -1,5 +1,7 @@
 //! Virtual hosts: separate names, rights and limits.
 
+mod other_protocols;
+
 use super::client::Rabbit;
 use crate::forwarding::rule;
 use crate::permissions::users;

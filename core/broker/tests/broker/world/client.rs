@@ -167,6 +167,8 @@ pub(crate) struct Client {
     partial: Vec<u8>,
     container: String,
     user: Option<String>,
+    /// The `hostname` of the `open`.
+    pub(super) hostname: Option<String>,
     pub(crate) opened: bool,
     pub(crate) open_answer: String,
     pub(crate) sessions: Vec<SessionId>,
@@ -202,6 +204,7 @@ impl Client {
             partial: Vec::new(),
             container: container.into(),
             user: user.map(String::from),
+            hostname: None,
             opened: false,
             open_answer: String::new(),
             sessions: Vec::new(),
@@ -808,6 +811,7 @@ impl Client {
             } => {
                 let open = Open {
                     container_id: &self.container,
+                    hostname: self.hostname.as_deref(),
                     ..Open::default()
                 };
                 self.engine.open(&open, now_ms).expect("the login is done");

@@ -79,15 +79,22 @@ impl World {
 
     /// Returns a client that has tried to open its connection.
     pub(crate) fn unopened_client(&mut self, user: &str) -> C {
+        self.client_for_host(user, None)
+    }
+
+    /// As [`World::unopened_client`], with a `hostname` in the `open`.
+    pub(crate) fn client_for_host(&mut self, user: &str, hostname: Option<&str>) -> C {
         let pipe = self.pipe(self.next_shard(), true);
-        self.clients.push(Client::new(
+        let mut client = Client::new(
             pipe,
             "app",
             Some(user),
             self.now.mono_ms(),
             Default::default(),
             2048,
-        ));
+        );
+        client.hostname = hostname.map(String::from);
+        self.clients.push(client);
         self.run();
         C(self.clients.len() - 1)
     }

@@ -20,6 +20,8 @@ pub(crate) struct Member {
 
 /// What a client subscribes to.
 pub(crate) struct Sources {
+    /// The prefix of the client's virtual host, which its destinations leave out.
+    pub(crate) host_prefix: Box<str>,
     pub(crate) members: Vec<Member>,
     /// Every present and future queue that matches is a member too.
     pub(crate) patterns: Vec<Pattern>,
@@ -47,6 +49,7 @@ impl Group {
     /// Returns the member for a queue that matches a pattern, unless the client has also named it.
     fn member_for(&self, queue: &QueueName) -> Option<Member> {
         let Sources {
+            host_prefix,
             members,
             patterns,
             options,
@@ -58,7 +61,8 @@ impl Group {
             return None;
         }
 
-        let destination = ServerEncoder::queue_destination(queue);
+        let name_in_host = queue.as_str().strip_prefix(&**host_prefix)?;
+        let destination = ServerEncoder::queue_destination(name_in_host);
         if members
             .iter()
             .any(|member| member.destination == destination)

@@ -47,6 +47,8 @@ pub(crate) struct Terms {
     /// The destination as the client wrote it, without options.
     pub(crate) destination: Box<str>,
     pub(crate) has_wildcards: bool,
+    /// `/topic/` stands for the exchange `amq.topic`.
+    pub(crate) maps_topics: bool,
     /// The form in which the client wants bodies.
     pub(crate) transformation: Option<Box<str>>,
     pub(crate) ack: AckMode,
@@ -118,7 +120,7 @@ pub(crate) trait Encoder {
     ) -> WrittenMessage;
 
     /// Returns how a client names a queue.
-    fn queue_destination(queue: &QueueName) -> Box<str>;
+    fn queue_destination(queue: &str) -> Box<str>;
 
     fn end_of_browse(&self, output: &mut Output, terms: &Terms);
 

@@ -271,7 +271,8 @@ impl Producer {
         self.relay.as_mut().expect("the producer is a relay")
     }
 
-    /// Lets a relay's messages for this exchange succeed without a route, as those for a topic do.
+    /// Lets a relay's messages for the exchange of this name, in any virtual host, succeed without a
+    /// route, as those for a topic do.
     pub fn allow_unroutable(&mut self, exchange: &'static str) {
         self.relay_mut().lenient_exchange = Some(exchange);
     }
@@ -434,7 +435,7 @@ impl Producer {
             .next
             .take()
             .expect("the message was just addressed");
-        if routing.copies == 0 && self.relay_mut().lenient_exchange != Some(address.0.as_str()) {
+        if routing.copies == 0 && self.relay_mut().lenient_exchange != Some(to.exchange) {
             let text = format!(
                 "exchange {:?} has no queue for the routing key {:?}",
                 to.exchange, to.key

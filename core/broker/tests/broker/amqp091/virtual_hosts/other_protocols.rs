@@ -1,0 +1,224 @@
+//! Virtual hosts over AMQP 1.0 and STOMP.
+
+use super::put_host;
+use crate::amqp091::client::Rabbit;
+use crate::permissions::users;
+use crate::relay::{relay, send, to};
+use crate::world::{C, Msg, World, each};
+use packhorse_broker::{Command, RoutingCommand, Security, TopicCommand};
+
+/// Creates the hosts `a` and `b/c.d`. `ann` has all rights in the first, and `bob` only in `/`.
+fn set_up(world: &mut World) {
+    world.ask(put_host("a", None));
+    world.ask(put_host("b/c.d", None));
+    world.set_users(users(&[
+        ("root", "admin"),
+        ("ann", "vhost:a.#=all"),
+        ("bob", "#=all"),
+    ]));
+}
+
+fn enter(world: &mut World, user: &str, hostname: &str) -> C {
+    let client = world.client_for_host(user, Some(hostname));
+    assert_eq!(world[client].closed, None);
+
+    world[client].begin();
+    world.run();
+    client
+}
+
+/// Returns the condition with which the broker refuses or closes a connection.
+fn refusal(world: &mut World, user: &str, hostname: &str) -> String {
+    let client = world.client_for_host(user, Some(hostname));
+    world[client].closed.clone().unwrap_or_default()
+}
+
+fn as_user(user: &str, host: &str) -> String {
+    format!("login:{user} passcode:secret host:{host}")
+}
+
+#[track_caller]
+fn expect_stomp_refusal(world: &mut World, user: &str, host: &str, text: &str) {
+    let socket = world.stomp_socket(true, Security::default());
+    socket.expect_error(world, &format!("CONNECT {}", as_user(user, host)), text);
+}
+
+#[test]
+fn three_protocols_share_the_queues_and_exchanges_of_each_host() {
+    each(|world| {
+        set_up(world);
+        for (user, host) in [("ann", "a"), ("root", "b/c.d"), ("bob", "/")] {
+            let mut rabbit = Rabbit::enter(world, user, host, "");
+            rabbit.expect(world, "queue q; exchange e direct; bind e q 5%/k", "");
+
+            let client = enter(world, user, &format!("vhost:{host}"));
+            let anonymous = relay(world, client);
+            let stomp = world.stomp(&as_user(user, host));
+            for address in ["q", "/queues/q", "/exchanges/e/5%25%2Fk", "/exchanges//q"] {
+                let sender = world[client].sender(address);
+                world.run();
+                assert_eq!(send(world, client, sender, Msg::new(1)), "accepted");
+                assert_eq!(send(world, client, anonymous, to(address, 2)), "accepted");
+                let frame = format!("SEND destination:{address} receipt:r");
+                stomp.expect(world, &frame, "RECEIPT r");
+            }
+            rabbit.expect(world, "count q; purge q; send - q x y", "12/0");
+
+            let receiver = world[client].receiver("q", 1);
+            world.run();
+            assert_eq!(world[client].accept_all(receiver), 1);
+            let received = stomp.expect(world, "SUBSCRIBE id:0 destination:/queue/q", "y");
+            assert_eq!(received[0].get("destination"), "/queue/q");
+        }
+    });
+}
+
+#[test]
+fn no_address_leaves_the_host() {
+    each(|world| {
+        world.declare("secret");
+        let mut squatter = Rabbit::connect(world);
+        let captors = ["queue://vhost:a.new", "/exchanges/vhost:a.amq.fanout/k"];
+        for name in captors {
+            squatter.expect(world, &format!("queue {name}"), "");
+        }
+        world.ask(put_host("b", None));
+        world.declare("vhost:b.secret");
+        set_up(world);
+
+        // An administrator has the right to every name, so only the host confines these.
+        let client = enter(world, "root", "vhost:a");
+        let anonymous = relay(world, client);
+        let stomp = world.stomp(&as_user("root", "a"));
+        for address in [
+            "secret",
+            "new",
+            "other",
+            "queue://other::secret",
+            "queue://secret",
+            "vhost:b.secret",
+            "secret::secret",
+            "/exchanges//secret",
+            "/exchanges/vhost:b./secret",
+            "/exchanges/amq.fanout/k",
+        ] {
+            send(world, client, anonymous, to(address, 1));
+            stomp.exchange(world, &format!("SEND destination:{address}"));
+        }
+        stomp.expect(world, "SEND destination:/queue/secret,/queue/other", "");
+
+        let mut outside = Rabbit::connect_as(world, "root");
+        for name in captors.into_iter().chain(["secret"]) {
+            outside.expect(world, &format!("count {name}"), "0/0");
+        }
+        Rabbit::enter(world, "root", "b", "").expect(world, "count secret", "0/0");
+        Rabbit::enter(world, "root", "a", "").expect(world, "count other", "3/0");
+    });
+}
+
+#[test]
+fn a_stomp_client_has_the_hosts_topic_exchange_wildcards_and_temporary_queues() {
+    each(|world| {
+        set_up(world);
+        let outsider = world.stomp(&as_user("bob", "localhost"));
+        outsider.expect(world, "SUBSCRIBE id:0 destination:/topic/news.*", "");
+        outsider.expect(world, "SEND destination:/queue/jobs.0|other", "");
+
+        let stomp = world.stomp(&as_user("ann", "a"));
+        let unheard = "SEND destination:/topic/news.eu receipt:r";
+        stomp.expect(world, unheard, "RECEIPT r");
+        stomp.expect(world, "SUBSCRIBE id:0 destination:/topic/news.*", "");
+        let mut rabbit = Rabbit::enter(world, "ann", "a", "");
+        rabbit.expect(world, "queue q; bind amq.topic q news.eu", "");
+        let received = stomp.expect(world, "SEND destination:/topic/news.eu|x", "x");
+        assert_eq!(received[0].get("destination"), "/topic/news.eu");
+        rabbit.drain(world, "q", "x");
+
+        stomp.expect(world, "SUBSCRIBE id:1 destination:/queue/jobs.>", "");
+        let received = stomp.expect(world, "SEND destination:/queue/jobs.1|y", "y");
+        assert_eq!(received[0].get("destination"), "/queue/jobs.1");
+
+        stomp.expect(world, "SUBSCRIBE id:2 destination:/temp-queue/r", "");
+        stomp.expect(world, "SEND destination:q reply-to:/temp-queue/r|ask", "");
+        rabbit.drain(world, "q", "ask");
+        let reply = format!("send - {} answer", rabbit.reply_to);
+        rabbit.expect(world, &reply, "");
+        stomp.expect(world, "", "answer");
+
+        stomp.expect_refusal(world, "SEND destination:topic://news.eu", "has none");
+        stomp.expect_refusal(
+            world,
+            "SEND destination:ActiveMQ.Statistics.Broker",
+            "not supported",
+        );
+        outsider.expect(world, "", "");
+    });
+}
+
+#[test]
+fn entering_needs_the_host_and_a_right_in_it() {
+    each(|world| {
+        set_up(world);
+        assert!(refusal(world, "bob", "vhost:a").starts_with("amqp:unauthorized-access"));
+        assert!(refusal(world, "root", "vhost:absent").starts_with("amqp:not-found"));
+        expect_stomp_refusal(world, "bob", "a", "access to vhost 'a' refused");
+        expect_stomp_refusal(world, "root", "vhost:absent", "vhost absent not found");
+    });
+}
+
+#[test]
+fn the_name_of_a_machine_means_the_default_host() {
+    each(|world| {
+        set_up(world);
+        for hostname in ["broker.example", "a", "vhost:/"] {
+            let client = enter(world, "bob", hostname);
+            let anonymous = relay(world, client);
+            assert_eq!(send(world, client, anonymous, to("q", 1)), "accepted");
+        }
+        let stomp = world.stomp(&as_user("bob", "broker.example"));
+        stomp.expect(world, "SEND destination:q", "");
+
+        Rabbit::connect_as(world, "bob").expect(world, "count q", "4/0");
+    });
+}
+
+#[test]
+fn equal_client_ids_in_two_hosts_do_not_meet() {
+    each(|world| {
+        set_up(world);
+        world.stomp(&format!("client-id:id {}", as_user("root", "a")));
+        world.stomp(&format!("client-id:id {}", as_user("root", "/")));
+
+        // Both clients have the same container id, and give their links the same name.
+        let links = ["vhost:a", "vhost:/"].map(|hostname| {
+            let client = enter(world, "root", hostname);
+            let sender = world[client].sender("q");
+            world.run();
+            (client, sender)
+        });
+        for (client, sender) in links {
+            assert_eq!(send(world, client, sender, Msg::new(1)), "accepted");
+        }
+    });
+}
+
+#[test]
+fn connections_count_towards_the_limit_and_end_with_their_host() {
+    each(|world| {
+        world.ask(put_host("a", Some(2)));
+        let first = enter(world, "guest", "vhost:a");
+        let second = world.stomp("host:a");
+        assert!(refusal(world, "guest", "vhost:a").starts_with("amqp:resource-limit-exceeded"));
+        expect_stomp_refusal(world, "guest", "a", "connection limit");
+
+        world.kill(first);
+        second.hang_up(world, "");
+        let client = enter(world, "guest", "vhost:a");
+        let stomp = world.stomp("host:a");
+
+        let deletion = RoutingCommand::HostDelete("a".into());
+        world.ask(Command::Topics(TopicCommand::Routing(deletion)));
+        stomp.expect_error(world, "", "vhost 'a' is deleted");
+        assert!(world[client].closed.is_some());
+    });
+}
