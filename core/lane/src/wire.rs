@@ -67,6 +67,9 @@ wire_enum! {
         /// From a queue's former home to the present one: duplicate ids with their ages in
         /// milliseconds, the oldest first.
         9 => DuplicateIds { target: QueueId, ids: Vec<([u8; 16], u64)> },
+        /// From a queue to its namesake on another node, since [`LOG_VERSION`]: how many consumers
+        /// want turns, and their priority in two's complement.
+        10 => Consumers { source: QueueId, target: QueueId, count: u32, priority: u32 },
     }
 }
 

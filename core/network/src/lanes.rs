@@ -44,6 +44,7 @@ mod sending;
 mod stranded;
 mod topics;
 mod transit;
+mod turns;
 mod untracked;
 
 pub use homes::node_name;

@@ -117,6 +117,9 @@ pub(crate) struct Consumers {
     with_refusals: usize,
     /// Set while messages from other brokers take turns with the queue's backlog.
     pub(crate) guests: Option<Box<Guests>>,
+    /// The deliveries that are left, while the consumers [take turns](crate::LocalTurns) with those
+    /// of other brokers.
+    pub(crate) allowance: Option<u64>,
 }
 
 impl Empty for Consumers {
@@ -131,6 +134,7 @@ impl Empty for Consumers {
         refusing_credit: 0,
         with_refusals: 0,
         guests: None,
+        allowance: None,
     };
 }
 

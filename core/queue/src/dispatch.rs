@@ -176,6 +176,10 @@ impl<'a, 't> Dispatcher<'a, 't> {
     /// Gives a ready entry to a consumer, or asks for what must be loaded or durable first.
     #[inline(always)]
     pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
+        if self.cx.entries.consumers().allowance == Some(0) {
+            return Offer::Nothing;
+        }
+
         let slot = *self.cx.entries.slot(level, place);
         let Slot { sequence, packed } = slot;
         let is_persistent = packed.persistent();
@@ -263,7 +267,11 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         pre_settled,
         ..
     } = cx.entries.consumers().get(index);
-    cx.entries.consumers_mut().use_credit(index);
+    let consumers = cx.entries.consumers_mut();
+    consumers.use_credit(index);
+    if let Some(allowance) = &mut consumers.allowance {
+        *allowance = allowance.saturating_sub(1);
+    }
     cx.transition(level, place, Event::Dispatch);
 
     let epoch = cx.entries.base.next_epoch();

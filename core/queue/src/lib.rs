@@ -86,6 +86,7 @@ mod subscribers;
 pub mod suspects;
 mod timers;
 mod transactions;
+mod turns;
 
 pub use consumers::ConsumerId;
 pub use consumers::Pace;
@@ -114,3 +115,4 @@ pub use retention::{
 pub use settle::Past;
 pub use timers::{BACKOFF_KIND, Backoff};
 pub use transactions::PartItem;
+pub use turns::{Contenders, LocalTurns};

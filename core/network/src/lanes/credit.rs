@@ -82,7 +82,7 @@ impl QueueLanes {
     }
 
     /// Returns whether a local consumer has polled within the last [`POLL_WAIT_MS`].
-    fn is_polled(&self, env: &Env<'_>) -> bool {
+    pub(super) fn is_polled(&self, env: &Env<'_>) -> bool {
         let demand = &self.activity.demand;
         demand.polls > 0 && demand.consumers > 0 && env.now_ms() < demand.polled_ms + POLL_WAIT_MS
     }

@@ -271,6 +271,19 @@ impl Lanes {
                 queue_lanes.on_report(env, from.id, source, report)
             }),
 
+            Frame::Consumers {
+                source,
+                target,
+                count,
+                priority,
+            } => self.at(host, target, |queue_lanes, _| {
+                if let Some(pairing) = queue_lanes.pairing(from.id)
+                    && pairing.is_node()
+                {
+                    pairing.on_contenders(source, count, priority);
+                }
+            }),
+
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
                 self.at(host, target, |queue_lanes, env| {
                     if queue_lanes
@@ -391,6 +404,7 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
         Frame::ToTarget { target: queue, .. }
         | Frame::DuplicateIds { target: queue, .. }
         | Frame::Custody { target: queue, .. }
+        | Frame::Consumers { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert {
             kind: replies::ADVERT_KIND,

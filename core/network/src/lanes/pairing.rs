@@ -15,6 +15,7 @@ use super::reports::describe_refusal;
 use super::restrictions::{Intake, Reports, Restrictions};
 use super::selection::Selection;
 use super::topics::SUBSCRIPTION_ADVERT;
+use super::turns::PeerTurns;
 use super::{Env, replies};
 use packhorse_access::Right;
 use packhorse_content as content;
@@ -72,6 +73,7 @@ pub(super) struct Pairing {
     pub(super) audience: Option<Audience>,
     pub(super) restrictions: Restrictions,
     pub(super) reports: Reports,
+    pub(super) turns: PeerTurns,
     exchange: AdvertExchange,
 }
 
@@ -139,6 +141,7 @@ impl Pairing {
                 .map(|forwarder| forwarder.audience),
             restrictions: Restrictions::default(),
             reports: Reports::default(),
+            turns: PeerTurns::default(),
             exchange: AdvertExchange::default(),
             session,
         }

@@ -7,6 +7,7 @@ use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::replies::{ReplyPath, reply_session};
 use super::selection::Local;
+use super::turns::Turns;
 use super::{Env, deleted};
 use packhorse_engine::mail::{Abandonment, LargeEvent, Session, SessionRef};
 use packhorse_engine::queues::Demand;
@@ -30,6 +31,7 @@ pub(super) struct QueueLanes {
     pub(super) reply_path: Option<Box<ReplyPath>>,
     /// Other nodes' messages may be taking turns with the backlog.
     pub(super) interleaves: bool,
+    pub(super) turns: Turns,
     pub(super) ordering: Option<Box<OrderState>>,
     has_restored_ordering: bool,
     /// The generation of the sessions for which the pairings were last renewed.
@@ -314,6 +316,7 @@ impl QueueLanes {
         let position = self.incoming.iter().position(|lane| lane.id == id);
         match (position, body, &self.name) {
             (Some(at), ToTarget::Transfer(transfer), _) => {
+                self.turns.on_arrival();
                 self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
             }
             (

@@ -33,6 +33,7 @@ impl QueueLanes {
         }
 
         self.restrict_peers(env);
+        let local_share = self.assign_turns(env);
         let mut credit: u64 = self.outgoing.iter().map(Outgoing::credit).sum();
         let mut first_served = None;
         for at in 0..self.pairings.len() {
@@ -46,8 +47,11 @@ impl QueueLanes {
             }
         }
 
+        self.allow_local_share(env, local_share);
+
         // Peers take turns when messages come one at a time.
         if let Some(at) = first_served {
+            self.turns.on_sent();
             self.pairings.rotate_left(at + 1);
         }
     }
@@ -276,8 +280,11 @@ impl QueueLanes {
         };
         let has_messages_to_send =
             pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand());
-        let is_needed =
-            has_messages_to_send || (pairing.has_demand() && !env.shared.draining && is_relay());
+        // A node that takes turns needs credit before its turn comes.
+        let takes_turns = pairing.turns.share.is_some();
+        let is_needed = has_messages_to_send
+            || takes_turns
+            || (pairing.has_demand() && !env.shared.draining && is_relay());
 
         let id = LaneId {
             queue: env.id,
@@ -317,13 +324,17 @@ impl QueueLanes {
     fn offer(&mut self, env: &mut Env<'_>, at: usize, total_credit: &mut u64) -> bool {
         // The messages that local consumers leave over are divided in proportion to credit.
         let lane = self.lane_of(&self.pairings[at]);
-        let surplus = self.surplus(env, &self.pairings[at]);
+        let mut surplus = self.surplus(env, &self.pairings[at]);
         let credit = lane.map_or(0, |lane| self.outgoing[lane].credit());
         let mut share = surplus
             .saturating_mul(credit)
             .div_ceil((*total_credit).max(1))
             .min(credit);
         *total_credit -= credit;
+        if let Some(by_turns) = self.pairings[at].turns.share {
+            share = by_turns.min(credit);
+            surplus = surplus.max(by_turns);
+        }
         if !self.pairings[at].is_same_generation() || is_silent_consumer(env, &self.pairings[at]) {
             share = 0;
         }

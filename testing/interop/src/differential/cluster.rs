@@ -95,7 +95,7 @@ fn amqp091_script(seed: u64, node_count: u8) -> Script {
         .steps
         .insert(0, json!({"do": "place", "nodes": nodes}));
 
-    // A node prefers its own consumers to those with a higher priority on other nodes.
+    // Priorities apply across nodes, but not on a node where `basic.get` has just polled.
     script
         .steps
         .retain(|step| step["arguments"]["x-priority"].is_null());

@@ -7,6 +7,7 @@ mod late;
 mod outages;
 mod quorum;
 mod races;
+mod turns;
 mod virtual_hosts;
 
 use super::fairness::clusters;
