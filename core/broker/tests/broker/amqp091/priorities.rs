@@ -69,3 +69,22 @@ fn a_paged_backlog_of_the_top_priority_keeps_its_order() {
         },
     );
 }
+
+#[test]
+fn the_top_priority_overtakes_after_a_commit_and_after_a_requeue() {
+    in_one(
+        |_| {},
+        |world| {
+            let mut client = Rabbit::connect(world);
+            client.expect(world, "queue q x-max-priority=10; transacted", "");
+            send(&mut client, world, &[9, 10, 9, 12]);
+            client.expect(world, "commit", "");
+            for body in ["p10", "p12", "p9"] {
+                client.expect(world, "get q", body);
+            }
+
+            client.expect(world, "close; open", "");
+            client.drain(world, "q", "*p10 *p12 *p9 p9");
+        },
+    );
+}

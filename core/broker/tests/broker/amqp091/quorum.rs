@@ -345,3 +345,24 @@ fn a_quorum_queue_does_not_expire_while_a_client_holds_a_message() {
         }
     }
 }
+
+#[test]
+fn a_queue_of_an_operator_becomes_a_quorum_queue_by_a_declaration() {
+    each(|world| {
+        world.declare("q");
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-queue-type=classic; send - q a", "");
+        c.expect(world, "queue q x-queue-type=quorum x-max-length=1", "406");
+        c.expect(world, "queue q x-queue-type=quorum; count q", "1/0");
+        c.expect(world, "queue q; send - q b mode=none", "");
+
+        world.restart();
+        let mut c = Rabbit::connect(world);
+        c.expect(world, "queue q x-queue-type=quorum; get q", "a");
+        c.expect(world, "get q", "b");
+
+        // The queue has kept its dead-letter queue.
+        c.expect(world, "reject 1", "");
+        c.expect(world, "count DLQ", "1/0");
+    });
+}

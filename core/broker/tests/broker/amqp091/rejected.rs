@@ -97,3 +97,22 @@ fn other_protocols_get_an_error_and_leave_a_dead_letter() {
         client.expect(world, "count q; count dead", "0/0 1/0");
     });
 }
+
+#[test]
+fn a_failed_commit_and_a_waiting_dead_letter_leave_no_letters() {
+    each(|world| {
+        let mut client = declare(world, "x-max-length=1");
+        client.expect(world, "send - q first", "ack:1");
+        Rabbit::connect(world).expect(world, "transacted; send - q a; commit", "406");
+
+        let source = "queue source x-dead-letter-exchange= x-dead-letter-routing-key=q";
+        client.expect(world, &format!("{source}; send - source b"), "ack:2");
+        client.expect(world, "get source", "b");
+        client.expect(world, "reject 1", "");
+        world.pass(5_000);
+        client.expect(world, "count dead", "0/0");
+        client.expect(world, "consume q", "first");
+        world.pass(2_000);
+        client.expect(world, "", "b");
+    });
+}
