@@ -6,7 +6,7 @@ use packhorse_model::BrokerId;
 
 wire_enum! {
     /// How an exchange chooses among its bindings.
-    #[derive(Copy, Default)]
+    #[derive(Default)]
     pub enum ExchangeKind {
         /// The routing key equals the binding key.
         #[default]
@@ -17,19 +17,80 @@ wire_enum! {
         2 => Topic,
         /// The headers match the binding's arguments.
         3 => Headers,
+        /// A hash of the message chooses one binding. The binding keys are weights.
+        4 => ConsistentHash(input: HashInput),
+    }
+}
+
+wire_enum! {
+    /// The part of a message that a consistent-hash exchange hashes.
+    pub enum HashInput {
+        /// The routing key.
+        0 => RoutingKey,
+        /// The header with this name.
+        1 => Header(name: String),
+        /// The property `message-id`.
+        2 => MessageId,
+        /// The property `correlation-id`.
+        3 => CorrelationId,
+        /// The property `timestamp`.
+        4 => Timestamp,
+    }
+}
+
+impl HashInput {
+    /// Returns the value of the argument `hash-header` that stands for this input.
+    pub fn header(&self) -> Option<&str> {
+        match self {
+            HashInput::Header(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the value of the argument `hash-property` that stands for this input.
+    pub fn property(&self) -> Option<&'static str> {
+        match self {
+            HashInput::MessageId => Some("message_id"),
+            HashInput::CorrelationId => Some("correlation_id"),
+            HashInput::Timestamp => Some("timestamp"),
+            HashInput::RoutingKey | HashInput::Header(_) => None,
+        }
+    }
+
+    /// The inverse of [`HashInput::property`].
+    pub fn by_property(name: &str) -> Option<HashInput> {
+        use HashInput::{CorrelationId, MessageId, Timestamp};
+        [MessageId, CorrelationId, Timestamp]
+            .into_iter()
+            .find(|input| input.property() == Some(name))
     }
 }
 
 impl ExchangeKind {
     /// Returns the type's name in AMQP 0-9-1.
-    pub fn name(self) -> &'static str {
-        ["direct", "fanout", "topic", "headers"][self as usize]
+    pub fn name(&self) -> &'static str {
+        match self {
+            ExchangeKind::Direct => "direct",
+            ExchangeKind::Fanout => "fanout",
+            ExchangeKind::Topic => "topic",
+            ExchangeKind::Headers => "headers",
+            ExchangeKind::ConsistentHash(_) => "x-consistent-hash",
+        }
     }
 
-    /// Returns the type with this name.
+    /// Returns what the exchange hashes, if it is a consistent-hash exchange.
+    pub fn hash_input(&self) -> Option<&HashInput> {
+        match self {
+            ExchangeKind::ConsistentHash(input) => Some(input),
+            _ => None,
+        }
+    }
+
+    /// Returns the type with this name. A consistent-hash exchange hashes the routing key.
     pub fn by_name(name: &str) -> Option<ExchangeKind> {
-        use ExchangeKind::{Direct, Fanout, Headers, Topic};
-        [Direct, Fanout, Topic, Headers]
+        use ExchangeKind::{ConsistentHash, Direct, Fanout, Headers, Topic};
+        let by_hash = ConsistentHash(HashInput::RoutingKey);
+        [Direct, Fanout, Topic, Headers, by_hash]
             .into_iter()
             .find(|kind| kind.name() == name)
     }

@@ -28,7 +28,7 @@ mod replica;
 mod state;
 
 pub use command::{Command, Condition, Disposal, Operation};
-pub use declarations::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
+pub use declarations::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HashInput};
 pub use kind::Kind;
 pub use participant::{
     Currency, Decision, LogPhase, Participant, REQUEST_TIMEOUT_MS, RequestId, Unavailable,

@@ -1,6 +1,6 @@
-//! Field tables: the headers that exchanges route by, and the arguments of declarations.
+//! Field tables and properties: what exchanges route by, and the arguments of declarations.
 //!
 //! The broker stores and compares them in the encoding of AMQP 0-9-1, whichever protocol they came
 //! from. Code below the front ends takes them from here, and so cannot name that protocol's frames.
 
-pub use packhorse_amqp091::{Array, Table, Value};
+pub use packhorse_amqp091::{Array, Properties, Table, Value};

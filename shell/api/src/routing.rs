@@ -69,6 +69,12 @@ pub struct Exchange {
     pub auto_delete: bool,
     pub internal: bool,
     pub alternate: Option<String>,
+    /// The header that a consistent-hash exchange hashes instead of the routing key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_header: Option<String>,
+    /// The property that a consistent-hash exchange hashes instead of the routing key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash_property: Option<String>,
 }
 
 /// One page of exchanges.
@@ -85,7 +91,7 @@ pub struct ExchangePage {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExchangeArguments {
-    /// `direct`, which is the default, `fanout`, `topic` or `headers`.
+    /// `direct`, which is the default, `fanout`, `topic`, `headers` or `x-consistent-hash`.
     #[serde(rename = "type")]
     pub kind: Option<String>,
     /// It delays a message by the milliseconds in its header `x-delay`.
@@ -98,6 +104,12 @@ pub struct ExchangeArguments {
     pub internal: Option<bool>,
     /// The exchange for the messages that match no binding.
     pub alternate: Option<String>,
+    /// The header that a consistent-hash exchange hashes instead of the routing key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_header: Option<String>,
+    /// The property that it hashes instead: `message_id`, `correlation_id` or `timestamp`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_property: Option<String>,
 }
 
 impl ExchangeArguments {
@@ -166,7 +178,7 @@ pub struct VhostPage {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct VhostArguments {
-    /// Connections of AMQP 0-9-1 on each node.
+    /// Connections on each node. In `/`, only those of AMQP 0-9-1 count.
     pub max_connections: Option<u32>,
     pub max_queues: Option<u32>,
     /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.

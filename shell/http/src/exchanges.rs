@@ -19,12 +19,17 @@ use serde_json::{Map, Value, json};
 
 impl Arguments for ExchangeArguments {
     const RULES: &[(&str, &str)] = &[
-        ("type", "direct, fanout, topic or headers"),
+        (
+            "type",
+            "direct, fanout, topic, headers or x-consistent-hash",
+        ),
         ("delayed", "true or false"),
         ("durable", "true or false"),
         ("auto_delete", "true or false"),
         ("internal", "true or false"),
         ("alternate", "the name of an exchange"),
+        ("hash_header", "the name of a header"),
+        ("hash_property", "message_id, correlation_id or timestamp"),
     ];
 }
 
@@ -109,6 +114,8 @@ pub(crate) fn shape(exchange: ExchangeDefinition) -> Exchange {
         auto_delete: exchange.auto_delete,
         internal: exchange.internal,
         alternate: exchange.alternate,
+        hash_header: exchange.hash_header,
+        hash_property: exchange.hash_property,
     }
 }
 
@@ -117,6 +124,8 @@ pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefi
     exchange.name = name;
     exchange.kind = given.kind.unwrap_or("direct".into());
     exchange.alternate = given.alternate;
+    exchange.hash_header = given.hash_header;
+    exchange.hash_property = given.hash_property;
     exchange.delayed = given.delayed.unwrap_or(false);
     exchange.auto_delete = given.auto_delete.unwrap_or(false);
     exchange.internal = given.internal.unwrap_or(false);

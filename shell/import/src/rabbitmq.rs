@@ -335,25 +335,42 @@ impl Translator<'_> {
             return;
         }
 
-        for key in object(arguments)
-            .keys()
-            .filter(|key| !matches!(key.as_str(), "alternate-exchange" | "x-delayed-type"))
-        {
-            self.omit(&what, &format!("its argument {key} is left out"));
+        let kind = if delayed {
+            &arguments["x-delayed-type"]
+        } else {
+            &exchange["type"]
+        };
+        let hashes = kind == "x-consistent-hash";
+        for key in object(arguments).keys() {
+            let is_kept = match key.as_str() {
+                "alternate-exchange" | "x-delayed-type" => true,
+                "hash-header" | "hash-property" => hashes,
+                _ => false,
+            };
+            if !is_kept {
+                self.omit(&what, &format!("its argument {key} is left out"));
+            }
         }
 
         let alternate = arguments["alternate-exchange"]
             .as_str()
             .map(|other| host_prefix(host(exchange)) + other);
-        let fields = json!({
+        let mut fields = json!({
             "name": name,
-            "type": if delayed { &arguments["x-delayed-type"] } else { &exchange["type"] },
+            "type": kind,
             "delayed": delayed,
             "durable": exchange["durable"],
             "auto_delete": exchange["auto_delete"],
             "internal": exchange["internal"],
             "alternate": alternate,
         });
+        if hashes {
+            fields["hash_header"] = arguments["hash-header"].clone();
+            fields["hash_property"] = arguments["hash-property"].clone();
+            let why = "a key may reach another of its queues than before; to keep each key's \
+                       order, empty those queues before the producers move";
+            self.omit(&what, why);
+        }
         self.define("exchange", name, &what, &fields);
     }
 

@@ -23,7 +23,7 @@ pub(crate) enum ExchangeVerb {
     Create {
         #[command(flatten)]
         exchange: Named,
-        /// How it routes: direct, fanout, topic or headers
+        /// How it routes: direct, fanout, topic, headers or x-consistent-hash
         #[arg(long = "type", value_name = "TYPE", default_value = "direct")]
         kind: String,
         /// Delay messages by the milliseconds in their header x-delay
@@ -35,6 +35,12 @@ pub(crate) enum ExchangeVerb {
         /// Exchange for the messages that match no binding
         #[arg(long, value_name = "EXCHANGE")]
         alternate: Option<String>,
+        /// For x-consistent-hash: hash this header instead of the routing key
+        #[arg(long, value_name = "NAME")]
+        hash_header: Option<String>,
+        /// For x-consistent-hash: hash message_id, correlation_id or timestamp instead
+        #[arg(long, value_name = "NAME")]
+        hash_property: Option<String>,
     },
     /// Delete an exchange and its bindings
     Delete(Named),
@@ -79,7 +85,7 @@ pub(crate) struct Bound {
     /// The destination is an exchange
     #[arg(long)]
     to_exchange: bool,
-    /// Routing key, or for a topic exchange a pattern
+    /// Routing key; for a topic exchange a pattern, and for x-consistent-hash a weight
     #[arg(long, value_name = "KEY")]
     routing_key: Option<String>,
     /// For a headers exchange: a header to match, or x-match=any; may be repeated
@@ -169,6 +175,8 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             delayed,
             internal,
             alternate,
+            hash_header,
+            hash_property,
         } => {
             let arguments = ExchangeArguments {
                 kind: Some(kind),
@@ -177,6 +185,8 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
                 auto_delete: None,
                 internal: Some(internal),
                 alternate,
+                hash_header,
+                hash_property,
             };
             exchange.change(Method::PUT, &body(&arguments), "exists")
         }

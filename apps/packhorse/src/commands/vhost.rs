@@ -20,7 +20,7 @@ pub(crate) enum VhostVerb {
     Create {
         /// Name of the virtual host
         name: String,
-        /// Maximum connections of AMQP 0-9-1 on each node
+        /// Maximum connections on each node; in /, only those of AMQP 0-9-1 count
         #[arg(long, value_name = "N")]
         max_connections: Option<u32>,
         /// Maximum queues

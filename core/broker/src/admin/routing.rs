@@ -3,7 +3,7 @@
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
 use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
-use packhorse_content::table::Table;
+use packhorse_content::table::{Properties, Table};
 use packhorse_engine::command::{
     self, BindingDefinition, ExchangeDefinition, ForwardingRule, PolicyCommand, QueueDeclaration,
     Refusal, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
@@ -237,7 +237,10 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             exchanges.route(
                 &find_exchange(topology, name)?.name,
                 &[key],
-                Some(Table(&headers)),
+                Some(&Properties {
+                    headers: Some(Table(&headers)),
+                    ..Properties::default()
+                }),
                 &mut Search::default(),
                 add,
             );

@@ -3,6 +3,7 @@
 mod bounds;
 mod channels;
 pub(crate) mod client;
+mod consistent_hash;
 mod exchanges;
 mod expiry;
 mod prefetch;

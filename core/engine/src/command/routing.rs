@@ -40,7 +40,7 @@ pub type Arguments = std::collections::BTreeMap<String, Argument>;
 pub struct VirtualHost {
     /// What clients give when they connect.
     pub name: String,
-    /// Maximum connections of AMQP 0-9-1 on each node.
+    /// Maximum connections on each node. In `/`, only those of AMQP 0-9-1 count.
     pub max_connections: Option<u32>,
     /// Maximum queues.
     pub max_queues: Option<u32>,
@@ -71,7 +71,7 @@ pub struct QueueDeclaration {
 pub struct ExchangeDefinition {
     /// Identifies the exchange.
     pub name: String,
-    /// `direct`, `fanout`, `topic` or `headers`.
+    /// `direct`, `fanout`, `topic`, `headers` or `x-consistent-hash`.
     pub kind: String,
     /// The exchange honors the header `x-delay`.
     pub delayed: bool,
@@ -84,6 +84,10 @@ pub struct ExchangeDefinition {
     pub internal: bool,
     /// The exchange for the messages that match no binding.
     pub alternate: Option<String>,
+    /// The header that a consistent-hash exchange hashes instead of the routing key.
+    pub hash_header: Option<String>,
+    /// The property that it hashes instead: `message_id`, `correlation_id` or `timestamp`.
+    pub hash_property: Option<String>,
 }
 
 /// Connects an exchange to a queue or to another exchange.

@@ -180,7 +180,7 @@ impl ConsumerRole {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use packhorse_catalog::ExchangeKind;
+    use packhorse_catalog::{ExchangeKind, HashInput};
     use packhorse_lane::wire::Wire;
 
     #[test]
@@ -214,6 +214,11 @@ mod tests {
         assert_eq!(
             Exchange::decode(b"\x02\0\x01\0\0\x01\0\0\0\x01a\0"),
             Ok(exchange)
+        );
+        let by_header = Exchange::decode(b"\x04\x01\0\0\0\x01h\0\x01\0\0\0\0").unwrap();
+        assert_eq!(
+            by_header.kind,
+            ExchangeKind::ConsistentHash(HashInput::Header("h".into()))
         );
         let binding = ExchangeBinding {
             source: "e".into(),

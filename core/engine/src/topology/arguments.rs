@@ -1,7 +1,7 @@
 //! The arguments of queues, exchanges and consumers. As in RabbitMQ, unknown ones are ignored.
 
 use crate::error::{Error, ErrorKind};
-use packhorse_catalog::{Exchange, ExchangeKind};
+use packhorse_catalog::{Exchange, ExchangeKind, HashInput};
 use packhorse_content::amqp091::Incoming;
 use packhorse_content::table::{Table, Value};
 use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
@@ -28,6 +28,11 @@ const UNSUPPORTED_FOR_CONSUMERS: &[&str] = &[
 pub const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 /// The argument that chooses the guarantee for dead letters.
 pub const DEAD_LETTER_STRATEGY: &str = "x-dead-letter-strategy";
+
+/// The argument that names the header which a consistent-hash exchange hashes.
+const HASH_HEADER: &str = "hash-header";
+/// The argument that names the property which a consistent-hash exchange hashes.
+const HASH_PROPERTY: &str = "hash-property";
 
 /// The settings that match the defaults of RabbitMQ's classic queues.
 const CLASSIC: [(&str, &str); 4] = [
@@ -65,7 +70,9 @@ pub fn canonical(table: Table<'_>) -> bytes::Bytes {
 /// Returns the arguments in `table` that may have a meaning for the broker. `owner` describes what
 /// they belong to, for error texts.
 fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
-    let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-");
+    let counts = |name: &str| {
+        name.starts_with("x-") || matches!(name, "alternate-exchange" | HASH_HEADER | HASH_PROPERTY)
+    };
     table
         .iter()
         .filter(move |(name, value)| counts(name) && *value != Value::Void)
@@ -254,19 +261,46 @@ pub fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
         }
     }
 
-    let Some(kind) = ExchangeKind::by_name(kind) else {
-        let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
+    let Some(mut kind) = ExchangeKind::by_name(kind) else {
+        let known = "direct, fanout, topic, headers, x-consistent-hash, or x-delayed-message with one of these as x-delayed-type";
         return refuse(format!(
             "unknown exchange type '{}': must be {known}",
             kind.escape_debug()
         ));
     };
+    if let ExchangeKind::ConsistentHash(input) = &mut kind {
+        let text_of = |name| {
+            let argument = significant("an exchange", table).find(|given| given.name == name);
+            argument.map(Argument::text).transpose()
+        };
+        *input = hash_input(text_of(HASH_HEADER)?, text_of(HASH_PROPERTY)?).or_else(refuse)?;
+    }
+
     Ok(Exchange {
         kind,
         delays,
         alternate,
         ..Exchange::default()
     })
+}
+
+/// Returns what a consistent-hash exchange with these two arguments hashes.
+pub(super) fn hash_input(
+    header: Option<&str>,
+    property: Option<&str>,
+) -> Result<HashInput, String> {
+    match (header, property) {
+        (None, None) => Ok(HashInput::RoutingKey),
+        (Some(header), None) => Ok(HashInput::Header(header.into())),
+        (None, Some(property)) => HashInput::by_property(property).ok_or_else(|| {
+            format!(
+                "{HASH_PROPERTY} must be message_id, correlation_id or timestamp, got {property:?}"
+            )
+        }),
+        (Some(_), Some(_)) => Err(format!(
+            "{HASH_HEADER} and {HASH_PROPERTY} are mutually exclusive"
+        )),
+    }
 }
 
 /// Parses a consumer's arguments into its options and its acknowledgement timeout in milliseconds.

@@ -4,6 +4,7 @@
 //! applications match on them.
 
 use super::Topology;
+use super::exchanges::consistent_hash;
 use super::route_changes::{RouteChange, check_current, if_same_generation};
 use super::virtual_hosts::{command_in_host, prerequisites_in_host};
 use crate::context::Context;
@@ -11,7 +12,8 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{ExchangeChange, Principal};
 use packhorse_access::Right;
 use packhorse_catalog::{
-    Command, Condition, Disposal, Exchange, ExchangeBinding, ExchangeKind, Key, Kind, Mode,
+    Command, Condition, Disposal, Exchange, ExchangeBinding, ExchangeKind, HashInput, Key, Kind,
+    Mode,
 };
 use packhorse_content::table::Table;
 use packhorse_lane::wire::Wire;
@@ -94,6 +96,13 @@ fn check_redeclaration(name: &str, new: &Exchange, old: &Exchange) -> Result<(),
         "x-delayed-type",
         [Some(new.kind.name()), Some(old.kind.name())],
     )?;
+    // As in RabbitMQ, a repeated declaration need not say what is hashed.
+    if let (Some(new), Some(old)) = (new.kind.hash_input(), old.kind.hash_input())
+        && *new != HashInput::RoutingKey
+    {
+        check_text("hash-header", [new.header(), old.header()])?;
+        check_text("hash-property", [new.property(), old.property()])?;
+    }
     check_flag("durable", [new.durable, old.durable])?;
     check_flag("auto_delete", [new.auto_delete, old.auto_delete])?;
     check_flag("internal", [new.internal, old.internal])?;
@@ -136,6 +145,20 @@ fn check_match_mode(binding: &ExchangeBinding) -> Result<(), Error> {
     }
 
     let text = format!("x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'");
+    Err(Error::new(ErrorKind::Invalid, text))
+}
+
+/// Fails if the key of a binding of a consistent-hash exchange is not a weight.
+fn check_weight(binding: &ExchangeBinding) -> Result<(), Error> {
+    if consistent_hash::weight(binding).is_some() {
+        return Ok(());
+    }
+
+    let text = format!(
+        "the binding key of a consistent-hash exchange must be a weight from 1 to {}, got '{:.40}'",
+        u32::MAX,
+        binding.key.escape_debug().to_string()
+    );
     Err(Error::new(ErrorKind::Invalid, text))
 }
 
@@ -283,10 +306,12 @@ impl ExchangeEditor<'_> {
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {
-        let kind = self.find(&binding.source)?.kind;
+        let kind = &self.find(&binding.source)?.kind;
         let command = self.require_destination(binding)?;
-        if kind == ExchangeKind::Headers {
-            check_match_mode(binding)?;
+        match kind {
+            ExchangeKind::Headers => check_match_mode(binding)?,
+            ExchangeKind::ConsistentHash(_) => check_weight(binding)?,
+            _ => {}
         }
 
         let name = record_name(binding);

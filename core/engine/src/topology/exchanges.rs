@@ -1,10 +1,12 @@
 //! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for
 //! a message's queues.
 
+pub(super) mod consistent_hash;
+
 use super::dead_letter_routes::{Declarers, read_declarers};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_content::amqp091::Mark;
-use packhorse_content::table::{Table, Value};
+use packhorse_content::table::{Properties, Table, Value};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Map, Seed, SortedMap, SortedSet};
 use packhorse_routing::{KeySearch, Keys};
@@ -318,16 +320,17 @@ impl Exchanges {
     /// that it reaches. A queue may be visited more than once. Each exchange routes the message
     /// only once, so cycles of bindings are harmless.
     ///
-    /// If `headers` is `None`, visits every queue that a message with any headers could reach.
+    /// The last of `keys` is the message's own routing key. If `message` is `None`, visits every
+    /// queue that a message with any properties could reach.
     pub fn route(
         &self,
         first: &str,
         keys: &[&str],
-        headers: Option<Table<'_>>,
+        message: Option<&Properties<'_>>,
         search: &mut Search,
         visit: impl FnMut(&str),
     ) {
-        self.route_until(first, keys, headers, search, visit, |_| false);
+        self.route_until(first, keys, message, search, visit, |_| false);
     }
 
     /// As [`Exchanges::route`], but the message stays at each delayed exchange for which `holds`
@@ -336,7 +339,7 @@ impl Exchanges {
         &self,
         first: &str,
         keys: &[&str],
-        headers: Option<Table<'_>>,
+        message: Option<&Properties<'_>>,
         search: &mut Search,
         mut visit: impl FnMut(&str),
         mut holds: impl FnMut(&str) -> bool,
@@ -347,6 +350,7 @@ impl Exchanges {
             sorted,
         } = search;
 
+        let headers = message.map(|message| message.headers.unwrap_or_default());
         let mut next = self.entry(first);
         let mut done = 0;
 
@@ -375,7 +379,7 @@ impl Exchanges {
             };
 
             let is_held = exchange.delays && holds(name);
-            match exchange.kind {
+            match &exchange.kind {
                 _ if is_held => {}
                 ExchangeKind::Direct => keys
                     .iter()
@@ -390,7 +394,14 @@ impl Exchanges {
                     .bindings_from(name)
                     .filter(|binding| matches_headers(binding, headers))
                     .for_each(follow),
-                ExchangeKind::Fanout | ExchangeKind::Headers => {
+                ExchangeKind::ConsistentHash(input) if let Some(message) = message => {
+                    let key = keys.last().copied().unwrap_or_default();
+                    let bindings = self.bindings_from(name);
+                    if let Some(binding) = consistent_hash::choose(bindings, input, key, message) {
+                        follow(binding);
+                    }
+                }
+                ExchangeKind::Fanout | ExchangeKind::Headers | ExchangeKind::ConsistentHash(_) => {
                     self.bindings_from(name).for_each(follow)
                 }
             }

@@ -5,7 +5,7 @@ use crate::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
 };
 use crate::mail::HostLimits;
-use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
+use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HashInput};
 use packhorse_content::table::{Array, Table, Value};
 use packhorse_model::{Host, PolicyPatch, QueueName, host_prefix};
 
@@ -106,7 +106,10 @@ impl ExchangeDefinition {
             alternate,
             ..
         } = exchange.clone();
+        let hash_input = kind.hash_input();
         ExchangeDefinition {
+            hash_header: hash_input.and_then(HashInput::header).map(String::from),
+            hash_property: hash_input.and_then(HashInput::property).map(String::from),
             name: name.into(),
             kind: kind.name().into(),
             delayed,
@@ -151,8 +154,22 @@ impl ExchangeDefinition {
             alternate,
             ..
         } = self.clone();
-        let unknown = || format!("type must be direct, fanout, topic or headers, got {kind:?}");
-        let kind = ExchangeKind::by_name(&kind.to_lowercase()).ok_or_else(unknown)?;
+        let unknown = || {
+            format!(
+                "type must be direct, fanout, topic, headers or x-consistent-hash, got {kind:?}"
+            )
+        };
+        let mut kind = ExchangeKind::by_name(&kind.to_lowercase()).ok_or_else(unknown)?;
+
+        let header = self.hash_header.as_deref();
+        check_short("hash_header", header.unwrap_or_default())?;
+        let given = arguments::hash_input(header, self.hash_property.as_deref())?;
+        if let ExchangeKind::ConsistentHash(input) = &mut kind {
+            *input = given;
+        } else if given != HashInput::RoutingKey {
+            return Err("hash_header and hash_property need the type x-consistent-hash".into());
+        }
+
         Ok(Exchange {
             kind,
             delays,

@@ -272,7 +272,7 @@ impl Publisher {
 
         let routed = match refusal {
             Some(error) => Err(error),
-            None => relay.address_exchange(broker, (&peer.host_prefix, envelope), headers, &[]),
+            None => relay.address_exchange(broker, (&peer.host_prefix, envelope), &properties, &[]),
         };
         let handling = match routed {
             Ok(routing) if routing.copies > 0 => BodyHandling::Stored {

@@ -10,7 +10,7 @@ use packhorse_content::amqp091::{
     recorded_origin, routing_headers, routing_keys,
 };
 use packhorse_content::is_standard;
-use packhorse_content::table::Table;
+use packhorse_content::table::{Properties, Table};
 use packhorse_content::view::Outgoing;
 use packhorse_engine::command::RoutedLetter;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -131,7 +131,7 @@ pub(super) fn address(
     };
 
     if !is_standard(head) {
-        choose_queues(broker, producer, &origin, to, Table::default())?;
+        choose_queues(broker, producer, &origin, to, &Properties::default())?;
         return Ok(start);
     }
 
@@ -152,7 +152,11 @@ pub(super) fn address(
         &mut new_buffers,
     );
     let headers = routing_headers(&content, recorded.headers.unwrap_or_default());
-    choose_queues(broker, producer, &origin, to, Table(&headers))?;
+    let routed = Properties {
+        headers: Some(Table(&headers)),
+        ..recorded
+    };
+    choose_queues(broker, producer, &origin, to, &routed)?;
 
     // Restore the publisher's priority, which the source queue may have scaled or ignored.
     head.priority = properties.priority.unwrap_or(4);
@@ -187,8 +191,9 @@ fn choose_queues(
     producer: &mut Producer,
     origin: &Origin<'_>,
     to: Envelope<'_>,
-    headers: Table<'_>,
+    letter: &Properties<'_>,
 ) -> Result<(), Error> {
+    let headers = letter.headers.unwrap_or_default();
     let is_allowed = match &origin.route {
         DeadLetterRoute::Discard => {
             broker.cx.record_unrouted(
@@ -211,7 +216,7 @@ fn choose_queues(
     };
 
     if is_allowed {
-        if is_at_least_once(broker, origin) && !has_route(broker, origin.host, to, headers) {
+        if is_at_least_once(broker, origin) && !has_route(broker, origin.host, to, letter) {
             let text = format!(
                 "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
                 origin.host.prefix(),
@@ -225,7 +230,7 @@ fn choose_queues(
         match producer.address_exchange(
             broker,
             (origin.host.prefix(), to),
-            headers,
+            letter,
             &queues_in_cycle(origin, headers),
         ) {
             Ok(routing) if routing.copies > 0 => return Ok(()),
@@ -271,7 +276,13 @@ fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
 }
 
 /// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
-fn has_route(broker: &Broker<'_>, host: Host<'_>, to: Envelope<'_>, headers: Table<'_>) -> bool {
+fn has_route(
+    broker: &Broker<'_>,
+    host: Host<'_>,
+    to: Envelope<'_>,
+    letter: &Properties<'_>,
+) -> bool {
+    let headers = letter.headers.unwrap_or_default();
     let keys = Vec::from_iter(routing_keys(headers).chain([to.key]));
     let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
     if to.exchange.is_empty() {
@@ -282,7 +293,7 @@ fn has_route(broker: &Broker<'_>, host: Host<'_>, to: Envelope<'_>, headers: Tab
     broker.topology.exchanges().route(
         &host.qualify(to.exchange),
         &keys,
-        Some(headers),
+        Some(letter),
         &mut Search::default(),
         |queue| is_routed |= exists(queue),
     );

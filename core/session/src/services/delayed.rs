@@ -42,7 +42,7 @@ pub(super) fn address(
     let stored_head = *head;
     let mut buffers = Buffers::default();
     let (_, properties) = describe(&Outgoing::fields(&stored_head, &content), "", &mut buffers);
-    producer.address_due(broker, &route, properties.headers.unwrap_or_default())?;
+    producer.address_due(broker, &route, &properties)?;
 
     // Restore the time to live from the `expiration` property. The system queue clears it from a
     // message that waits too long there, for example during an outage.

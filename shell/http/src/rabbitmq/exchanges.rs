@@ -24,6 +24,8 @@ fn show(exchange: &Exchange) -> Value {
         auto_delete,
         internal,
         alternate,
+        hash_header,
+        hash_property,
     } = exchange;
 
     let mut arguments = serde_json::Map::new();
@@ -32,6 +34,14 @@ fn show(exchange: &Exchange) -> Value {
             "alternate-exchange".into(),
             FullName::parse(alternate).local().into(),
         );
+    }
+    for (name, value) in [
+        ("hash-header", hash_header),
+        ("hash-property", hash_property),
+    ] {
+        if let Some(value) = value {
+            arguments.insert(name.into(), value.as_str().into());
+        }
     }
     if *delayed {
         arguments.insert("x-delayed-type".into(), kind.as_str().into());
@@ -90,6 +100,8 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         kind,
         delayed,
         alternate,
+        hash_header,
+        hash_property,
         ..
     } = new.map_err(|why| Problem::bad("invalid-exchange", why))?;
 
@@ -100,6 +112,8 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         auto_delete: Some(call.flag("auto_delete", false)?),
         internal: Some(call.flag("internal", false)?),
         alternate,
+        hash_header,
+        hash_property,
     };
     call.client
         .execute(routes::put_exchange(name).json(&body))

@@ -20,8 +20,15 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
 
     let exchanges = crate::exchanges::all(call.app()).await?.len()
         + crate::vhosts::all(call.app()).await?.len();
-    let exchange_types = ["direct", "fanout", "topic", "headers", "x-delayed-message"]
-        .map(|name| json!({ "name": name, "enabled": true }));
+    let exchange_types = [
+        "direct",
+        "fanout",
+        "topic",
+        "headers",
+        "x-consistent-hash",
+        "x-delayed-message",
+    ]
+    .map(|name| json!({ "name": name, "enabled": true }));
 
     let overview = json!({
         "product_name": "Packhorse",

@@ -97,6 +97,7 @@ const INTENDED: &[Intended] = &[
     avoided("Queue limits in a cluster"),
     avoided("A node of a cluster is unreachable"),
     avoided("An AMQP 1.0 message has a `group-id`"),
+    avoided("The queue that a consistent-hash exchange chooses"),
     avoided("The server property `product`"),
 ];
 

@@ -307,6 +307,9 @@ fn encode(command: &str, out: &mut Vec<u8>) {
                 expiration,
                 reply_to,
                 user_id,
+                message_id: get("message-id").map(str::as_bytes),
+                correlation_id: get("correlation-id").map(str::as_bytes),
+                timestamp: get("timestamp").map(|text| text.parse().unwrap()),
                 ..Properties::default()
             };
 

@@ -10,7 +10,7 @@ use crate::links::{Addresses, Broker, LARGE_FROM_BYTES};
 use packhorse_access::Right;
 use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
 use packhorse_content::is_standard;
-use packhorse_content::table::Table;
+use packhorse_content::table::Properties;
 use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal};
@@ -47,11 +47,22 @@ pub(super) fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope
     (name.host().prefix(), Envelope { exchange, key })
 }
 
-/// Returns the headers that exchanges see in a message of another protocol, as a field table.
-pub(super) fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
-    let mut buffers = Buffers::default();
-    let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
-    properties.headers.unwrap_or_default().0.to_vec()
+/// What exchanges see in a message of another protocol. It does not borrow from the message.
+pub(super) struct ForeignProperties(Vec<u8>);
+
+impl ForeignProperties {
+    pub(super) fn of(head: &Head, start: &[u8]) -> ForeignProperties {
+        let mut buffers = Buffers::default();
+        let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
+
+        let mut encoded = Vec::new();
+        properties.encode(&mut encoded);
+        ForeignProperties(encoded)
+    }
+
+    pub(super) fn get(&self) -> Properties<'_> {
+        Properties::decode(&mut &self.0[..]).unwrap_or_default()
+    }
 }
 
 /// Takes the distinct routes. If there is only one, `routes` keeps its allocation for the next
@@ -175,9 +186,10 @@ impl Relay {
         broker: &Broker<'_>,
         user: &Principal,
         (prefix, to): (&str, Envelope<'_>),
-        headers: Table<'_>,
+        message: &Properties<'_>,
         avoided: &[&str],
     ) -> Result<Addressee, Error> {
+        let headers = message.headers.unwrap_or_default();
         let addresses = broker.addresses();
         let Relay {
             search,
@@ -242,7 +254,7 @@ impl Relay {
         addresses.topology.exchanges().route_until(
             exchange,
             keys,
-            Some(headers),
+            Some(message),
             search,
             add,
             holds,
@@ -298,11 +310,11 @@ impl Producer {
         &mut self,
         broker: &mut Broker<'_>,
         (prefix, to): (&str, Envelope<'_>),
-        headers: Table<'_>,
+        message: &Properties<'_>,
         avoided: &[&str],
     ) -> Result<Routing, Error> {
         let relay = self.relay.as_mut().expect("the producer is a relay");
-        let chosen = relay.choose_queues(broker, &self.user, (prefix, to), headers, avoided)?;
+        let chosen = relay.choose_queues(broker, &self.user, (prefix, to), message, avoided)?;
         let copies = match &chosen {
             Addressee::Routed(routes) => routes.len(),
             Addressee::Delayed(delayed) => delayed.undelayed.len() + 1,
@@ -332,9 +344,9 @@ impl Producer {
         &mut self,
         broker: &mut Broker<'_>,
         route: &DelayedRoute,
-        headers: Table<'_>,
+        message: &Properties<'_>,
     ) -> Result<(), Error> {
-        let mut routes = self.routes_after_delay(broker, route, headers);
+        let mut routes = self.routes_after_delay(broker, route, message);
         if routes.is_empty() {
             check_unroutable(broker)?;
             broker.cx.record_unrouted(
@@ -350,7 +362,7 @@ impl Producer {
         &mut self,
         broker: &Broker<'_>,
         route: &DelayedRoute,
-        headers: Table<'_>,
+        message: &Properties<'_>,
     ) -> Vec<Route> {
         let addresses = broker.addresses();
         let keys = Vec::from_iter(route.keys.iter().map(String::as_str));
@@ -361,7 +373,7 @@ impl Producer {
             addresses.topology.exchanges().route(
                 exchange,
                 &keys,
-                Some(headers),
+                Some(message),
                 &mut self.relay_mut().search,
                 add,
             );
@@ -428,8 +440,8 @@ impl Producer {
             return Ok(Addressee::Delayed(delayed));
         }
 
-        let headers = headers_of(&message.head, self.fields_of(message));
-        let routing = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
+        let properties = ForeignProperties::of(&message.head, self.fields_of(message));
+        let routing = self.address_exchange(broker, (prefix, to), &properties.get(), &[])?;
         let routed = self
             .relay_mut()
             .next

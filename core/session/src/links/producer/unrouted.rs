@@ -7,7 +7,7 @@
 //! The node may also lack a forwarding rule, which can be all that takes a topic's messages. Rules
 //! apply before a message reaches its topic, so it must wait and be refused here.
 
-use super::routed::{envelope_of, headers_of};
+use super::routed::{ForeignProperties, envelope_of};
 use super::upload::Upload;
 use super::{Backlogged, Plan, Producer, Publish};
 use crate::links::Broker;
@@ -88,8 +88,9 @@ impl Broker<'_> {
             return self.must_await_rules(from, to);
         };
         let (prefix, envelope) = envelope_of(address);
-        let headers = headers_of(&message.head, from.fields_of(message));
-        let Err(error) = self.check_routes(prefix, envelope, Table(&headers)) else {
+        let properties = ForeignProperties::of(&message.head, from.fields_of(message));
+        let headers = properties.get().headers.unwrap_or_default();
+        let Err(error) = self.check_routes(prefix, envelope, headers) else {
             return Ok(false);
         };
 

@@ -112,7 +112,7 @@ pub(super) fn create_exchange(form: &Fields) -> Action<ExchangeArguments> {
         Input::new(
             Field::EXCHANGE_KIND,
             "Type",
-            Kind::Choice(&["direct", "fanout", "topic", "headers"]),
+            Kind::Choice(&["direct", "fanout", "topic", "headers", "x-consistent-hash"]),
         ),
         Input::new(
             body_field!(ExchangeArguments.alternate),

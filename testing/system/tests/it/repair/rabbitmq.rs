@@ -13,7 +13,7 @@ fn definitions() -> Value {
             { "vhost": "shop", "name": "log", "arguments": { "x-queue-type": "stream" } },
             { "vhost": "/", "name": "secret" },
         ],
-        "exchanges": [{ "vhost": "shop", "name": "e", "type": "topic" }, { "name": "h", "type": "x-consistent-hash" }],
+        "exchanges": [{ "vhost": "shop", "name": "e", "type": "topic" }, { "name": "h", "type": "x-random" }],
         "bindings": [
             { "vhost": "shop", "source": "e", "destination": "orders", "routing_key": "a.*" },
             { "vhost": "shop", "source": "amq.match", "destination": "orders", "arguments": { "n": 1, "any": null } },
@@ -30,7 +30,7 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
     for part in [
         "ha-mode is left out",
         "must be classic or quorum",
-        "x-consistent-hash",
+        "x-random",
         "log\" is not imported",
         "changed: 4",
     ] {

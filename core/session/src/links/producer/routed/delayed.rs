@@ -81,12 +81,12 @@ fn find_delay(
     to: &(String, String),
     start: &[u8],
 ) -> Option<Arc<Delayed>> {
-    let headers = super::headers_of(&opaque_head(0, true, 0), start);
-    if requested_delay_ms(Table(&headers)) == 0 {
+    let foreign = super::ForeignProperties::of(&opaque_head(0, true, 0), start);
+    let properties = foreign.get();
+    if requested_delay_ms(properties.headers.unwrap_or_default()) == 0 {
         return None;
     }
-    match Relay::default().choose_queues(broker, user, super::envelope_of(to), Table(&headers), &[])
-    {
+    match Relay::default().choose_queues(broker, user, super::envelope_of(to), &properties, &[]) {
         Ok(Addressee::Delayed(delayed)) => Some(delayed),
         _ => None,
     }
