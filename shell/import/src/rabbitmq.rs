@@ -25,6 +25,13 @@ const TRANSLATED: [&str; 8] = [
 /// Stands for a password hash in what Packhorse shows and exports in RabbitMQ's format.
 pub const HIDDEN_HASH: &str = "(hidden)";
 
+/// The settings with which a broker behaves as RabbitMQ does, as the text of a `packhorse.toml`.
+pub const CONFIGURATION: &str = "\
+[stomp]
+# As in RabbitMQ, STOMP's /topic/KEY is a routing key of the exchange amq.topic.
+rabbitmq_topics = true
+";
+
 /// The result of [`translate`].
 #[derive(Debug, Default)]
 pub struct Translation {
@@ -39,6 +46,8 @@ struct Translator<'a> {
     result: Translation,
     /// The kind and full name of all that was translated.
     defined: BTreeSet<(&'static str, String)>,
+    /// The file has a quorum queue, or a host in which that is the default type.
+    has_quorum_queues: bool,
 }
 
 fn text(value: &Value) -> &str {
@@ -108,6 +117,7 @@ pub fn translate_into(
         check,
         result: Translation::default(),
         defined: BTreeSet::new(),
+        has_quorum_queues: false,
     };
     if single_host::is_unnamed(&root) {
         let why = "it names no virtual host, so it goes into \"/\"; choose another with --vhost";
@@ -129,11 +139,21 @@ pub fn translate_into(
     }
     users::translate_all(&mut translator, &root);
 
+    translator.report_quorum_queues();
     translator.omit_untranslated(&root);
     Ok(translator.result)
 }
 
 impl Translator<'_> {
+    fn report_quorum_queues(&mut self) {
+        if self.has_quorum_queues {
+            let why = "they are not replicated, so each message has one copy. To survive the loss \
+                       of a disk, store messages in a replicated PostgreSQL. For one order across \
+                       the nodes of a cluster, give a queue the setting home";
+            self.omit("quorum queues", why);
+        }
+    }
+
     /// Reports the items of the lists that have no translation.
     fn omit_untranslated(&mut self, root: &Value) {
         for (key, items) in root.as_object().into_iter().flatten() {
@@ -238,6 +258,7 @@ impl Translator<'_> {
             let limits = Vec::from_iter(own.chain(parameters.map(|parameter| &parameter["value"])));
             let limit = |key: &str| limits.iter().find_map(|limits| limits[key].as_u64());
             let default_queue_type = self.default_queue_type(root, name);
+            self.has_quorum_queues |= default_queue_type.is_some();
 
             let fields = json!({
                 "name": name,
@@ -285,6 +306,7 @@ impl Translator<'_> {
         let kind = kind
             .trim_start_matches("rabbit_")
             .trim_end_matches("_queue");
+        self.has_quorum_queues |= kind == "quorum";
 
         let mut arguments = object(&queue["arguments"]);
         arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());

@@ -95,7 +95,8 @@ impl Import {
     }
 }
 
-/// Definitions do not show whether STOMP is in use, so every import from RabbitMQ prints this.
+/// Definitions do not show whether STOMP is in use, so an import from RabbitMQ prints this unless
+/// it writes the setting itself.
 pub(crate) const STOMP_NOTE: &str =
     "note: if STOMP clients use /topic/, set stomp.rabbitmq_topics = true to map it to amq.topic";
 
@@ -125,8 +126,19 @@ fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
         path.display(),
         omissions.len()
     );
-    outln!("{STOMP_NOTE}");
-    outln!("next: packhorse definitions import {}", path.display());
+
+    // An existing configuration is the operator's own, and has more than this one setting.
+    if import.out.join("packhorse.toml").symlink_metadata().is_ok() {
+        outln!("{STOMP_NOTE}");
+        outln!("next: packhorse definitions import {}", path.display());
+        return Ok(());
+    }
+
+    let [configuration] = import.write([("packhorse.toml", rabbitmq::CONFIGURATION)], 0o666)?;
+    let configuration = configuration.display();
+    outln!("wrote {configuration}, in which stomp.rabbitmq_topics maps /topic/ to amq.topic");
+    outln!("next: packhorse serve --config {configuration}");
+    outln!("      packhorse definitions import {}", path.display());
     Ok(())
 }
 

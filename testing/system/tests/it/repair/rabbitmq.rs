@@ -32,7 +32,8 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
         "must be classic or quorum",
         "x-random",
         "log\" is not imported",
-        "changed: 4",
+        "quorum queues: they are not replicated",
+        "changed: 5",
     ] {
         assert!(report.contains(part), "{part} in {report}");
     }
@@ -342,4 +343,20 @@ fn no_route_reaches_the_exclusive_queue_of_another_user() {
         ask("admin", "GET v1/queues/private/messages/1", &Value::Null).0,
         200
     );
+}
+
+#[test]
+fn an_import_writes_the_setting_for_stomp_topics_but_replaces_no_configuration() {
+    let rig = Rig::start();
+    rig.write("old.json", definitions().to_string());
+    rig.run("import old.json");
+    let shown = rig.run("config show --config packhorse.toml");
+    let setting = shown.lines().find(|line| line.contains("rabbitmq_topics"));
+    assert!(setting.is_some_and(|line| line.contains("true")), "{shown}");
+
+    rig.write("packhorse.toml", "");
+    let report = rig.run("import old.json --force");
+    assert!(report.contains("set stomp.rabbitmq_topics = true"));
+    let kept = std::fs::read(rig.dir.path().join("packhorse.toml")).unwrap();
+    assert!(kept.is_empty());
 }
