@@ -14,7 +14,6 @@ pub use view::{RetentionMut, RetentionRef};
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::entry::State;
-use crate::history::NOBODY;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
 use crate::list::Place;
@@ -22,6 +21,7 @@ use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use fetched::FetchedFrom;
 use packhorse_model::{
     BrokerId, Companion, Content, EntryKey, Head, Overlay, QueueId, QueueKind, Sequence,
     is_system_queue,
@@ -129,15 +129,18 @@ pub enum RetentionChange {
 pub(crate) struct Retention {
     /// What the queue's owner has not taken yet.
     pub(crate) changes: Vec<RetentionChange>,
+    /// Set when the queue's deletion begins.
+    fetched_from: FetchedFrom,
 }
 
 impl Retention {
     pub(crate) const EMPTY: Retention = Retention {
         changes: Vec::new(),
+        fetched_from: FetchedFrom::NOWHERE,
     };
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.changes.is_empty()
+        self.changes.is_empty() && self.fetched_from.is_empty()
     }
 }
 
@@ -192,7 +195,7 @@ impl Entries {
         let marked = if self.origins().is_empty() {
             None
         } else {
-            self.mark_origin(slot.sequence, origin::Kind::Relative, own_overlay)
+            self.mark_origin(slot.sequence, own_overlay)
         };
 
         Retain {
@@ -207,14 +210,14 @@ impl Entries {
 
     /// Returns an entry's overlay with its position in its first queue, if it came over a lane.
     #[inline(never)]
-    fn mark_origin(
-        &self,
-        sequence: Sequence,
-        kind: origin::Kind,
-        own: Option<&Overlay>,
-    ) -> Option<Overlay> {
+    fn mark_origin(&self, sequence: Sequence, own: Option<&Overlay>) -> Option<Overlay> {
         let (first_sequence, route) = self.origins().get(sequence)?;
         let offset = first_sequence.wrapping_sub(sequence);
+        let kind = if self.retention().fetched_from.includes(route) {
+            origin::Kind::Fetched
+        } else {
+            origin::Kind::Relative
+        };
 
         let mut overlay = own.cloned().unwrap_or_default();
         overlay.annotations = origin::mark(&overlay.annotations, kind, route, offset)?;
@@ -257,11 +260,7 @@ impl Entries {
     /// Counts the unsettled deliveries of a queue that is about to be deleted, so that a restore
     /// flags their messages as redelivered.
     pub(crate) fn count_interrupted_deliveries(&mut self, turn: &mut Turn<'_>) {
-        let is_delivered = |slot: &Slot| {
-            self.history_of(slot).is_some_and(|history| {
-                history.consumer != NOBODY || slot.packed.state() == State::Removing
-            })
-        };
+        let is_delivered = |slot: &Slot| fetched::is_delivered(self, slot);
         let slots = self.lists().flat_map(|list| list.live()).copied();
         let delivered = Vec::from_iter(slots.filter(is_delivered));
 

@@ -5,6 +5,7 @@
 //! up its name first. To clients and lanes, a defunct queue is deleted.
 
 use super::driver::Driver;
+use super::retention::note_fetched;
 use super::slots::Admission;
 use super::staged::fail_for_deletion;
 use super::{QueueSet, lapse_marks};
@@ -168,6 +169,7 @@ impl Evictor<'_> {
                 fail_for_deletion(cx, id, txn);
             }
         }
+        note_fetched(cx, &mut queues.evictions_mut().driver.slots[slot]);
         queues.consumers(cx).evict_all(slot, &Error::deleted());
         queues
             .evictions_mut()

@@ -30,9 +30,9 @@ use crate::mail::Payload;
 use crate::retained::{Asker, Found, ListReport, Query, RetainedMessage};
 use crate::topology::{DeadLetterRoute, Topology};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
+use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
 use packhorse_queue::{
-    DiscardReason, Gate, Input, Keep, OutcomeKind, Remover, RetainedOutcome, Section,
+    DiscardReason, Gate, Input, Keep, OutcomeKind, Queue, Remover, RetainedOutcome, Section,
 };
 use packhorse_store::{
     Displaced, LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
@@ -52,11 +52,15 @@ pub(super) fn is_for_list(load: &LoadEntries) -> bool {
     load.queue.is_companion() || remains::is_slice(load)
 }
 
-/// Returns the other nodes that can take messages back at a restore. One that is down may stay down.
-fn reachable_nodes(cx: &Context) -> Vec<BrokerId> {
-    let mut nodes = cx.retaining_nodes();
-    nodes.retain(|node| cx.members.others[node].path.is_some());
-    nodes
+/// Tells a queue whose deletion begins where a restore can take its fetched messages.
+pub(super) fn note_fetched(cx: &Context, queue: &mut Queue) {
+    let mut nodes = Vec::new();
+    for node in cx.retaining_nodes() {
+        nodes.push((node, cx.members.others[&node].path.is_some()));
+    }
+
+    let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
+    queue.retention_mut().note_fetched(&nodes, has_home);
 }
 
 /// Decodes `bytes` as each stored format of retention, for fuzzing. Panics if a value does not
@@ -249,15 +253,11 @@ impl Retention<'_> {
         };
 
         if section.is_some() {
-            let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
-            let nodes = reachable_nodes(cx);
+            note_fetched(cx, queue);
             cx.in_transit.record(&mut cx.storage, queue, Sequence::MAX);
 
             driver.lend(cx, slot, |queue, turn, out| {
                 queue.reclaim_all(turn, out);
-                for node in nodes {
-                    queue.retention_mut().mark_fetched(node, has_home, turn);
-                }
                 queue
                     .retention_mut()
                     .mark_deleted(reason, remover, turn, out)

@@ -13,11 +13,6 @@ use packhorse_model::{EntryKey, Planted, QueueId, Sequence, planted};
 use packhorse_store::{Op, Summary};
 
 impl Entries {
-    /// Makes an entry count as one that has not come over a lane. The store is not told.
-    pub(crate) fn forget_origin(&mut self, sequence: Sequence) {
-        self.rare.origins.remove(sequence..sequence + 1);
-    }
-
     /// Applies `event` to an entry: changes its state, updates the counts, writes its record and
     /// updates its list. Nothing else changes the state of an entry in a list.
     ///

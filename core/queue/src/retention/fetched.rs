@@ -1,68 +1,114 @@
-//! Marks the messages that a deleted queue had fetched from other nodes, so that a restore can put
+//! Finds the messages that a deleted queue had fetched from other nodes, so that a restore can put
 //! them back among the messages that they were ahead of (`docs/decisions/0060-replay-and-undo.md`).
 
-use super::origin;
 use crate::entries::Entries;
 use crate::entry::State;
+use crate::history::NOBODY;
 use crate::input::Turn;
-use crate::slot::Flag;
+use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, EntryKey, Origin, Sequence};
 use packhorse_store::{Op, OriginRun};
 
-/// Marks the entries that have come from the queue's part on `node`.
-///
-/// In a queue that `has_home`, only borrowed entries count, because the home decides the order of
-/// all others.
-pub(super) fn mark(entries: &mut Entries, node: BrokerId, has_home: bool, turn: &mut Turn<'_>) {
-    // A route begins with the id of the lender, or else with that of the message's first broker.
-    let is_fetched = |run: &&OriginRun| {
-        run.tag.starts_with(&node.0) && (!has_home || Origin::lender(&run.tag).is_some())
-    };
-    let runs = entries.origins().iter_from(0).filter(is_fetched);
+/// The nodes to which the entries of a deleted queue return at a restore.
+#[derive(Debug, Default)]
+pub(crate) struct FetchedFrom {
+    nodes: Vec<BrokerId>,
+    /// The queue has a home, which decides the order of all entries that it has not lent.
+    only_borrowed: bool,
+}
 
-    let mut sequences = Vec::new();
-    for sequence in runs.flat_map(OriginRun::keys) {
-        // A backlog that is too long for memory, as after a drain, stays together on this node.
-        if entries.find_live(sequence).is_none() {
-            return;
+impl FetchedFrom {
+    pub(super) const NOWHERE: FetchedFrom = FetchedFrom {
+        nodes: Vec::new(),
+        only_borrowed: false,
+    };
+
+    /// Selects the `nodes` whose entries return. Each comes with whether it is reachable.
+    pub(super) fn select(
+        entries: &Entries,
+        nodes: &[(BrokerId, bool)],
+        has_home: bool,
+    ) -> FetchedFrom {
+        let mut selected = Vec::new();
+        for &(node, is_reachable) in nodes {
+            // A drain leaves a backlog, which must not wait for a node that may stay down. A long
+            // one stays together here in any case.
+            let returns = |sequence| {
+                let Some((level, place, _)) = entries.find_live(sequence) else {
+                    return false;
+                };
+                is_reachable || has_home || is_delivered(entries, entries.slot(level, place))
+            };
+
+            let runs = entries.origins().iter_from(0);
+            let own_runs = runs.filter(|run| leads_to(&run.tag, node, has_home));
+            if own_runs.flat_map(OriginRun::keys).all(returns) {
+                selected.push(node);
+            }
         }
-        sequences.push(sequence);
+
+        FetchedFrom {
+            nodes: selected,
+            only_borrowed: has_home,
+        }
     }
 
-    for sequence in sequences {
-        mark_entry(entries, sequence, turn);
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
+    /// Returns whether an entry that has come by this route returns.
+    pub(super) fn includes(&self, route: &[u8]) -> bool {
+        self.nodes
+            .iter()
+            .any(|node| leads_to(route, *node, self.only_borrowed))
     }
 }
 
-/// Replaces an entry's origin with a mark in its overlay, which its retained copy inherits.
-fn mark_entry(entries: &mut Entries, sequence: Sequence, turn: &mut Turn<'_>) {
-    let Some((level, place, state)) = entries.find_live(sequence) else {
-        return;
-    };
-    if state == State::Damaged {
-        return;
+/// A route begins with the id of the lender, or else with that of the message's first broker.
+fn leads_to(route: &[u8], node: BrokerId, only_borrowed: bool) -> bool {
+    route.starts_with(&node.0) && (!only_borrowed || Origin::lender(route).is_some())
+}
+
+/// Returns whether a consumer, or its transaction, holds an entry.
+pub(super) fn is_delivered(entries: &Entries, slot: &Slot) -> bool {
+    entries
+        .history_of(slot)
+        .is_some_and(|history| history.consumer != NOBODY || slot.packed.state() == State::Removing)
+}
+
+/// Marks the stored entries that return, because they are retained after the queue has left memory.
+pub(super) fn mark_stored(entries: &Entries, turn: &mut Turn<'_>) {
+    let fetched_from = &entries.retention().fetched_from;
+    let runs = entries.origins().iter_from(0);
+    for run in runs.filter(|run| fetched_from.includes(&run.tag)) {
+        for sequence in run.keys() {
+            if let Some(op) = marking_op(entries, sequence) {
+                turn.batch.push(op);
+            }
+        }
+    }
+}
+
+fn marking_op(entries: &Entries, sequence: Sequence) -> Option<Op> {
+    let (level, place, state) = entries.find_live(sequence)?;
+    let slot = entries.slot(level, place);
+    if !slot.packed.has(Flag::Stored) || state == State::Damaged {
+        return None;
     }
 
-    let slot = *entries.slot(level, place);
-    let own = entries
-        .history_of(&slot)
-        .and_then(|history| history.overlay.as_deref());
-    let Some(marked) = entries.mark_origin(sequence, origin::Kind::Fetched, own) else {
-        return;
-    };
-    entries.forget_origin(sequence);
-
-    let queue = entries.id();
-    let history = entries.ensure_history(level, place);
-    history.overlay = Some(Box::new(marked));
-    if slot.packed.has(Flag::Stored) {
-        turn.batch.push(Op::Redeliver {
-            entry: EntryKey { queue, sequence },
-            deliveries: history.deliveries,
-            attempts: history.attempts,
-            overlay: history.overlay.clone(),
-        });
-    }
+    let history = entries.history_of(slot);
+    let own = history.and_then(|history| history.overlay.as_deref());
+    let marked = entries.mark_origin(sequence, own)?;
+    Some(Op::Redeliver {
+        entry: EntryKey {
+            queue: entries.id(),
+            sequence,
+        },
+        deliveries: history.map_or(0, |history| history.deliveries),
+        attempts: history.map_or(0, |history| history.attempts),
+        overlay: Some(Box::new(marked)),
+    })
 }

@@ -1,6 +1,7 @@
 //! The interface through which a queue's owner keeps its list of retained messages.
 
-use super::{Keep, Remover, RetentionChange, Section, fetched};
+use super::fetched::{self, FetchedFrom};
+use super::{Keep, Remover, RetentionChange, Section};
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::footprint::Lazy;
@@ -75,10 +76,14 @@ impl RetentionMut<'_> {
         sequence
     }
 
-    /// Marks the entries that were fetched from `node`, so that a restore takes them back there.
-    /// [`RetentionMut::mark_deleted`] must follow in the same turn.
-    pub fn mark_fetched(&mut self, node: BrokerId, has_home: bool, turn: &mut Turn<'_>) {
-        fetched::mark(&mut self.entries.base, node, has_home, turn);
+    /// Decides which entries a restore takes back to the node that they were fetched from. Call it
+    /// when a deletion begins. Each of the other `nodes` comes with whether it is reachable.
+    pub fn note_fetched(&mut self, nodes: &[(BrokerId, bool)], has_home: bool) {
+        let entries = &mut self.entries.base;
+        if !entries.origins().is_empty() && entries.retention().fetched_from.is_empty() {
+            let fetched_from = FetchedFrom::select(entries, nodes, has_home);
+            entries.retention_mut().fetched_from = fetched_from;
+        }
     }
 
     /// As [`Input::Delete`](crate::Input::Delete), but only marks the stored queue as deleted. The
@@ -92,6 +97,7 @@ impl RetentionMut<'_> {
         out: &mut Vec<Effect>,
     ) {
         self.entries.base.count_interrupted_deliveries(turn);
+        fetched::mark_stored(&self.entries.base, turn);
         self.entries.base.retain_unstored(reason, remover, turn);
         self.transactions.discard_files(out);
         self.entries.delete_stored_times(turn);

@@ -36,7 +36,7 @@ fn delete_if_empty() -> Command {
 }
 
 /// Prepares a branch that sends the message 1 to `q`.
-fn prepare(mesh: &mut Mesh, node: usize) {
+pub(super) fn prepare(mesh: &mut Mesh, node: usize) {
     let format_id = 1;
     let global_id = &b"g"[..];
     let branch_qualifier = &b"b"[..];

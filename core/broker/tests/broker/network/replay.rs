@@ -1,6 +1,7 @@
 //! Replays, restores and drains of the messages that the nodes of a cluster have retained.
 
 use super::catalog::{exists, heal, isolate};
+use super::deletion::prepare;
 use super::fairness::clusters;
 use super::homes::identified;
 use super::{A, B, C, fresh, run_in_cluster, send};
@@ -358,9 +359,8 @@ fn a_restore_repeats_what_a_bridge_had_delivered_only_if_its_target_cannot_be_as
     }
 }
 
-/// Sends `count` messages to a, and deletes the queue while a consumer on b holds the first four.
-/// Returns the command that undoes this deletion.
-fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command {
+/// Sends `count` messages to a, and lets a consumer on b hold the first four.
+fn prefetch_on_b(mesh: &mut Mesh, settings: &str, count: u64) {
     mesh.execute(A, declaration("q", settings));
     mesh.pass(1_000);
     send(mesh, A, "q", (0..count).map(Msg::new));
@@ -369,8 +369,16 @@ fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command
     let r = mesh[B][c].receiver("q", 4);
     mesh.pass(1_000);
     assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
+}
 
-    mesh.execute(A, delete("q"));
+fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command {
+    prefetch_on_b(mesh, settings, count);
+    delete_on_c(mesh)
+}
+
+/// Returns the command that undoes the deletion.
+fn delete_on_c(mesh: &mut Mesh) -> Command {
+    mesh.execute(C, delete("q"));
     mesh.pass(1_000);
     let removal = restorable(&mut mesh[C])[0].removal;
     ReplayCommand::Restore(request(|request| request.removal = Some(removal))).on("q")
@@ -441,6 +449,37 @@ fn a_repeated_restore_takes_prefetched_messages_from_a_node_that_was_down() {
         assert_eq!(begin(mesh, A, restore.clone()).messages, 4);
         assert_eq!(begin(mesh, A, restore).messages, 0);
         assert_eq!(numbers(mesh, C, "q"), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn prefetched_messages_wait_for_a_node_that_was_down_at_the_deletion() {
+    for settings in ["", "home=a"] {
+        one_cluster(|mesh| {
+            prefetch_on_b(mesh, settings, 10);
+            isolate(mesh, A);
+            let restore = delete_on_c(mesh);
+            assert_eq!(begin(mesh, B, restore.clone()).messages, 0);
+
+            heal(mesh);
+            assert_eq!(begin(mesh, A, restore).messages, 10);
+            assert_eq!(numbers(mesh, C, "q"), Vec::from_iter(0..10));
+        });
+    }
+}
+
+#[test]
+fn prefetched_messages_return_to_their_places_from_a_queue_that_a_transaction_keeps() {
+    one_cluster(|mesh| {
+        prefetch_on_b(mesh, "", 10);
+        prepare(mesh, B);
+        isolate(mesh, B);
+        let restore = delete_on_c(mesh);
+        heal(mesh);
+        assert!(mesh[B].logged("has messages or transactions on this node"));
+
+        assert_eq!(begin(mesh, A, restore).messages, 10);
+        assert_eq!(numbers(mesh, C, "q"), Vec::from_iter(0..10));
     });
 }
 
