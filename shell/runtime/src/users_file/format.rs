@@ -234,6 +234,19 @@ mod tests {
     }
 
     #[test]
+    fn regular_expressions_and_tags_are_read_whole() {
+        let fixture = include_str!("../../tests/fixtures/users-1-regex.toml");
+        let users = decode(fixture).unwrap();
+        assert_eq!(encode(&users), fixture);
+
+        let ann = users.get("ann").unwrap();
+        let rights = ["app-1", "vhost:a%2Eb.q", "vhost:a%2Eb.amq.topic", "q"]
+            .map(|name| ann.rights(name).to_string());
+        assert_eq!(rights, ["create,delete", "receive", "", ""]);
+        assert_eq!(ann.tags(), ["monitoring"]);
+    }
+
+    #[test]
     fn errors_name_the_place_and_hide_secrets() {
         for (entry, expected) in [
             (

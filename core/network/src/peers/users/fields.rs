@@ -128,3 +128,26 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
     user.role = <&str>::decode(fields.get("role")?).ok()?.parse().ok()?;
     Some(user)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_access::Role;
+
+    #[test]
+    fn regular_expressions_and_tags_have_stable_fields() {
+        let mut user = User::default();
+        let regex = Regex::new("^(?!a:b)\n?").unwrap();
+        user.grant_regex(Host::of("vhost:shop."), regex, "route".parse().unwrap())
+            .unwrap();
+        user.set_tags(vec!["monitoring".into()]).unwrap();
+        user.role = Role::Admin;
+
+        let fields = split(&user);
+        assert_eq!(
+            Vec::from_iter(fields.keys()),
+            ["id", "regex:route:vhost:shop.\n^(?!a:b)\n?", "role", "tags"]
+        );
+        assert_eq!(join(&fields), Some(user));
+    }
+}
