@@ -4,7 +4,10 @@
 //! so others pass it. A message for a missing queue waits in the link's backlog while the queue is
 //! created.
 
+mod authorized;
+
 use super::{AddressOptions, Addresses, Broker, TemporaryService};
+use authorized::AuthorizedNames;
 use packhorse_access::Right;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Principal, Request};
@@ -79,6 +82,10 @@ pub(crate) struct Relay {
     /// The addressee of all messages, if the link has an address that is no queue or topic.
     pub(super) fixed: Option<Addressee>,
     latest: LatestAddress,
+    /// The queues that the user may send to through the default exchange.
+    pub(super) authorized_queues: AuthorizedNames,
+    /// The exchanges that the user may publish to.
+    pub(super) authorized_exchanges: AuthorizedNames,
     /// Memory for routing through exchanges.
     pub(super) search: packhorse_engine::topology::Search,
     pub(super) routes: Vec<Route>,
@@ -95,11 +102,12 @@ struct LatestAddress {
     text: String,
     bare_is_topic: bool,
     queue: Option<(QueueId, QueueName)>,
+    authorized: AuthorizedNames,
     is_qualified: bool,
 }
 
 impl Relay {
-    /// As [`Addresses::find_addressee`]. A repeated address is authorized again, but not parsed.
+    /// As [`Addresses::find_addressee`]. A repeated address is not parsed again.
     #[inline]
     pub(super) fn look_up(
         &mut self,
@@ -114,7 +122,10 @@ impl Relay {
             && latest.bare_is_topic == bare_is_topic
             && let Some(route) = addresses.topology.route(*queue)
         {
-            addresses.authorize(user, Right::Send, name)?;
+            let authorize = || addresses.authorize(user, Right::Send, name);
+            latest
+                .authorized
+                .check(&addresses.cx.access, user, name.as_str(), authorize)?;
             return Ok(Addressee::of_route(route, latest.is_qualified));
         }
 

@@ -106,18 +106,23 @@ impl Addresses<'_> {
             return Ok(None);
         }
 
-        self.check_exchange(user, &to.0)?;
+        self.check_exchange(user, &to.0, || self.cx.authorize_route(user, &to.0))?;
         Ok(Some(Addressee::Exchange(to.into())))
     }
 
     /// Checks that a user may publish to an exchange. The default exchange needs a right on each
     /// queue instead.
-    fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
+    fn check_exchange(
+        &self,
+        user: &Principal,
+        name: &str,
+        authorize: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
         if FullName::parse(name).local().is_empty() || *user == Principal::System {
             return Ok(());
         }
 
-        self.cx.authorize_route(user, name)?;
+        authorize()?;
         let exchanges = self.topology.exchanges().all();
         let exchange = exchanges
             .get(name)
@@ -195,10 +200,16 @@ impl Relay {
             search,
             routes,
             full_name,
+            authorized_queues,
+            authorized_exchanges,
             ..
         } = self;
+        let access = &addresses.cx.access;
         let exchange = qualify(prefix, to.exchange, full_name);
-        addresses.check_exchange(user, exchange)?;
+        addresses.check_exchange(user, exchange, || {
+            let authorize = || addresses.cx.authorize_route(user, exchange);
+            authorized_exchanges.check(access, user, exchange, authorize)
+        })?;
 
         let mut all_keys = Vec::from_iter(routing_keys(headers));
         if all_keys.len() >= MAX_KEYS {
@@ -237,7 +248,8 @@ impl Relay {
         if to.exchange.is_empty() {
             for key in keys {
                 let queue = qualify(prefix, key, full_name);
-                addresses.cx.authorize(user, Right::Send, queue)?;
+                let authorize = || addresses.cx.authorize(user, Right::Send, queue);
+                authorized_queues.check(access, user, queue, authorize)?;
                 add(queue);
             }
             return Ok(take_routes(routes));
@@ -436,7 +448,10 @@ impl Producer {
         }
 
         if let Some(delayed) = delayed_upload {
-            broker.addresses().check_exchange(&self.user, &address.0)?;
+            let authorize = || broker.cx.authorize_route(&self.user, &address.0);
+            broker
+                .addresses()
+                .check_exchange(&self.user, &address.0, authorize)?;
             return Ok(Addressee::Delayed(delayed));
         }
 
