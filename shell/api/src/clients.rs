@@ -90,6 +90,12 @@ pub struct Link {
     pub credit: u64,
     /// Deliveries that wait for an acknowledgement or a confirm.
     pub unsettled: u64,
+    /// Whether a consumer's messages count as acknowledged when they are sent; omitted if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auto_ack: bool,
+    /// The prefetch count of a consumer of AMQP 0-9-1; omitted if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<u32>,
     #[serde(flatten)]
     pub blocked: BlockedState,
 }

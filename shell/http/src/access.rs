@@ -13,7 +13,7 @@ mod temporary;
 mod tests;
 
 pub(crate) use caller::Caller;
-pub(crate) use rules::Rule;
+pub(crate) use rules::{MONITORING_TAG, Rule};
 pub(crate) use temporary::hide_temporary_names;
 
 use crate::api::{App, no_method};
@@ -90,8 +90,7 @@ async fn serve(
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
 
-    let is_upload =
-        head.method == "POST" && route.is_some_and(|route| crate::upload::ROUTES.contains(&route));
+    let is_upload = head.method == "POST" && route.is_some_and(crate::upload::has_route);
 
     // The body is read before the login is checked, so that a slow request cannot outlast a
     // revocation.
@@ -126,10 +125,15 @@ async fn serve(
     // Messages are shown and exported as they are, including their reply-to. For a forwarded
     // request, the asking node hides the names after it has merged the lists.
     let is_report = route.is_some_and(|route| !route.contains("/messages"));
-    if is_report
-        && !is_forwarded
-        && app.node.access().role(caller.principal()) == Some(Role::Viewer)
-    {
+    let access = app.node.access();
+    let only_watches = match access.role(caller.principal()) {
+        Some(Role::Viewer) => true,
+        Some(Role::User) => {
+            route.is_some_and(|route| rules::may_monitor(&access, caller.principal(), route))
+        }
+        _ => false,
+    };
+    if is_report && !is_forwarded && only_watches {
         return Ok(temporary::hide_in(response).await);
     }
     Ok(response)
@@ -212,6 +216,9 @@ async fn check_rule(
         // Changing one's own account needs the password, so that a stolen token cannot create a
         // login that outlives it.
         (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => {
+            return Ok(());
+        }
+        (Rule::Viewer, Some(_)) if rules::may_monitor(&app.node.access(), principal, route) => {
             return Ok(());
         }
         (Rule::Viewer, _) => "viewer or admin",

@@ -145,16 +145,16 @@ async fn show(kind: ClientKind, (State(app), request): Request) -> Result<Found,
 }
 
 async fn close(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
-    request.query.allow(&["reason"])?;
+    request.query.allow(&["reason", "exact_reason"])?;
     let audit = audit_record(DecisionArguments {
         reason: request.query.get("reason").cloned(),
         who: None,
     })?;
-    let reason = format!(
-        "closed by {}: {}",
-        request.caller.who(None),
-        audit.reason.as_deref().unwrap_or("no reason given")
-    );
+
+    let mut reason = audit.reason.unwrap_or_else(|| "no reason given".into());
+    if !request.query.flag("exact_reason")? {
+        reason = format!("closed by {}: {reason}", request.caller.who(None));
+    }
 
     ask_one(&app, kind, &request.name()?, |id| {
         ClientCommand::Close(kind, id, reason)
@@ -216,6 +216,7 @@ pub(crate) async fn get_connection(request: Request) -> Answer<Connection> {
     params(
         ("id" = String, Path, description = "ID of the connection"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
+        ("exact_reason" = Option<bool>, Query, description = "Send the client only the reason, without the name of the user"),
     ),
     responses((status = 200, body = Connection, description = "What was closed. Its unsettled messages are requeued"))
 ))]
@@ -259,6 +260,7 @@ pub(crate) async fn get_session(request: Request) -> Answer<Session> {
     params(
         ("id" = String, Path, description = "ID of the session"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
+        ("exact_reason" = Option<bool>, Query, description = "Send the client only the reason, without the name of the user"),
     ),
     responses((status = 200, body = Session, description = "What was closed. Its unsettled messages are requeued"))
 ))]
@@ -302,6 +304,7 @@ pub(crate) async fn get_link(request: Request) -> Answer<Link> {
     params(
         ("id" = String, Path, description = "ID of the link"),
         ("reason" = Option<String>, Query, description = "Sent to the client and logged"),
+        ("exact_reason" = Option<bool>, Query, description = "Send the client only the reason, without the name of the user"),
     ),
     responses((status = 200, body = Link, description = "What was closed. Its unsettled messages are requeued"))
 ))]

@@ -26,7 +26,7 @@ use packhorse_broker::{
 };
 use packhorse_model::{PolicyPatch, ShardId};
 
-const MAX_BYTES: usize = 16 << 20;
+pub(crate) const MAX_BYTES: usize = 16 << 20;
 /// Commands in flight. They share flushes.
 const CONCURRENT: usize = 256;
 

@@ -40,6 +40,8 @@ pub struct Node {
     reloader: OnceLock<Box<dyn Fn(ReloadRequest) + Send + Sync>>,
     pub(crate) monitoring: OnceLock<Monitoring>,
     pub(crate) amqp: OnceLock<crate::listeners::AmqpAddresses>,
+    /// The scheme and the address of every listener.
+    pub(crate) listeners: OnceLock<Vec<(&'static str, std::net::SocketAddr)>>,
     tls: OnceLock<SharedServerTls>,
     users: OnceLock<(Arc<Accounts>, Checker)>,
     phase: Mutex<Phase>,
@@ -69,6 +71,7 @@ impl Node {
             reloader: OnceLock::new(),
             monitoring: OnceLock::new(),
             amqp: OnceLock::new(),
+            listeners: OnceLock::new(),
             tls: OnceLock::new(),
             users: OnceLock::new(),
             phase: Mutex::new(Phase::Recovering),
@@ -95,6 +98,11 @@ impl Node {
     ) {
         self.amqp
             .get_or_init(|| crate::listeners::AmqpAddresses { plain, tls });
+    }
+
+    /// Sets the scheme, such as `amqp` or `https`, and the address of every listener.
+    pub fn set_listeners(&self, all: Vec<(&'static str, std::net::SocketAddr)>) {
+        self.listeners.get_or_init(|| all);
     }
 
     /// Gives the process failpoints.

@@ -1,14 +1,22 @@
-//! The part of RabbitMQ's HTTP API that autoscalers, monitors and test suites use
-//! (`docs/protocols/rabbitmq.md`).
+//! The part of RabbitMQ's HTTP API that tools call (`docs/protocols/rabbitmq.md`).
 
+mod administration;
 mod call;
+mod clients;
+pub(crate) mod definitions;
 mod exchanges;
+mod features;
+mod health;
+mod hosts;
 mod lists;
 mod messages;
 mod node;
+mod patterns;
+mod permissions;
 mod policies;
 mod queues;
 mod rates;
+mod users;
 
 use crate::api::{App, limit_time};
 use crate::erased::erase;
@@ -43,19 +51,25 @@ struct Server {
     app: Arc<App>,
     service: Service,
     rates: rates::Rates,
+    /// Held while the settings of a virtual host are read and written back.
+    host_edits: tokio::sync::Mutex<()>,
+}
+
+fn resources() -> impl Iterator<Item = &'static str> {
+    RESOURCES.into_iter().chain(administration::RESOURCES)
 }
 
 pub(crate) fn has_route(route: &str) -> bool {
     route
         .strip_prefix("/api/")
         .and_then(|rest| rest.split('/').next())
-        .is_some_and(|first| RESOURCES.contains(&first))
+        .is_some_and(|first| resources().any(|resource| resource == first))
 }
 
 /// Returns the routes of RabbitMQ's API.
 pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Router {
     let mut router = Router::new();
-    for resource in RESOURCES {
+    for resource in resources() {
         for rest in ["", "/", "/{*rest}"] {
             router = router.route(&format!("/api/{resource}{rest}"), any(erase(serve)));
         }
@@ -70,11 +84,17 @@ pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Rout
             app,
             service,
             rates: Default::default(),
+            host_edits: Default::default(),
         }))
 }
 
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {
     run(server, request).await.unwrap_or_else(error_response)
+}
+
+/// Returns the error for a feature of RabbitMQ that Packhorse lacks.
+fn unsupported(detail: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::NOT_IMPLEMENTED, "not-implemented", detail)
 }
 
 /// Renders an error as RabbitMQ does.
@@ -114,6 +134,12 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
         ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => {
             return Ok(Json(answer).into_response());
         }
+        ("GET" | "HEAD", path) if let Some(response) = health::check(call, path).await? => {
+            return Ok(response);
+        }
+        ("POST" | "PUT", ["definitions", host @ ..]) if host.len() < 2 => {
+            return definitions::import(call, host.first().copied()).await;
+        }
         ("POST", ["exchanges", host, name, "publish"]) => {
             return Ok(Json(messages::publish(call, host, name).await?).into_response());
         }
@@ -121,9 +147,9 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             let queue = queues::qualify_shared(call, host, name).await?;
             return Ok(Json(messages::get(call, &queue).await?).into_response());
         }
-        ("PUT", ["vhosts", host]) => node::put_host(call, host).await?,
-        ("DELETE", ["vhosts", host]) => node::delete_host(call, host).await?,
-        ("DELETE", ["connections", name]) => node::close_connection(call, name).await?,
+        ("PUT", ["vhosts", host]) => hosts::put(call, host).await?,
+        ("DELETE", ["vhosts", host]) => hosts::delete(call, host).await?,
+        ("DELETE", ["connections", name]) => clients::close(call, name).await?,
         ("PUT", [sort @ ("policies" | OPERATOR_POLICIES), host, name]) => {
             policies::put(call, host, name, *sort == OPERATOR_POLICIES).await?
         }
@@ -149,7 +175,7 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             if *kind == "q" {
                 queues::qualify_shared(call, host, to).await?;
             }
-            exchanges::bind(call, [host, from, kind, to]).await?
+            return exchanges::bind(call, [host, from, kind, to]).await;
         }
         ("DELETE", ["bindings", host, "e", from, kind @ ("q" | "e"), to, key]) => {
             if *kind == "q" {
@@ -157,16 +183,15 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             }
             exchanges::unbind(call, [host, from, kind, to], key).await?
         }
+        (method, path) if let Some(status) = administration::change(call, method, path).await? => {
+            status
+        }
         _ => {
             let detail = format!(
                 "{method} {} of RabbitMQ's API is not supported; see /api/v1/openapi.json",
                 uri.path()
             );
-            return Err(Problem::new(
-                StatusCode::NOT_IMPLEMENTED,
-                "not-implemented",
-                detail,
-            ));
+            return Err(unsupported(detail));
         }
     };
 
@@ -182,10 +207,10 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
     let host = path.get(1).copied();
     let items = match path {
         ["overview"] => return node::overview(call).await.map(Some),
-        ["whoami"] => return Ok(Some(node::user(call))),
-        ["vhosts", name] => return lists::find(node::hosts(call).await?, "name", name).map(Some),
+        ["whoami"] => return Ok(Some(users::whoami(call))),
+        ["vhosts", name] => return lists::find(hosts::list(call).await?, "name", name).map(Some),
         ["connections", name] => {
-            return lists::find(node::connections(call).await?, "name", name).map(Some);
+            return lists::find(clients::connections(call).await?, "name", name).map(Some);
         }
         ["queues", host, name] => {
             return queues::get(call, &call.qualify(host, name).await?)
@@ -196,13 +221,11 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
             let name = if *name == "amq.default" { "" } else { name };
             return lists::find(exchanges::list(call, host).await?, "name", name).map(Some);
         }
-        ["vhosts"] => node::hosts(call).await?,
-        ["connections"] => node::connections(call).await?,
-        ["vhosts", host, "connections"] => node::connections(call)
-            .await?
-            .into_iter()
-            .filter(|connection| connection["vhost"] == *host)
-            .collect(),
+        ["vhosts"] => hosts::list(call).await?,
+        ["connections"] => clients::connections(call).await?,
+        ["vhosts", host, "connections"] => {
+            lists::having(clients::connections(call).await?, "vhost", host)
+        }
         [sort @ ("policies" | OPERATOR_POLICIES), host, name] => {
             return policies::get(call, host, name, *sort == OPERATOR_POLICIES)
                 .await
@@ -242,7 +265,7 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
             }
             all
         }
-        _ => return Ok(None),
+        _ => return administration::read(call, path).await,
     };
 
     lists::select(items, &call.query).map(Some)

@@ -18,7 +18,7 @@ use crate::{
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
-use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
+use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage, SessionPage};
 use packhorse_api::config::Reloaded;
 use packhorse_api::definitions::Imported;
 use packhorse_api::messages::{
@@ -42,7 +42,9 @@ use packhorse_api::topics::{
     Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
 };
 use packhorse_api::transactions::{Decided, DecisionArguments, TransactionPage};
-use packhorse_api::users::{ChangedUser, NewToken, TokenArguments, User, UserArguments, UserPage};
+use packhorse_api::users::{
+    ChangedUser, HostPermissions, NewToken, TokenArguments, User, UserArguments, UserPage,
+};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -169,7 +171,7 @@ routes! {
         GET "/connections" Viewer => clients::list_connections() -> ConnectionPage;
         GET "/connections/{id}" Viewer => clients::get_connection(id) -> Connection;
         DELETE "/connections/{id}" Admin => clients::close_connection(id) -> Connection;
-        GET "/sessions" Viewer => clients::list_sessions;
+        GET "/sessions" Viewer => clients::list_sessions() -> SessionPage;
         GET "/sessions/{id}" Viewer => clients::get_session;
         DELETE "/sessions/{id}" Admin => clients::close_session;
         GET "/links" Viewer => clients::list_links() -> LinkPage;
@@ -238,6 +240,7 @@ routes! {
         GET "/permissions/{user}" Owner => permissions::get_permissions;
         PUT "/permissions/{user}/{pattern}" Admin => permissions::grant;
         DELETE "/permissions/{user}/{pattern}" Admin => permissions::revoke;
-        PUT "/permissions/{user}/vhosts/{vhost}" Admin => permissions::replace_permissions;
+        PUT "/permissions/{user}/vhosts/{vhost}" Admin
+            => permissions::replace_permissions(user, vhost; HostPermissions) -> ChangedUser;
     }
 }

@@ -23,6 +23,11 @@ pub(crate) const ROUTES: [&str; 5] = [
     "/api/v1/definitions",
 ];
 
+/// Returns whether the handler of a POST request to this route reads an upload.
+pub(crate) fn has_route(route: &str) -> bool {
+    ROUTES.contains(&route) || crate::rabbitmq::definitions::ROUTES.contains(&route)
+}
+
 /// Returns the body, and a permit to keep while its content is in memory.
 pub(crate) async fn read(
     app: &App,

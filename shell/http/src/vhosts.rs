@@ -41,6 +41,15 @@ pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
     host
 }
 
+/// Returns the arguments that give a host its present settings.
+pub(crate) fn arguments(host: &VirtualHost) -> VhostArguments {
+    VhostArguments {
+        max_connections: host.max_connections,
+        max_queues: host.max_queues,
+        default_queue_type: host.default_queue_type.clone(),
+    }
+}
+
 fn shape(host: VirtualHost) -> Vhost {
     Vhost {
         prefix: host_prefix(&host.name),

@@ -77,16 +77,17 @@ impl Running {
         backend.connect(config)?;
         let (accounts, checker) = users::start(&config.effective, Arc::clone(&mailboxes))?;
         node.set_users(Arc::clone(&accounts), checker.clone());
-        let layered_addresses = layered
-            .addresses()
-            .into_iter()
-            .flat_map(|(_, addresses)| addresses);
-        let others = layered_addresses.chain([http_address]).chain(https_address);
-        users::check_exposure(
-            &config.effective,
-            &accounts,
-            amqp.iter().map(Bound::address).chain(others),
-        )?;
+
+        let mut bound = Vec::from_iter(amqp.iter().map(|one| ("amqp", one.address())));
+        for (scheme, addresses) in layered.addresses() {
+            bound.extend(addresses.into_iter().map(|address| (scheme, address)));
+        }
+        bound.push(("http", http_address));
+        bound.extend(https_address.map(|address| ("https", address)));
+
+        let addresses = bound.iter().map(|(_, address)| *address);
+        users::check_exposure(&config.effective, &accounts, addresses)?;
+        node.set_listeners(bound);
 
         let reachable = Reachable {
             plain: amqp.iter().map(Bound::address).collect(),

@@ -189,4 +189,8 @@ pub struct LinkReport {
     pub credit: u64,
     /// Deliveries that wait for an acknowledgement or a confirm.
     pub unsettled: u64,
+    /// Whether a consumer's messages count as acknowledged when they are sent.
+    pub auto_ack: bool,
+    /// The prefetch count of a consumer of AMQP 0-9-1, if it has one.
+    pub prefetch: Option<u32>,
 }

@@ -90,7 +90,11 @@ impl Consumers {
                 };
                 let credit = terms.allowed(&self.ledger);
                 let link = LinkPart {
-                    end: LinkEnd::Consumer(pump),
+                    end: LinkEnd::LimitedConsumer {
+                        pump,
+                        auto_ack: terms.no_ack,
+                        prefetch: (terms.prefetch != MAX_PREFETCH).then_some(terms.prefetch),
+                    },
                     session,
                     name: tag.into(),
                     credit,

@@ -18,6 +18,7 @@ impl Consumer {
             .selector
             .as_ref()
             .map(|selector| format!("{:.1000}", selector.text()));
+        report.auto_ack = self.spec.subscription.pre_settled;
         report.unsettled = self.unsettled.len() as u64;
         report
     }

@@ -52,6 +52,15 @@ pub enum LinkEnd<'a> {
     Producer(&'a Producer, u32),
     /// The client receives messages.
     Consumer(&'a Pump),
+    /// A consumer whose front end acknowledges for it, or limits its unacknowledged messages.
+    LimitedConsumer {
+        /// Sends the messages.
+        pump: &'a Pump,
+        /// Whether the front end acknowledges each message that it sends.
+        auto_ack: bool,
+        /// The maximum of unacknowledged messages.
+        prefetch: Option<u32>,
+    },
     /// The client controls transactions.
     Coordinator,
 }
@@ -110,6 +119,16 @@ impl Session {
                 report
             }
             LinkEnd::Consumer(pump) => pump.consumer.consumer_report(broker),
+            LinkEnd::LimitedConsumer {
+                pump,
+                auto_ack,
+                prefetch,
+            } => {
+                let mut report = pump.consumer.consumer_report(broker);
+                report.auto_ack = auto_ack;
+                report.prefetch = prefetch;
+                report
+            }
             LinkEnd::Coordinator => {
                 let mut report = LinkReport::default();
                 report.role = "coordinator";

@@ -2,7 +2,27 @@
 
 use crate::routes::RULES;
 use axum::http::Method;
+use packhorse_access::{Access, Principal};
 use serde::Serialize;
+
+/// The tag that opens the [`MONITORING_ROUTES`] to a user.
+pub(crate) const MONITORING_TAG: &str = "monitoring";
+/// The routes for viewers that show only the broker's status and its clients.
+const MONITORING_ROUTES: [&str; 8] = [
+    "/api/v1/status",
+    "/api/v1/cluster",
+    "/api/v1/connections",
+    "/api/v1/connections/{id}",
+    "/api/v1/sessions",
+    "/api/v1/sessions/{id}",
+    "/api/v1/links",
+    "/api/v1/links/{id}",
+];
+
+/// Returns whether a user's tag lets it read a route that otherwise needs the role viewer.
+pub(super) fn may_monitor(access: &Access, user: &Principal, route: &str) -> bool {
+    MONITORING_ROUTES.contains(&route) && access.has_tag(user, MONITORING_TAG)
+}
 
 /// The access rule of a route, which the OpenAPI document shows as `x-access`. Administrators pass
 /// every rule.

@@ -53,6 +53,8 @@ pub(super) fn link(Found { report, blocked }: Found) -> Link {
         selector: link.selector,
         credit: link.credit,
         unsettled: link.unsettled,
+        auto_ack: link.auto_ack,
+        prefetch: link.prefetch,
         blocked,
     }
 }

@@ -268,11 +268,7 @@ fn format_table(kind: &str, name: String, fields: Map<String, Value>) -> String 
 }
 
 pub(super) fn limits_of(host: &packhorse_broker::VirtualHost) -> Map<String, Value> {
-    fields_of(VhostArguments {
-        max_connections: host.max_connections,
-        max_queues: host.max_queues,
-        default_queue_type: host.default_queue_type.clone(),
-    })
+    fields_of(vhosts::arguments(host))
 }
 
 impl QueueState {

@@ -2,13 +2,16 @@
 //! user.
 
 use super::Server;
+use super::definitions::ROUTES;
 use crate::access::Caller;
 use crate::api::App;
 use crate::arguments::BODY_BYTES;
 use crate::problem::Problem;
 use crate::request::Parameters;
 use crate::service::{self, Client};
-use axum::extract::Request;
+use crate::upload;
+use axum::extract::{MatchedPath, Request};
+use axum::http::StatusCode;
 use packhorse_access::Role;
 use packhorse_api::{Page, Response};
 use packhorse_model::{FullName, Host, host_prefix};
@@ -26,6 +29,32 @@ pub(super) struct Call {
     pub(super) client: Client,
 }
 
+fn require_admin(app: &App, caller: &Caller) -> Result<(), Problem> {
+    if app.node.access().role(caller.principal()) == Some(Role::Admin) {
+        return Ok(());
+    }
+
+    let name = caller.principal().name();
+    let detail = format!("this request needs the role admin, which user {name:?} lacks");
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
+}
+
+/// Reads the value of a limit. A negative one means that there is none.
+pub(super) fn read_limit(name: &str, value: &Value) -> Result<Option<u32>, Problem> {
+    let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
+    match number {
+        Some(..0) => Ok(None),
+        Some(number) if let Ok(limit) = u32::try_from(number) => Ok(Some(limit)),
+        _ => {
+            let detail = format!(
+                "{name} = {value}: must be a whole number up to {}",
+                u32::MAX
+            );
+            Err(Problem::bad("invalid-argument", detail))
+        }
+    }
+}
+
 impl Call {
     pub(super) async fn read(server: Arc<Server>, request: Request) -> Result<Call, Problem> {
         let (mut head, body) = request.into_parts();
@@ -33,8 +62,23 @@ impl Call {
         let peer = head.extensions.remove().expect("the guard has run");
         let client = server.service.client(peer, caller.principal().clone());
 
-        let bytes = crate::upload::read_limited(body, BODY_BYTES).await?;
-        let body = match bytes.trim_ascii() {
+        // Only an administrator may make the broker hold a large document.
+        let route = head.extensions.get::<MatchedPath>();
+        let is_document = route.is_some_and(|route| ROUTES.contains(&route.as_str()));
+        let bytes = if is_document && !head.method.is_safe() {
+            require_admin(&server.app, &caller)?;
+            upload::read(&server.app, body, crate::definitions::MAX_BYTES)
+                .await?
+                .0
+        } else {
+            upload::read_limited(body, BODY_BYTES).await?
+        };
+
+        let body = match bytes
+            .strip_prefix(upload::BOM)
+            .unwrap_or(&bytes)
+            .trim_ascii()
+        {
             [] => Map::new(),
             text => serde_json::from_slice(text).map_err(|error| {
                 let detail = format!("the body is not a JSON object: {error}");
@@ -63,6 +107,16 @@ impl Call {
 
     pub(super) fn role(&self) -> Option<Role> {
         self.app().node.access().role(self.caller.principal())
+    }
+
+    /// Refuses other roles early, for a request that works before it calls the service.
+    pub(super) fn require_admin(&self) -> Result<(), Problem> {
+        require_admin(self.app(), &self.caller)
+    }
+
+    /// Reads the body of a request that sets a limit.
+    pub(super) fn limit(&self) -> Result<Option<u32>, Problem> {
+        read_limit("value", &self.body["value"])
     }
 
     /// Reads a field of the body, which RabbitMQ also accepts in quotes.

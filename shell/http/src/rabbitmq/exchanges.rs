@@ -5,7 +5,8 @@ use crate::exchanges::{self, binding_shape, read_arguments, show_arguments};
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::{Draft, body_field, encode};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use packhorse_access::Role;
 use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
 use packhorse_broker::{BindingDefinition, ExchangeDefinition, PolicyCommand, RoutingCommand};
@@ -222,7 +223,8 @@ pub(super) async fn between(
 pub(super) async fn bind(
     call: &Call,
     [host, from, kind, to]: Ends<'_>,
-) -> Result<StatusCode, Problem> {
+) -> Result<Response, Problem> {
+    let destination = encode(to);
     let from = call.qualify(host, from).await?;
     let to = call.qualify(host, to).await?;
 
@@ -232,10 +234,12 @@ pub(super) async fn bind(
         .with(body_field!(Binding.to_exchange), kind == "e")
         .with(body_field!(Binding.key), call.body["routing_key"].clone())
         .with(body_field!(Binding.arguments), call.arguments());
-    call.client
-        .execute(routes::bind(&from).draft(&body))
-        .await?;
-    Ok(StatusCode::CREATED)
+    let bound = call.get(routes::bind(&from).draft(&body)).await?;
+
+    // Tools learn the key of the new binding from this header.
+    let key = properties_key(&exchanges::binding_definition(from, bound)?);
+    let location = format!("{destination}/{}", encode(&key));
+    Ok((StatusCode::CREATED, [(header::LOCATION, location)]).into_response())
 }
 
 /// Removes the binding with this [`properties_key`]. Some clients give the unescaped routing key

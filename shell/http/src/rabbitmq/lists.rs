@@ -18,6 +18,12 @@ pub(super) fn find(items: Vec<Value>, field: &str, name: &str) -> Result<Value, 
         .ok_or_else(missing)
 }
 
+/// Returns the items whose `field` has this value.
+pub(super) fn having(mut items: Vec<Value>, field: &str, value: &str) -> Vec<Value> {
+    items.retain(|item| item[field] == value);
+    items
+}
+
 fn field<'v>(item: &'v Value, path: &str) -> &'v Value {
     path.split('.').fold(item, |value, name| &value[name])
 }

@@ -1,18 +1,46 @@
-//! `/api/overview`, `/api/whoami`, `/api/vhosts` and `/api/connections`.
+//! `/api/overview`, `/api/nodes` and the name of the cluster.
 
 use super::rates::MIN_INTERVAL;
-use super::{Call, lists, queues};
+use super::{Call, queues};
 use crate::problem::Problem;
 use crate::routes;
 use axum::http::StatusCode;
-use packhorse_access::Role;
-use packhorse_api::clients::Connection;
-use packhorse_api::routing::VhostArguments;
+use futures_util::future::join_all;
+use packhorse_api::status::Status;
 use packhorse_broker::RABBITMQ_VERSION;
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 
+/// Returns the versions, which clients such as NServiceBus check when they start. The statistics
+/// follow if the user may read the status.
 pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
-    let mut status = call.get(routes::status()).await?;
+    let name = &call.app().node.name;
+    let mut overview = json!({
+        "product_name": "Packhorse",
+        "product_version": env!("CARGO_PKG_VERSION"),
+        "rabbitmq_version": RABBITMQ_VERSION,
+        "management_version": RABBITMQ_VERSION,
+        "node": name,
+        "cluster_name": name,
+        "rates_mode": "basic",
+    });
+
+    let status = match call.get(routes::status()).await {
+        Err(problem) if problem.status == StatusCode::FORBIDDEN => return Ok(overview),
+        result => result?,
+    };
+    for (field, value) in statistics(call, status)
+        .await?
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        overview[field] = value.clone();
+    }
+    Ok(overview)
+}
+
+async fn statistics(call: &Call, mut status: Status) -> Result<Value, Problem> {
     if call.server.rates.begin([("", &status.totals)]) {
         tokio::time::sleep(MIN_INTERVAL).await;
         status = call.get(routes::status()).await?;
@@ -30,14 +58,25 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
     ]
     .map(|name| json!({ "name": name, "enabled": true }));
 
-    let overview = json!({
-        "product_name": "Packhorse",
-        "product_version": status.version,
-        "rabbitmq_version": RABBITMQ_VERSION,
-        "management_version": RABBITMQ_VERSION,
-        "node": status.name,
-        "cluster_name": status.name,
-        "rates_mode": "basic",
+    let mut all_listeners = Vec::new();
+    let mut contexts = Vec::new();
+    for (protocol, address) in listeners(call) {
+        let port = address.port();
+        all_listeners.push(json!({
+            "node": status.name,
+            "protocol": protocol,
+            "ip_address": address.ip(),
+            "port": port,
+        }));
+        if matches!(protocol, "http" | "https") {
+            contexts.push(json!({ "node": status.name, "path": "/", "port": port }));
+        }
+    }
+
+    Ok(json!({
+        "cluster_name": cluster_name(call).await?,
+        "listeners": all_listeners,
+        "contexts": contexts,
         "exchange_types": exchange_types,
         "message_stats": call.server.rates.show("", &status.totals),
         "queue_totals": queues::depths(&status.totals),
@@ -48,104 +87,92 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
             "queues": status.queues,
             "exchanges": exchanges,
         },
-    });
-    Ok(overview)
+    }))
 }
 
-pub(super) fn user(call: &Call) -> Value {
-    let tag = match call.role() {
-        Some(Role::Admin) => "administrator",
-        Some(Role::Viewer) => "monitoring",
-        _ => "management",
-    };
-    json!({ "name": call.caller.principal().user().map_or("guest", |name| name), "tags": [tag] })
+/// Returns the status of this node alone.
+pub(super) async fn local_status(call: &Call) -> Result<Status, Problem> {
+    call.get(routes::status().query("cluster", "false")).await
 }
 
-pub(super) async fn hosts(call: &Call) -> Result<Vec<Value>, Problem> {
-    let all = call.list(routes::list_vhosts(), "").await?;
-    Ok(all
-        .iter()
-        .map(|host| {
-            let queue_type = host.default_queue_type.as_deref().unwrap_or("classic");
-            json!({ "name": host.name, "default_queue_type": queue_type, "tracing": false })
-        })
-        .collect())
-}
-
-/// Creates a virtual host. An existing one keeps its limits, which the service would otherwise
-/// lift.
-pub(super) async fn put_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    let old = crate::vhosts::all(call.app())
-        .await?
+/// Returns the name of each other node, with its status if it answers.
+async fn other_nodes(call: &Call) -> Result<Vec<(String, Option<Status>)>, Problem> {
+    let status = call.get(routes::get_cluster()).await?;
+    let names = status
+        .cluster
+        .peers
         .into_iter()
-        .find(|host| host.name == name)
-        .unwrap_or_default();
-    let default_queue_type = match call.body["default_queue_type"].as_str() {
-        None | Some("undefined") => old.default_queue_type,
-        Some(given) => Some(given.to_owned()),
-    };
+        .filter_map(|peer| peer.node);
 
-    let settings = VhostArguments {
-        max_connections: old.max_connections,
-        max_queues: old.max_queues,
-        default_queue_type,
-    };
-    call.client
-        .execute(routes::put_vhost(name).json(&settings))
-        .await
+    Ok(join_all(names.map(|name| ask_node(call, name))).await)
 }
 
-pub(super) async fn delete_host(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    let request = routes::delete_vhost(name).query("force", "true");
-    call.client.execute(request).await
+async fn ask_node(call: &Call, name: String) -> (String, Option<Status>) {
+    let status = call.get(routes::status().query("node", &name)).await;
+    (name, status.ok())
 }
 
-pub(super) async fn connections(call: &Call) -> Result<Vec<Value>, Problem> {
-    let connections = call.list(routes::list_connections(), "").await?;
-    let show = |connection| show_connection(call, connection);
-    Ok(connections.iter().map(show).collect())
+/// Returns the status of each node that answers.
+pub(super) async fn statuses(call: &Call) -> Result<Vec<Status>, Problem> {
+    let mut all = vec![local_status(call).await?];
+    for (_, status) in other_nodes(call).await? {
+        all.extend(status);
+    }
+    Ok(all)
 }
 
-fn show_connection(call: &Call, connection: &Connection) -> Value {
-    let Connection { id, client, .. } = connection;
-    let (host, port) = client.peer.rsplit_once(':').unwrap_or_default();
-    let node = match id.split_once('@') {
-        Some((_, node)) => node,
-        None => &call.app().node.name,
-    };
-
-    let protocol = match connection.protocol.as_str() {
-        "amqp-0-9-1" => "AMQP 0-9-1",
-        other => other,
-    };
-
+fn show_node(status: &Status) -> Value {
     json!({
-        "name": format!("{} -> {id}", client.peer),
-        "id": id,
-        "node": node,
-        "vhost": connection.vhost.as_deref().unwrap_or("/"),
-        "user": client.user,
-        "peer_host": host,
-        "peer_port": port.parse::<u16>().ok(),
-        "protocol": protocol,
-        "ssl": connection.encrypted,
-        "type": "network",
-        "channels": connection.sessions,
-        "state": if connection.blocked.blocked { "blocked" } else { "running" },
-        "connected_at": crate::node::wall_ms().saturating_sub_unsigned(connection.age_ms),
-        "user_provided_name": client.container,
-        "client_properties": connection.properties,
+        "name": status.name,
+        "type": "disc",
+        "running": true,
+        "partitions": [],
+        "uptime": status.uptime_ms,
+        "processors": status.shards,
+        "mem_used": status.process.resident_bytes,
+        "mem_limit": status.process.memory_limit_bytes,
+        "mem_alarm": false,
+        "fd_used": status.process.open_descriptors,
+        "fd_total": status.process.descriptor_limit,
+        "disk_free": status.disk.map(|disk| disk.free_bytes),
+        "disk_free_limit": status.disk.map(|disk| disk.watermark_bytes),
+        "disk_free_alarm": status.alarms.iter().any(|alarm| alarm.code == "disk-full"),
     })
 }
 
-pub(super) async fn close_connection(call: &Call, name: &str) -> Result<StatusCode, Problem> {
-    let found = lists::find(connections(call).await?, "name", name)?;
-    let reason = call
-        .reason
-        .as_deref()
-        .or(call.body["reason"].as_str())
-        .unwrap_or("Closed via management plugin");
-    let id = found["id"].as_str().unwrap_or_default();
-    let request = routes::close_connection(id).query("reason", reason);
-    call.client.execute(request).await
+pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
+    let mut nodes = vec![show_node(&local_status(call).await?)];
+    for (name, status) in other_nodes(call).await? {
+        nodes.push(match status {
+            Some(status) => show_node(&status),
+            None => json!({ "name": name, "type": "disc", "running": false, "partitions": [] }),
+        });
+    }
+    Ok(nodes)
+}
+
+/// Returns the name of the cluster, or that of a broker which is in none.
+pub(super) async fn cluster_name(call: &Call) -> Result<String, Problem> {
+    let cluster = call.get(routes::get_cluster()).await?.cluster;
+    Ok(cluster.name.unwrap_or(cluster.node))
+}
+
+pub(super) async fn global_parameters(call: &Call) -> Result<Vec<Value>, Problem> {
+    let name = cluster_name(call).await?;
+    Ok(vec![json!({ "name": "cluster_name", "value": name })])
+}
+
+/// Returns RabbitMQ's name for the scheme of a listener.
+pub(super) fn protocol_name(scheme: &str) -> &str {
+    match scheme {
+        "amqps" => "amqp/ssl",
+        "stomps" => "stomp/ssl",
+        other => other,
+    }
+}
+
+/// Returns the protocol and the address of each listener of this node.
+pub(super) fn listeners(call: &Call) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+    let all = call.app().node.listeners.get().into_iter().flatten();
+    all.map(|(scheme, address)| (protocol_name(scheme), *address))
 }

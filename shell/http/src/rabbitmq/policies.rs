@@ -1,6 +1,7 @@
 //! `/api/policies` and `/api/operator-policies`, and the policies of queues and exchanges.
 
 use super::Call;
+use super::patterns::to_regex;
 use crate::policies::{applied_shape, ask};
 use crate::problem::Problem;
 use crate::routes;
@@ -16,32 +17,6 @@ pub(super) const OPERATOR_POLICIES: &str = "operator-policies";
 
 /// Names per lookup, which a shard answers in one turn.
 const LOOKUP_NAMES: usize = 256;
-
-/// Returns a regular expression that matches the same names as a pattern with wildcards.
-fn to_regex(pattern: &str) -> String {
-    let segments = Vec::from_iter(pattern.split('.'));
-    let Some(first) = segments.iter().position(|segment| *segment != "#") else {
-        return ".*".into();
-    };
-
-    let mut regex = String::from(if first > 0 { r"^(.*\.)?" } else { "^" });
-    for (index, &segment) in segments.iter().enumerate().skip(first) {
-        if segment == "#" {
-            regex += r"(\..*)?";
-            continue;
-        }
-
-        if index > first {
-            regex += r"\.";
-        }
-        if segment == "*" {
-            regex += "[^.]*";
-            continue;
-        }
-        regex += &packhorse_regex::escape(segment);
-    }
-    regex + "$"
-}
 
 fn show(policy: Policy) -> Value {
     let pattern = policy
@@ -181,26 +156,4 @@ pub(super) async fn add_applied(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use packhorse_model::Pattern;
-
-    #[test]
-    fn a_wildcard_pattern_is_shown_as_an_equivalent_expression() {
-        let names = ["a", "ab", "a.b", "a.b.c", "b.a", "a.c.b", "a+", "aa"];
-        for text in ["#", "#.#", "a", "a+", "a.#", "#.a", "a.*", "a.#.b", "*.#"] {
-            let pattern = Pattern::new(text).unwrap();
-            let regex = packhorse_regex::Regex::new(&to_regex(text)).unwrap();
-            for name in names {
-                assert_eq!(
-                    regex.is_match(name).unwrap(),
-                    pattern.matches(name),
-                    "{text} {name}"
-                );
-            }
-        }
-    }
 }

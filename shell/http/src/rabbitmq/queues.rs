@@ -75,6 +75,12 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
 
     for (key, count) in depths(&queue.counts).as_object().into_iter().flatten() {
         shown[key] = count.clone();
+
+        // The broker keeps no history, so the only sample is the present one.
+        if call.query.given("lengths_age").is_some() {
+            let sample = json!({ "sample": count, "timestamp": crate::node::wall_ms() });
+            shown[format!("{key}_details")] = json!({ "samples": [sample] });
+        }
     }
     shown
 }

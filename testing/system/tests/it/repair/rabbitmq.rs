@@ -111,7 +111,7 @@ fn imported_users_see_and_change_only_what_they_may() {
     assert_eq!(queue["message_stats"]["publish_details"]["rate"], 0.0);
     assert_eq!(ask("guest", "GET queues").0, 401);
     for (line, status) in [
-        ("GET overview", 200),
+        ("GET nodes", 200),
         ("GET connections/", 200),
         ("GET queues/%2F/secret", 200),
         ("GET queues/none", 404),
@@ -184,7 +184,7 @@ fn messages_can_be_published_and_fetched_over_http() {
 }
 
 /// Returns a connection of `user` that has declared the exclusive queue `private`.
-fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
+pub(super) fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
     use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Table};
     use std::io::{Read, Write};
 

@@ -1,0 +1,194 @@
+//! `/api/health/checks`, and the older `/api/healthchecks/node` and `/api/aliveness-test`.
+
+use super::{Call, node};
+use crate::problem::Problem;
+use crate::routes;
+use axum::Json;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use packhorse_api::catalog::LogMember;
+use packhorse_api::status::{BrokerState, Status};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The alarms that stop all publishers of a node, as RabbitMQ's resource alarms do.
+const RESOURCE_ALARMS: [&str; 3] = ["disk-full", "store-failed", "database-unavailable"];
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+/// Why a check has failed, or `None` if it has passed.
+type Failure = Option<String>;
+
+/// Runs a check. Returns `None` for one that is not supported.
+pub(super) async fn check(call: &Call, path: &[&str]) -> Result<Option<Response>, Problem> {
+    let failure = match *path {
+        ["health", "checks", "alarms"] => alarms(&node::statuses(call).await?),
+        ["health", "checks", "local-alarms"] => alarms(&[node::local_status(call).await?]),
+        ["health", "checks", "certificate-expiration", count, unit] => {
+            certificate(call, count, unit)?
+        }
+        ["health", "checks", "port-listener", port] => port_listener(call, port)?,
+        ["health", "checks", "protocol-listener", names] => protocol_listener(call, names),
+        ["health", "checks", "node-is-quorum-critical"] => quorum(call).await?,
+        [
+            "health",
+            "checks",
+            "virtual-hosts" | "is-in-service" | "ready-to-serve-clients",
+        ]
+        | ["health", "checks", "metadata-store", "initialized"]
+        | ["healthchecks", "node"] => readiness(call).await.err().map(|problem| problem.detail),
+        ["healthchecks", "node", name] => node_state(call, name).await?,
+        _ => return Ok(None),
+    };
+
+    let response = match failure {
+        None => Json(json!({ "status": "ok" })).into_response(),
+        Some(reason) => {
+            let body = json!({ "status": "failed", "reason": reason });
+            (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+        }
+    };
+    Ok(Some(response))
+}
+
+pub(super) async fn aliveness(call: &Call, host: &str) -> Result<Value, Problem> {
+    call.qualify(host, "").await?;
+    readiness(call).await?;
+    Ok(json!({ "status": "ok" }))
+}
+
+/// Runs the check of `/readyz`, which is open to everybody.
+async fn readiness(call: &Call) -> Result<(), Problem> {
+    let app = Arc::clone(&call.server.app);
+    crate::status::readyz(State(app), Uri::default())
+        .await
+        .map(drop)
+}
+
+async fn node_state(call: &Call, name: &str) -> Result<Failure, Problem> {
+    let status = call.get(routes::status().query("node", name)).await?;
+    if status.state == BrokerState::Ready {
+        return Ok(None);
+    }
+    Ok(Some(format!("node {name} is not ready")))
+}
+
+fn alarms(nodes: &[Status]) -> Failure {
+    let mut texts = Vec::new();
+    for node in nodes {
+        for alarm in &node.alarms {
+            if RESOURCE_ALARMS.contains(&alarm.code.as_str()) {
+                texts.push(format!("{}: {}", node.name, alarm.text));
+            }
+        }
+    }
+
+    if texts.is_empty() {
+        return None;
+    }
+    Some(texts.join("; "))
+}
+
+fn certificate(call: &Call, count: &str, unit: &str) -> Result<Failure, Problem> {
+    let invalid = || {
+        let detail = format!(
+            "the period must be a number and days, weeks, months or years, got {count:?} {unit:?}"
+        );
+        Problem::bad("invalid-parameter", detail)
+    };
+    let days = match unit {
+        "days" => 1,
+        "weeks" => 7,
+        "months" => 30,
+        "years" => 365,
+        _ => return Err(invalid()),
+    };
+    let seconds = u64::from(count.parse::<u32>().map_err(|_| invalid())?) * days * DAY_SECONDS;
+
+    let now = crate::node::wall_ms().unsigned_abs() / 1000;
+    match call.app().node.certificate_expiry() {
+        Some(expiry) if expiry < now + seconds => Ok(Some(format!(
+            "the TLS certificate expires within {count} {unit}"
+        ))),
+        _ => Ok(None),
+    }
+}
+
+fn port_listener(call: &Call, text: &str) -> Result<Failure, Problem> {
+    let port: u16 = text.parse().map_err(|_| {
+        let detail = format!("the port must be a number up to 65535, got {text:?}");
+        Problem::bad("invalid-parameter", detail)
+    })?;
+
+    if node::listeners(call).any(|(_, address)| address.port() == port) {
+        return Ok(None);
+    }
+    Ok(Some(format!("no listener has the port {port}")))
+}
+
+/// `names` has one protocol or several, separated by commas.
+fn protocol_listener(call: &Call, names: &str) -> Failure {
+    let is_served = |name: &str| {
+        let name = name.to_ascii_lowercase();
+        let wanted = match name.as_str() {
+            "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp10" | "amqp1.0" | "amqp1-0" => "amqp",
+            "prometheus" | "http/prometheus" | "management" => "http",
+            other => node::protocol_name(other),
+        };
+        node::listeners(call).any(|(protocol, _)| protocol == wanted)
+    };
+
+    let missing = names.split(',').find(|name| !is_served(name))?;
+    Some(format!("no listener has the protocol {missing:?}"))
+}
+
+/// Fails if the other nodes would have no majority for the catalog without this one. No queue is
+/// replicated, so none has a quorum of its own.
+async fn quorum(call: &Call) -> Result<Failure, Problem> {
+    let status = call.get(routes::get_cluster()).await?;
+    let members = status.log.map(|log| log.members).unwrap_or_default();
+
+    if is_critical(&members, &status.cluster.node) {
+        let reason = "without this node, the others have no majority for changing definitions";
+        return Ok(Some(reason.into()));
+    }
+    Ok(None)
+}
+
+fn is_critical(members: &[LogMember], node: &str) -> bool {
+    let voters = Vec::from_iter(members.iter().filter(|member| member.voter));
+    let others_up = voters
+        .iter()
+        .filter(|voter| voter.node != node && voter.current && !voter.stopped)
+        .count();
+
+    let is_voter = voters.iter().any(|voter| voter.node == node);
+    is_voter && members.len() > 1 && others_up <= voters.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_is_critical_if_the_rest_is_no_majority() {
+        let member = |node: &str, voter, current| LogMember {
+            node: node.into(),
+            broker_id: String::new(),
+            voter,
+            current,
+            stopped: false,
+            lag: 0,
+        };
+        let up = |node| member(node, true, true);
+
+        assert!(!is_critical(&[up("a")], "a"));
+        assert!(is_critical(&[up("a"), up("b")], "a"));
+        assert!(!is_critical(&[up("a"), up("b"), up("c")], "a"));
+        assert!(is_critical(
+            &[up("a"), up("b"), member("c", true, false)],
+            "a"
+        ));
+        assert!(!is_critical(&[member("a", false, true), up("b")], "a"));
+    }
+}

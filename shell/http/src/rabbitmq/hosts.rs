@@ -1,0 +1,192 @@
+//! `/api/vhosts`, and the limits of hosts in `/api/vhost-limits` and `/api/parameters`.
+
+use super::call::read_limit;
+use super::{Call, policies};
+use crate::problem::Problem;
+use crate::routes;
+use axum::http::StatusCode;
+use packhorse_api::routing::{Vhost, VhostArguments};
+use serde_json::{Map, Value, json};
+
+/// The component whose runtime parameters are the limits of hosts.
+pub(super) const LIMITS: &str = "vhost-limits";
+const OPERATOR_POLICY: &str = "operator_policy";
+const MAX_CONNECTIONS: &str = "max-connections";
+const MAX_QUEUES: &str = "max-queues";
+
+/// Returns the host with this name, or else all that the user may see.
+pub(super) async fn fetch(call: &Call, name: Option<&str>) -> Result<Vec<Vhost>, Problem> {
+    call.scope(name).await?;
+
+    let mut all = call.list(routes::list_vhosts(), "").await?;
+    all.retain(|host| name.is_none_or(|name| host.name == name));
+    Ok(all)
+}
+
+pub(super) fn show_metadata(host: &Vhost) -> Value {
+    json!({
+        "description": "",
+        "tags": [],
+        "default_queue_type": host.default_queue_type.as_deref().unwrap_or("classic"),
+    })
+}
+
+pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
+    let node = call.app().node.name.as_str();
+    let show = |host: &Vhost| {
+        let mut shown = show_metadata(host);
+        shown["metadata"] = show_metadata(host);
+        shown["name"] = host.name.as_str().into();
+        shown["tracing"] = false.into();
+        shown["cluster_state"] = json!({ node: "running" });
+        shown
+    };
+    Ok(fetch(call, None).await?.iter().map(show).collect())
+}
+
+/// Changes some settings of a host. It keeps the others, which the service would reset.
+async fn edit(
+    call: &Call,
+    name: &str,
+    change: impl FnOnce(&mut VhostArguments) -> Result<(), Problem>,
+) -> Result<StatusCode, Problem> {
+    // Tools set several limits of a host at once.
+    let _turn = call.server.host_edits.lock().await;
+
+    let all = crate::vhosts::all(call.app()).await?;
+    let old = all.iter().find(|host| host.name == name);
+    let mut settings = old.map(crate::vhosts::arguments).unwrap_or_default();
+    change(&mut settings)?;
+
+    call.client
+        .execute(routes::put_vhost(name).json(&settings))
+        .await
+}
+
+/// Creates a virtual host. An existing one keeps what the body does not give.
+pub(super) async fn put(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+    for field in ["tracing", "protected_from_deletion"] {
+        if call.flag(field, false)? {
+            return Err(super::unsupported(format!("{field} is not supported")));
+        }
+    }
+
+    edit(call, name, |settings| {
+        match call.body["default_queue_type"].as_str() {
+            None | Some("" | "undefined") => {}
+            Some(given) => settings.default_queue_type = Some(given.into()),
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+    let request = routes::delete_vhost(name).query("force", "true");
+    call.client.execute(request).await
+}
+
+pub(super) fn show_limits(host: &Vhost) -> Map<String, Value> {
+    let mut shown = Map::new();
+    if let Some(limit) = host.max_connections {
+        shown.insert(MAX_CONNECTIONS.into(), limit.into());
+    }
+    if let Some(limit) = host.max_queues {
+        shown.insert(MAX_QUEUES.into(), limit.into());
+    }
+    shown
+}
+
+/// Lists the hosts that have limits.
+pub(super) async fn limits(call: &Call, name: Option<&str>) -> Result<Vec<Value>, Problem> {
+    let mut items = Vec::new();
+    for host in fetch(call, name).await? {
+        let limits = show_limits(&host);
+        if !limits.is_empty() {
+            items.push(json!({ "vhost": host.name, "value": limits }));
+        }
+    }
+    Ok(items)
+}
+
+/// Lists the runtime parameters of one component or all, in one host or all.
+pub(super) async fn parameters(
+    call: &Call,
+    component: Option<&str>,
+    host: Option<&str>,
+) -> Result<Vec<Value>, Problem> {
+    let mut items = Vec::new();
+    if component.is_none_or(|component| component == LIMITS) {
+        for mut item in limits(call, host).await? {
+            item["component"] = LIMITS.into();
+            item["name"] = "limits".into();
+            items.push(item);
+        }
+    }
+
+    if component.is_none_or(|component| component == OPERATOR_POLICY) {
+        for policy in policies::list(call, host, true).await? {
+            items.push(json!({
+                "component": OPERATOR_POLICY,
+                "vhost": policy["vhost"],
+                "name": policy["name"],
+                "value": {
+                    "pattern": policy["pattern"],
+                    "apply-to": policy["apply-to"],
+                    "priority": policy["priority"],
+                    "definition": policy["definition"],
+                },
+            }));
+        }
+    }
+    Ok(items)
+}
+
+fn apply_limit(
+    settings: &mut VhostArguments,
+    name: &str,
+    limit: Option<u32>,
+) -> Result<(), Problem> {
+    match name {
+        MAX_CONNECTIONS => settings.max_connections = limit,
+        MAX_QUEUES => settings.max_queues = limit,
+        _ => {
+            let detail = format!("a limit must be {MAX_CONNECTIONS} or {MAX_QUEUES}, got {name:?}");
+            return Err(Problem::bad("invalid-argument", detail));
+        }
+    }
+    Ok(())
+}
+
+/// Sets a limit, or lifts it.
+pub(super) async fn set_limit(
+    call: &Call,
+    host: &str,
+    name: &str,
+    limit: Option<u32>,
+) -> Result<StatusCode, Problem> {
+    call.qualify(host, "").await?;
+    edit(call, host, |settings| apply_limit(settings, name, limit)).await
+}
+
+/// Replaces all limits by those in an object.
+pub(super) async fn replace_limits(
+    call: &Call,
+    host: &str,
+    limits: &Value,
+) -> Result<StatusCode, Problem> {
+    call.qualify(host, "").await?;
+    let limits = limits
+        .as_object()
+        .ok_or_else(|| Problem::bad("invalid-argument", "value must be an object"))?;
+
+    edit(call, host, |settings| {
+        settings.max_connections = None;
+        settings.max_queues = None;
+        for (name, value) in limits {
+            apply_limit(settings, name, read_limit(name, value)?)?;
+        }
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,295 @@
+//! What provisioning and monitoring tools call in RabbitMQ's HTTP API.
+
+use super::rabbitmq::declare_exclusive;
+use super::*;
+use crate::users::{basic, start_with_admin};
+use serde_json::json;
+
+/// A broker with the user `admin` and the virtual host `shop`.
+struct Api {
+    broker: Broker,
+    _dir: TempDir,
+}
+
+impl Api {
+    fn start() -> Api {
+        let dir = tempfile::tempdir().unwrap();
+        let api = Api {
+            broker: start_with_admin(dir.path()),
+            _dir: dir,
+        };
+        api.change("PUT vhosts/shop", json!({}));
+        api
+    }
+
+    /// `line` is a method and a path below `/api`.
+    fn ask(&self, user: &str, line: &str, body: &Value) -> (u16, Value) {
+        let (method, path) = line.split_once(' ').unwrap();
+        let body = match method {
+            "PUT" | "POST" => body.to_string(),
+            _ => String::new(),
+        };
+        let path = format!("/api/{path}");
+        call(&self.broker, &[basic(user)], method, &path, &body)
+    }
+
+    fn status(&self, user: &str, line: &str) -> u16 {
+        self.ask(user, line, &json!({})).0
+    }
+
+    #[track_caller]
+    fn get(&self, path: &str) -> Value {
+        let (status, body) = self.ask("admin", &format!("GET {path}"), &Value::Null);
+        assert_eq!(status, 200, "{path}: {body}");
+        body
+    }
+
+    #[track_caller]
+    fn change(&self, line: &str, body: Value) {
+        let (status, answer) = self.ask("admin", line, &body);
+        assert!(matches!(status, 201 | 204), "{line}: {status} {answer}");
+    }
+
+    fn add_user(&self, name: &str, tags: &str) {
+        let user = json!({ "password": "hunter2", "tags": tags });
+        self.change(&format!("PUT users/{name}"), user);
+    }
+}
+
+fn permission(configure: &str, write: &str, read: &str) -> Value {
+    json!({ "user": "ann", "vhost": "shop", "configure": configure, "write": write, "read": read })
+}
+
+#[test]
+fn permissions_read_back_as_they_were_put_and_replace_only_their_host() {
+    let api = Api::start();
+    api.add_user("ann", "policymaker,management");
+    assert_eq!(
+        api.get("users/ann")["tags"],
+        json!(["policymaker", "management"])
+    );
+    assert_eq!(api.get("users/ann/permissions"), json!([]));
+    api.change("PUT permissions/%2F/ann", permission("^own", "", ""));
+
+    for given in [
+        permission(".*", ".*", ".*"),
+        permission("", "", ""),
+        permission("^$", r"^amq\.default$", "^.*$"),
+        permission("^a", "^a", "^a"),
+        permission(r"^(?!amq\.).*", "default|^b", ""),
+    ] {
+        api.change("PUT permissions/shop/ann", given.clone());
+        assert_eq!(api.get("permissions/shop/ann"), given);
+    }
+    assert_eq!(api.status("ann", "PUT queues/shop/q"), 201);
+
+    api.change("DELETE permissions/shop/ann", Value::Null);
+    assert_eq!(api.status("admin", "GET permissions/shop/ann"), 404);
+    assert_eq!(api.status("ann", "PUT queues/shop/q"), 403);
+    assert_eq!(api.status("ann", "PUT queues/%2F/own"), 201);
+}
+
+#[test]
+fn what_cannot_be_honored_is_refused_by_name() {
+    let api = Api::start();
+    api.add_user("ann", "");
+
+    for (line, body, status, part) in [
+        (
+            "PUT permissions/shop/admin",
+            permission("^a", "", ""),
+            400,
+            "role admin",
+        ),
+        (
+            "PUT permissions/shop/ann",
+            permission("(", "", ""),
+            400,
+            "configure",
+        ),
+        (
+            "PUT permissions/none/ann",
+            permission("", "", ""),
+            400,
+            "virtual host",
+        ),
+        (
+            "PUT topic-permissions/shop/ann",
+            json!({}),
+            501,
+            "topic permissions",
+        ),
+        (
+            "PUT user-limits/ann/max-channels",
+            json!({ "value": 1 }),
+            501,
+            "max-channels",
+        ),
+        (
+            "PUT vhosts/shop",
+            json!({ "tracing": true }),
+            501,
+            "tracing",
+        ),
+        ("PUT parameters/shovel/shop/s", json!({}), 501, "shovel"),
+        (
+            "PUT users/bob",
+            json!({ "tags": "", "password_hash": "?" }),
+            400,
+            "password_hash",
+        ),
+        (
+            "PUT users/admin",
+            json!({ "tags": "" }),
+            400,
+            "last administrator",
+        ),
+    ] {
+        let (actual, answer) = api.ask("admin", line, &body);
+        assert_eq!(actual, status, "{line}: {answer}");
+        assert!(
+            answer["reason"].as_str().unwrap().contains(part),
+            "{answer}"
+        );
+    }
+}
+
+#[test]
+fn each_user_reaches_only_what_its_role_and_tags_allow() {
+    let api = Api::start();
+    api.add_user("ann", "management");
+    api.add_user("watcher", "monitoring");
+    api.change("PUT permissions/shop/ann", permission(".*", ".*", ".*"));
+    api.change("PUT queues/shop/q", json!({}));
+
+    let body = json!({
+        "value": 5, "tags": "administrator", "users": ["admin"], "queues": [],
+        "configure": ".*", "write": ".*", "read": ".*",
+    });
+    for (line, statuses) in [
+        ("GET overview", [200, 200]),
+        ("GET feature-flags", [200, 200]),
+        ("GET health/checks/is-in-service", [200, 200]),
+        ("GET health/checks/alarms", [403, 200]),
+        ("GET nodes", [403, 200]),
+        ("GET channels", [403, 200]),
+        ("GET consumers", [403, 200]),
+        ("GET vhost-limits/shop", [200, 403]),
+        ("GET users/ann/permissions", [200, 403]),
+        ("GET v1/queues/vhost:shop.q/messages", [200, 403]),
+        ("GET v1/config", [403, 403]),
+        ("GET users", [403, 403]),
+        ("GET permissions", [403, 403]),
+        ("GET definitions", [403, 403]),
+        ("GET definitions/shop", [403, 403]),
+        ("POST definitions", [403, 403]),
+        ("PUT users/ann", [403, 403]),
+        ("POST users/bulk-delete", [403, 403]),
+        ("PUT permissions/%2F/ann", [403, 403]),
+        ("DELETE permissions/shop/ann", [403, 403]),
+        ("PUT user-limits/ann/max-connections", [403, 403]),
+        ("PUT vhost-limits/shop/max-queues", [403, 403]),
+        ("DELETE connections/username/admin", [403, 403]),
+    ] {
+        let actual = ["ann", "watcher"].map(|user| api.ask(user, line, &body).0);
+        assert_eq!(actual, statuses, "{line}");
+    }
+
+    let overview = api.ask("ann", "GET overview", &body).1;
+    assert_eq!(overview["rabbitmq_version"], "4.2.0");
+    assert!(overview["object_totals"].is_null(), "{overview}");
+    assert!(!api.get("definitions").to_string().contains("argon2"));
+}
+
+#[test]
+fn exported_definitions_recreate_a_host_and_an_import_keeps_its_limits() {
+    let api = Api::start();
+    api.change("PUT vhost-limits/shop/max-queues", json!({ "value": 7 }));
+    api.change(
+        "PUT vhost-limits/shop/max-connections",
+        json!({ "value": 8 }),
+    );
+    api.change(
+        "PUT queues/shop/q",
+        json!({ "arguments": { "x-max-length": 5 } }),
+    );
+    api.change("PUT exchanges/shop/e", json!({ "type": "topic" }));
+    api.change(
+        "POST bindings/shop/e/e/q/q",
+        json!({ "routing_key": "a.#" }),
+    );
+
+    let mut exported = api.get("definitions/shop");
+    api.change("PUT vhosts/copy", json!({}));
+    api.change("POST definitions/copy", exported.clone());
+    exported["original_vhost_name"] = "copy".into();
+    assert_eq!(api.get("definitions/copy"), exported);
+
+    api.add_user("ann", "");
+    let more = json!({
+        "queues": [{ "vhost": "shop", "name": "more" }],
+        "permissions": [permission("^m", "", "")],
+    });
+    api.change("POST definitions", more);
+    assert_eq!(api.get("permissions/shop/ann")["configure"], "^m");
+    assert_eq!(
+        api.get("vhost-limits/shop")[0]["value"],
+        json!({ "max-connections": 8, "max-queues": 7 })
+    );
+
+    let stream = json!({ "queues": [{ "name": "s", "arguments": { "x-queue-type": "stream" } }] });
+    let (status, answer) = api.ask("admin", "POST definitions/shop", &stream);
+    assert_eq!(status, 200);
+    assert!(
+        answer["warnings"].to_string().contains("stream"),
+        "{answer}"
+    );
+}
+
+#[test]
+fn channels_consumers_and_listeners_are_shown() {
+    use packhorse_amqp091::{Frame, Method, Table};
+    use std::io::Write;
+
+    let api = Api::start();
+    let mut socket = declare_exclusive(&api.broker, "admin");
+    let consume = Method::Consume {
+        queue: "private",
+        consumer: "mine",
+        no_local: false,
+        no_ack: true,
+        exclusive: false,
+        no_wait: true,
+        arguments: Table(&[]),
+    };
+    let mut frame = Vec::new();
+    Frame::Method(consume).encode(1, &mut frame);
+    socket.write_all(&frame).unwrap();
+    wait_until(|| api.get("consumers")[0]["consumer_tag"] == "mine");
+
+    let consumer = &api.get("consumers/%2F")[0];
+    let channel = &api.get("channels")[0];
+    assert_eq!(
+        consumer["queue"],
+        json!({ "name": "private", "vhost": "/" })
+    );
+    assert_eq!(consumer["ack_required"], false);
+    assert_eq!(consumer["channel_details"]["name"], channel["name"]);
+    assert_eq!(channel["consumer_count"], 1);
+    assert_eq!(api.get("consumers/shop"), json!([]));
+    assert_eq!(api.get("definitions")["queues"], json!([]));
+
+    let port = socket.peer_addr().unwrap().port();
+    for (check, status) in [
+        (format!("port-listener/{port}"), 200),
+        ("port-listener/1".into(), 503),
+        ("protocol-listener/amqp091".into(), 200),
+        ("protocol-listener/mqtt".into(), 503),
+    ] {
+        let line = format!("GET health/checks/{check}");
+        assert_eq!(api.status("admin", &line), status, "{check}");
+    }
+
+    api.change("DELETE connections/username/admin", Value::Null);
+    wait_until(|| api.get("connections") == json!([]));
+}
