@@ -1,6 +1,8 @@
-//! The stand-in broker's forwarding rules and exchanges.
+//! The stand-in broker's forwarding rules, exchanges and policies.
 
-use packhorse_broker::{Reply, RoutingCommand, RoutingReply, TopicReply};
+use packhorse_broker::{
+    PolicyCommand, PolicyDefinition, PolicyReply, Reply, RoutingCommand, RoutingReply, TopicReply,
+};
 
 pub(crate) fn play(command: RoutingCommand) -> Reply {
     Reply::Topics(TopicReply::Routing(match command {
@@ -19,14 +21,33 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         RoutingCommand::ExchangeGet(_) | RoutingCommand::ExchangeDelete(_) => {
             RoutingReply::Exchange(Default::default(), false)
         }
+        RoutingCommand::Policies(command) => RoutingReply::Policies(play_policies(command)),
         _ => RoutingReply::Bindings(vec![Default::default()]),
     }))
+}
+
+fn play_policies(command: PolicyCommand) -> PolicyReply {
+    let definition = match command {
+        PolicyCommand::Put(definition) => definition,
+        PolicyCommand::Get(id) | PolicyCommand::Delete(id) => {
+            Box::new(PolicyDefinition::new(id, "#", false))
+        }
+        PolicyCommand::OfQueues(names) | PolicyCommand::OfExchanges(names) => {
+            return PolicyReply::Applied(vec![Default::default(); names.len()]);
+        }
+        _ => return PolicyReply::List(Vec::new()),
+    };
+    PolicyReply::Policy {
+        definition,
+        is_new: false,
+    }
 }
 
 /// Returns the body that a request needs.
 pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
     match method {
         "put" if path.contains("/forwards/") => Some(r#"{"from": "a", "to": "b"}"#),
+        "put" if path.contains("/policies/") => Some(r#"{"match": "a"}"#),
         "post" if path.contains("/exchanges/") => Some(r#"{"destination": "q"}"#),
         _ => None,
     }
