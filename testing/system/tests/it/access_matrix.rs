@@ -85,10 +85,11 @@ fn assert_described(document: &Value, operation: &Value, status: u16, body: &Val
         .and_then(|reference| document.pointer(&reference[1..]));
     let schema = schema.unwrap_or_else(|| panic!("{status} is not described: {body}"));
 
-    // Only a cluster has these fields.
+    // Only a cluster has the first two fields, and only a user who uses them has the others.
+    let optional = ["home_node", "nodes_behind", "regex_permissions", "tags"];
     let described = fields(document, schema)
         .into_iter()
-        .filter(|field| !["home_node", "nodes_behind"].contains(&field.as_str()));
+        .filter(|field| !optional.contains(&field.as_str()));
     assert!(body.as_object().unwrap().keys().eq(described), "{body}");
 }
 
