@@ -122,7 +122,7 @@ pub(super) async fn run(
 /// Says what a deletion does to the messages of a node that has not answered.
 fn warning(node: &str, is_forced: bool) -> String {
     let outcome = if is_forced {
-        "are not counted, and are discarded when it returns; those that it accepts while cut off become dead letters"
+        "are not counted, and are deleted in the same way when it returns; those that it accepts while cut off become dead letters"
     } else {
         "become dead letters when it returns"
     };
