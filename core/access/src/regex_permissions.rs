@@ -83,6 +83,10 @@ impl RegexPermissions {
             })
     }
 
+    #[expect(
+        clippy::mutable_key_type,
+        reason = "an expression compares by its text, which never changes"
+    )]
     pub(crate) fn grant(
         &mut self,
         host: Host<'_>,
