@@ -126,7 +126,9 @@ fn a_publisher_cannot_choose_any_queue_through_a_policy_with_the_default_exchang
         let setup = "exchange app.e fanout; queue app.q; queue app.own; bind app.e app.q -";
         c.expect(world, setup, "");
         c.expect(world, "send app.e secret a; send app.e app.own b", "");
-        c.expect(world, "get app.q; get app.q; reject 1; reject 2", "a b");
+        c.expect(world, "get app.q", "a");
+        c.expect(world, "get app.q", "b");
+        c.expect(world, "reject 1; reject 2", "");
 
         admin.drain(world, "secret", "");
         admin.drain(world, "app.own", "b");
