@@ -2,6 +2,18 @@
 
 use super::{A, B, C, Client, clusters, isolate, run};
 use crate::world::Mesh;
+use packhorse_broker::Window;
+
+/// Runs a test in clusters that keep a whole burst in memory. Paged messages take no turns.
+fn clusters_without_paging(test: impl Fn(&mut Mesh)) {
+    clusters(|mesh| {
+        for node in [A, B, C] {
+            mesh.options[node].window = Some(Window::new(1_000, 16));
+            mesh.configure(node);
+        }
+        test(mesh);
+    });
+}
 
 /// Starts a consumer of `q`. `options` begin with its prefetch count.
 fn worker(mesh: &mut Mesh, node: usize, options: &str) -> Client {
@@ -30,7 +42,7 @@ fn counts<const N: usize>(mesh: &mut Mesh, workers: &mut [Client; N]) -> [usize;
 
 #[test]
 fn workers_with_a_large_prefetch_share_a_burst_and_a_trickle() {
-    clusters(|mesh| {
+    clusters_without_paging(|mesh| {
         let mut workers = [A, B, C].map(|node| worker(mesh, node, "250"));
         send_burst(mesh, C, 60);
         assert_eq!(counts(mesh, &mut workers), [20, 20, 20]);
@@ -46,7 +58,7 @@ fn workers_with_a_large_prefetch_share_a_burst_and_a_trickle() {
 
 #[test]
 fn a_node_gets_a_turn_for_each_worker_that_has_credit() {
-    clusters(|mesh| {
+    clusters_without_paging(|mesh| {
         let mut workers = [(A, "250"), (B, "250"), (B, "250"), (C, "3")]
             .map(|(node, prefetch)| worker(mesh, node, prefetch));
         send_burst(mesh, A, 63);
@@ -61,7 +73,7 @@ fn a_node_gets_a_turn_for_each_worker_that_has_credit() {
 #[test]
 fn a_higher_priority_on_any_node_gets_all_for_which_it_has_credit() {
     for producer in [A, B, C] {
-        clusters(|mesh| {
+        clusters_without_paging(|mesh| {
             let mut workers = [worker(mesh, A, "250"), worker(mesh, B, "30 x-priority=5")];
             send_burst(mesh, producer, 25);
             assert_eq!(counts(mesh, &mut workers), [0, 25]);
