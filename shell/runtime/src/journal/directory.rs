@@ -67,7 +67,7 @@ fn advice(damage: &ScrubDamage) -> &'static str {
     if damage.is_page() {
         "the broker stops when it needs this page; check the disk, stop the broker and run `packhorse journal salvage`"
     } else {
-        "check the disk, then delete the damaged messages, or stop the broker and run `packhorse journal verify`"
+        "check the disk, then delete the damaged messages with --permanent, or stop the broker and run `packhorse journal verify`"
     }
 }
 

@@ -264,7 +264,7 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         status()["scrub"]["passes"].as_u64() > Some(passes + 1)
     });
     assert!(get_text(&url, "/metrics").contains("\npackhorse_scrub_damaged_messages 1\n"));
-    broker.done(&["message", "delete", "orders", "2"]);
+    broker.done(&["message", "delete", "orders", "2", "--permanent"]);
     until("the alarm has ended", || status()["alarms"] == json!([]));
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
