@@ -762,6 +762,8 @@ fn the_document_describes_what_is_served() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
                 // Only a queue that retains messages has these fields.
                 described.retain(|field| !field.starts_with("retained"));
+                // Only a consistent-hash exchange can have these.
+                described.retain(|field| !field.starts_with("hash_"));
                 // A cluster adds these fields.
                 described.retain(|field| {
                     given.contains(field)
