@@ -233,6 +233,42 @@ impl Broker {
         ))
     }
 
+    /// Runs a command of the binary, as the administrator if the broker's environment defines one. Returns both its outputs.
+    pub(crate) fn run_command(&self, arguments: &[&str]) -> Result<String, String> {
+        let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) =
+            (&self.source, self.http)
+        else {
+            return Err("the program of the broker is not known".into());
+        };
+
+        let mut command = Command::new(binary);
+        command.args(arguments).stdin(Stdio::null());
+        command.env("PACKHORSE_URL", format!("http://{http}"));
+        for (name, value) in &self.nodes()[0].environment {
+            match *name {
+                "PACKHORSE_AUTH__ADMIN_USER" => command.env("PACKHORSE_USER", value),
+                "PACKHORSE_AUTH__ADMIN_PASSWORD" => command.env("PACKHORSE_PASSWORD", value),
+                _ => continue,
+            };
+        }
+
+        let output = command
+            .output()
+            .map_err(|error| format!("{}: {error}", binary.display()))?;
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if !output.status.success() {
+            return Err(format!("packhorse {}: {printed}", arguments.join(" ")));
+        }
+        Ok(printed)
+    }
+
+    /// Replaces the broker with one that has no data and this environment.
+    pub(crate) fn reset(&mut self, environment: Vec<(&'static str, String)>) -> Result<(), String> {
+        *self = Broker::start_with(&self.source, environment)?;
+        Ok(())
+    }
+
     /// The same running broker, without the right to stop it.
     pub(crate) fn view(&self) -> Broker {
         let mut view = Broker::at(&self.source, self.amqp, self.http);

@@ -4,6 +4,7 @@
 mod artemis;
 mod cluster;
 mod compare;
+mod import;
 mod intended;
 mod peer;
 mod rabbitmq;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use self::compare::{Difference, Verdict};
+use self::import::Importer;
 use self::intended::Intended;
 use self::script::Script;
 use self::side::{Pace, Sides};
@@ -57,6 +59,8 @@ pub(crate) struct Suite {
     /// Installs the client program, given the cache and the folder of the clients' sources.
     install_client: fn(&Path, &Path) -> Result<Recipe, Missing>,
     generate: fn(seed: u64) -> Script,
+    /// Present if the scripts carry a configuration, which Packhorse imports.
+    importer: Option<&'static Importer>,
     intended: &'static [Intended],
 }
 
@@ -64,7 +68,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this suite: rabbitmq, artemis, cluster, node-down, core-cluster or core-node-down.
+    /// With --differential, only this suite, such as rabbitmq, artemis or cluster.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
@@ -127,11 +131,22 @@ struct Failure {
     difference: Difference,
 }
 
+/// The result of running a script once.
+struct Outcome {
+    verdict: Verdict,
+    /// See [`Importer::coverage`].
+    coverage: Vec<String>,
+}
+
 #[derive(Default)]
 struct Results {
     agreed: usize,
     /// The number of cases by the name of the intended difference that they met.
     explained: BTreeMap<&'static str, usize>,
+    /// The number of cases by the kind of difference that the import announced.
+    reported: BTreeMap<&'static str, usize>,
+    /// How often the cases that passed have exercised each feature.
+    coverage: BTreeMap<String, usize>,
     /// The differences that did not appear again at a slow pace, by the labels of their cases.
     unstable: BTreeMap<String, String>,
     failures: Vec<Failure>,
@@ -139,7 +154,7 @@ struct Results {
 
 impl Results {
     fn passed(&self) -> usize {
-        self.agreed + self.explained.values().sum::<usize>()
+        self.agreed + self.explained.values().sum::<usize>() + self.reported.values().sum::<usize>()
     }
 }
 
@@ -253,33 +268,46 @@ fn run_round(
     results: &mut Results,
 ) -> Result<Vec<Failure>, String> {
     let scripts: Vec<&Script> = cases.iter().map(|case| &case.script).collect();
-    let verdicts = judge_all(suite, sides, &scripts, pace)?;
+    let outcomes = judge_all(suite, sides, &scripts, pace)?;
 
     let mut failures = Vec::new();
-    for (case, verdict) in cases.into_iter().zip(verdicts) {
-        match verdict {
+    for (case, outcome) in cases.into_iter().zip(outcomes) {
+        match outcome.verdict {
             Verdict::Agree => results.agreed += 1,
             Verdict::Intended(name) => *results.explained.entry(name).or_default() += 1,
-            Verdict::Differ(difference) => failures.push(Failure { case, difference }),
+            Verdict::Reported(kind) => *results.reported.entry(kind).or_default() += 1,
+            Verdict::Differ(difference) => {
+                failures.push(Failure { case, difference });
+                continue;
+            }
+        }
+
+        for feature in outcome.coverage {
+            *results.coverage.entry(feature).or_default() += 1;
         }
     }
     Ok(failures)
 }
 
-/// Runs the scripts on both brokers, and returns a verdict for each.
+/// Runs the scripts on both brokers, and returns an outcome for each.
 fn judge_all(
     suite: &Suite,
     sides: &mut Sides,
     scripts: &[&Script],
     pace: Pace,
-) -> Result<Vec<Verdict>, String> {
-    let mut verdicts = Vec::new();
+) -> Result<Vec<Outcome>, String> {
+    let mut outcomes = Vec::new();
     for batch in scripts.chunks(BATCH_SIZE) {
         for (script, observed) in batch.iter().zip(sides.run(batch, pace)?) {
-            verdicts.push(compare::judge(script, &observed, suite.intended));
+            let verdict = compare::judge(script, &observed, suite.intended, suite.importer);
+            let coverage = match suite.importer {
+                Some(importer) => (importer.coverage)(script, &observed),
+                None => Vec::new(),
+            };
+            outcomes.push(Outcome { verdict, coverage });
         }
     }
-    Ok(verdicts)
+    Ok(outcomes)
 }
 
 fn print_results(suite: &Suite, results: &Results) {
@@ -299,6 +327,15 @@ fn print_results(suite: &Suite, results: &Results) {
             "{}: {count} meet the intended difference \"{name}\"",
             suite.name
         );
+    }
+    for (kind, count) in &results.reported {
+        println!(
+            "{}: {count} differ as the import reported: {kind}",
+            suite.name
+        );
+    }
+    for (feature, count) in &results.coverage {
+        println!("{}: covered {count} times: {feature}", suite.name);
     }
     for (label, difference) in &results.unstable {
         println!(

@@ -28,5 +28,6 @@ pub(super) const SUITE: Suite = Suite {
     broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
     install_client: install::differential_core,
     generate: generator::generate,
+    importer: None,
     intended: intended::DIFFERENCES,
 };

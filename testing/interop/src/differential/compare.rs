@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
+use super::import::{Importer, Review};
 use super::intended::Intended;
 use super::script::Script;
 
@@ -12,12 +13,16 @@ use super::script::Script;
 pub(super) struct Observed {
     pub(super) peer: Vec<Json>,
     pub(super) ours: Vec<Json>,
+    /// What the import reported about the script's installation.
+    pub(super) report: Vec<String>,
 }
 
 pub(super) enum Verdict {
     Agree,
     /// The first difference is the intended one of this name, and Packhorse lost nothing.
     Intended(&'static str),
+    /// The import announced the first difference, which is of this kind.
+    Reported(&'static str),
     Differ(Difference),
 }
 
@@ -70,7 +75,12 @@ fn differing_fields(value: &Json, other: &Json) -> Json {
         .collect()
 }
 
-pub(super) fn judge(script: &Script, observed: &Observed, intended: &[Intended]) -> Verdict {
+pub(super) fn judge(
+    script: &Script,
+    observed: &Observed,
+    intended: &[Intended],
+    importer: Option<&Importer>,
+) -> Verdict {
     let mut pairs = observed.peer.iter().zip(&observed.ours);
     let Some(position) = pairs.position(|(peer, ours)| peer != ours) else {
         return Verdict::Agree;
@@ -90,6 +100,14 @@ pub(super) fn judge(script: &Script, observed: &Observed, intended: &[Intended])
             .cloned()
             .collect(),
     };
+
+    if let Some(importer) = importer {
+        match (importer.review)(script, observed, &difference) {
+            Review::WidenedRight => return Verdict::Differ(difference),
+            Review::Reported(kind) => return Verdict::Reported(kind),
+            Review::Unreported => {}
+        }
+    }
 
     // No rule excuses a lost message.
     if difference.lost.is_empty()
@@ -137,11 +155,13 @@ mod tests {
         let observed = Observed {
             peer: vec![json!("ok"), peer],
             ours: vec![json!("ok"), ours],
+            report: Vec::new(),
         };
         judge(
             &Script::new(vec![json!({"do": "send"})]),
             &observed,
             intended,
+            None,
         )
     }
 

@@ -54,10 +54,13 @@ mod tests {
         let manual = include_str!("../../../../docs/migration/differences.md");
 
         for suite in SUITES.iter().filter(|suite| has_peer(suite)) {
+            // A suite with an import shares the list of its peer.
+            let peer = suite.name.trim_end_matches("-import");
+
             let mut documented = Vec::new();
             for row in manual.lines() {
                 let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-                if cells.len() > 2 && cells[1].eq_ignore_ascii_case(suite.name) {
+                if cells.len() > 2 && cells[1].eq_ignore_ascii_case(peer) {
                     documented.push(cells[2]);
                 }
             }

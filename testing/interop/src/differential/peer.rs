@@ -1,5 +1,6 @@
 //! A reference broker, run by its script in `testing/bench/peers`.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,7 +16,7 @@ const PORT_COUNT: u16 = 5;
 
 pub(super) struct Peer {
     script: PathBuf,
-    environment: &'static [(&'static str, &'static str)],
+    environment: BTreeMap<&'static str, String>,
     data: TempDir,
     port: u16,
 }
@@ -34,13 +35,21 @@ pub(super) fn check_tools(suite: &Suite) -> Result<(), Missing> {
     }
 }
 
+fn data_directory() -> Result<TempDir, String> {
+    TempDir::with_prefix("packhorse-peer-").map_err(|error| error.to_string())
+}
+
 impl Peer {
     /// Installs the broker if necessary, and starts it without data. `home` is the folder of this crate.
     pub(super) fn start(suite: &Suite, script: &str, home: &Path) -> Result<Peer, String> {
         let peer = Peer {
             script: home.join("../bench/peers").join(script),
-            environment: suite.peer_environment,
-            data: TempDir::with_prefix("packhorse-peer-").map_err(|error| error.to_string())?,
+            environment: suite
+                .peer_environment
+                .iter()
+                .map(|(name, value)| (*name, (*value).to_owned()))
+                .collect(),
+            data: data_directory()?,
             port: free_ports(PORT_COUNT, fastrand::u64(..))?,
         };
 
@@ -58,12 +67,19 @@ impl Peer {
         self.call("start", &[self.port.to_string()])
     }
 
+    /// Kills the broker, and starts it without data and with these variables added to its environment.
+    pub(super) fn reset(&mut self, environment: Vec<(&'static str, String)>) -> Result<(), String> {
+        self.call("kill", &[])?;
+
+        self.data = data_directory()?;
+        self.environment.extend(environment);
+        self.call("start", &[self.port.to_string()])
+    }
+
     fn call(&self, verb: &str, arguments: &[String]) -> Result<(), String> {
         let mut command = Command::new(&self.script);
         command.arg(verb).arg(self.data.path()).args(arguments);
-        command
-            .envs(self.environment.iter().copied())
-            .stdin(Stdio::null());
+        command.envs(&self.environment).stdin(Stdio::null());
 
         let output = command
             .output()

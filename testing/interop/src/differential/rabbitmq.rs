@@ -19,6 +19,7 @@ pub(super) const SUITE: Suite = Suite {
     broker_environment: &[],
     install_client: install::differential_pika,
     generate: generator::generate,
+    importer: None,
     intended: INTENDED,
 };
 

@@ -1,7 +1,7 @@
 //! A script: the steps that a client program runs against one broker.
 //!
-//! A step is a JSON object whose field `do` names the operation. Only `restart` means anything to the driver. The client
-//! must accept any step in any state, because shrinking removes steps, and it returns one observation for each.
+//! A step is a JSON object whose field `do` names the operation. Only `restart` and `install` mean anything to the driver.
+//! The client must accept any step in any state, because shrinking removes steps, and it returns one observation for each.
 
 use std::path::Path;
 use std::{fmt, fs};
@@ -34,6 +34,11 @@ impl Script {
         steps
             .map(Script::new)
             .map_err(|error| format!("{} is not a script: {error}", file.display()))
+    }
+
+    /// Returns the steps that describe the configuration which the script needs.
+    pub(super) fn installation(&self) -> impl Iterator<Item = &Json> {
+        self.steps.iter().filter(|step| step["do"] == "install")
     }
 
     /// Splits the script before each restart, so that every phase but the first begins with its `restart` step.

@@ -37,7 +37,9 @@ pub(super) fn shrink(
 
         let candidates: Vec<Vec<Script>> = searches.iter().map(Search::candidates).collect();
         let scripts: Vec<&Script> = candidates.iter().flatten().collect();
-        let mut verdicts = judge_all(suite, sides, &scripts, Pace::Normal)?.into_iter();
+        let mut verdicts = judge_all(suite, sides, &scripts, Pace::Normal)?
+            .into_iter()
+            .map(|outcome| outcome.verdict);
 
         for (search, candidates) in searches.iter_mut().zip(candidates) {
             let results: Vec<_> = candidates.into_iter().zip(verdicts.by_ref()).collect();

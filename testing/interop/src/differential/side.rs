@@ -13,8 +13,10 @@ use std::path::Path;
 use std::thread;
 
 use serde_json::{Value as Json, json};
+use tempfile::TempDir;
 
 use super::compare::Observed;
+use super::import::{Batch, Importer, Installation};
 use super::peer::Peer;
 use super::script::Script;
 use super::{Reference, Suite, cluster};
@@ -35,6 +37,9 @@ pub(super) struct Sides {
     peer: Side,
     ours: Side,
     scripts_run: usize,
+    importer: Option<&'static Importer>,
+    /// The files of the current batch's import.
+    import_directory: Option<TempDir>,
 }
 
 struct Side {
@@ -90,6 +95,8 @@ impl Sides {
                 server: Server::Packhorse(Box::new(ours)),
             },
             scripts_run: 0,
+            importer: suite.importer,
+            import_directory: None,
         })
     }
 
@@ -103,6 +110,8 @@ impl Sides {
             });
         }
 
+        let reports = self.install(scripts, &runs)?;
+
         let (peer, ours) = thread::scope(|scope| {
             let peer = scope.spawn(|| self.peer.run(&runs, pace));
             let ours = self.ours.run(&runs, pace);
@@ -114,8 +123,38 @@ impl Sides {
         Ok(peer
             .into_iter()
             .zip(ours)
-            .map(|(peer, ours)| Observed { peer, ours })
+            .zip(reports)
+            .map(|((peer, ours), report)| Observed { peer, ours, report })
             .collect())
+    }
+
+    /// Gives both brokers the configuration that the scripts carry. Returns the import's report for each script.
+    fn install(&mut self, scripts: &[&Script], runs: &[Run]) -> Result<Vec<Vec<String>>, String> {
+        let Some(importer) = self.importer else {
+            return Ok(vec![Vec::new(); scripts.len()]);
+        };
+        let (Server::Peer(peer), Server::Packhorse(ours)) =
+            (&mut self.peer.server, &mut self.ours.server)
+        else {
+            return Err("a suite with an import needs a reference broker".into());
+        };
+
+        let directory =
+            TempDir::with_prefix("packhorse-import-").map_err(|error| error.to_string())?;
+        let installations = scripts.iter().zip(runs).map(|(script, run)| Installation {
+            name: &run.name,
+            steps: script.installation().collect(),
+        });
+        let reports = (importer.install)(Batch {
+            installations: installations.collect(),
+            peer,
+            ours,
+            directory: directory.path(),
+        })?;
+        assert_eq!(reports.len(), scripts.len(), "each script has a report");
+
+        self.import_directory = Some(directory);
+        Ok(reports)
     }
 }
 
