@@ -1,5 +1,6 @@
 //! Rights on addresses, their revocation, and per-user limits.
 
+mod declarations;
 mod exclusive;
 mod failed_replies;
 

@@ -234,7 +234,7 @@ impl ExchangeEditor<'_> {
     }
 
     /// Fails unless the user has at least one right on `name`. Any right is enough to learn whether
-    /// the name exists, and to declare it again.
+    /// the name exists.
     pub fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
         if self.cx.access.rights(user, name).is_empty() {
             // This check fails, and provides the error.
@@ -252,15 +252,14 @@ impl ExchangeEditor<'_> {
     }
 
     fn declare(&self, user: &Principal, name: &str, new: &Exchange) -> Result<RouteChange, Error> {
-        self.authorize_any(user, name)?;
+        self.cx.authorize(user, Right::Create, name)?;
         if let Ok(old) = self.find(name) {
             check_redeclaration(name, new, old)?;
             return Ok(RouteChange::Unchanged(Key::new(Kind::Exchange, name)));
         }
 
         check_not_reserved(name)?;
-        self.cx
-            .authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
+        QueueName::new(name)?;
         self.topology.hosts.limits_for(self.cx, name)?;
 
         if let Some(alternate) = &new.alternate {
@@ -297,7 +296,12 @@ impl ExchangeEditor<'_> {
         Ok(())
     }
 
-    fn authorize_binding(&self, user: &Principal, binding: &ExchangeBinding) -> Result<(), Error> {
+    /// Fails unless the user may add or remove the binding.
+    pub fn authorize_binding(
+        &self,
+        user: &Principal,
+        binding: &ExchangeBinding,
+    ) -> Result<(), Error> {
         check_not_default(&binding.source)?;
         check_not_default(&binding.destination)?;
         check_same_host(&binding.source, &binding.destination)?;

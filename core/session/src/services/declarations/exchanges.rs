@@ -47,6 +47,10 @@ fn prepare(
     user: &Principal,
     change: &ExchangeChange,
 ) -> Result<RouteChange, Error> {
+    // A missing right is reported ahead of an exclusive queue.
+    if let ExchangeChange::Bind(binding) | ExchangeChange::Unbind(binding) = change {
+        editor(broker).authorize_binding(user, binding)?;
+    }
     if let Some(queue) = change.queue() {
         broker.addresses().check_not_exclusive(link, queue)?;
     }

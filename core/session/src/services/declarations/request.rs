@@ -1,6 +1,6 @@
 //! What is asked about a queue, and whether its user may do that.
 
-use super::find;
+use super::{editor, find};
 use crate::links::Broker;
 use packhorse_access::Right;
 use packhorse_catalog::{DeclaredQueue, Kind};
@@ -92,10 +92,11 @@ impl Request {
         }
     }
 
-    /// Checks the user's rights on an existing queue.
-    pub(super) fn authorize(&self, broker: &Broker<'_>, queue: QueueId) -> Result<(), Error> {
+    /// Checks the right that the request needs whether or not its queue exists.
+    pub(super) fn authorize(&self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
         match self.action {
+            QueueAction::Declare(..) => authorize(Right::Create)?,
             QueueAction::Consume(_) | QueueAction::Get => authorize(Right::Receive)?,
             // The right to receive is enough to purge, since a consumer could take all messages
             // too.
@@ -103,18 +104,26 @@ impl Request {
                 authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?
             }
             QueueAction::Delete { .. } => {
-                let is_creator = self.declared(broker).is_some()
-                    && broker.topology.creator(queue) == self.user.user();
-                let may_delete_as_creator = is_creator
-                    && authorize(Right::Create)
-                        .and(authorize(Right::Receive))
-                        .is_ok();
-                if !may_delete_as_creator {
-                    authorize(Right::Delete)?;
-                }
+                authorize(Right::Create).or_else(|_| authorize(Right::Delete))?
             }
-            _ => {}
+            _ => editor(broker).authorize_any(&self.user, self.name.as_str())?,
         }
         Ok(())
+    }
+
+    /// Checks that the user may delete an existing queue.
+    pub(super) fn authorize_deletion(
+        &self,
+        broker: &Broker<'_>,
+        queue: QueueId,
+    ) -> Result<(), Error> {
+        let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
+        let is_creator =
+            self.declared(broker).is_some() && broker.topology.creator(queue) == self.user.user();
+
+        if is_creator && authorize(Right::Create).is_ok() && authorize(Right::Receive).is_ok() {
+            return Ok(());
+        }
+        authorize(Right::Delete)
     }
 }

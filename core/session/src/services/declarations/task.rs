@@ -10,7 +10,7 @@ use super::request::Request;
 use super::round::{Call, Round};
 use super::step::{Purpose, Step, Wait, call};
 use super::usage::Usage;
-use super::{answer, creation, editor, find, is_clustered};
+use super::{answer, creation, find, is_clustered};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Decision, Kind};
@@ -78,7 +78,7 @@ impl Task {
             return self.removal.begin_release(request, broker, closed);
         }
 
-        editor(broker).authorize_any(&request.user, name)?;
+        request.authorize(broker)?;
         if broker.cx.may_await_currency() && request.needs_currency(broker) {
             return Ok(Step::Wait(Wait::Currency));
         }
@@ -95,7 +95,9 @@ impl Task {
         if let Err(locked) = request.check_not_exclusive(broker) {
             return self.lock_wait.await_owner(request, broker, owners, locked);
         }
-        request.authorize(broker, queue)?;
+        if let QueueAction::Delete { .. } = request.action {
+            request.authorize_deletion(broker, queue)?;
+        }
 
         let usage = Usage {
             request,
