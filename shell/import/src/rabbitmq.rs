@@ -2,6 +2,7 @@
 
 pub mod permissions;
 mod policies;
+mod quorum;
 pub mod single_host;
 mod users;
 
@@ -48,6 +49,8 @@ struct Translator<'a> {
     defined: BTreeSet<(&'static str, String)>,
     /// The file has a quorum queue, or a host in which that is the default type.
     has_quorum_queues: bool,
+    /// The hosts whose default queue type is quorum.
+    quorum_hosts: BTreeSet<String>,
 }
 
 fn text(value: &Value) -> &str {
@@ -118,6 +121,7 @@ pub fn translate_into(
         result: Translation::default(),
         defined: BTreeSet::new(),
         has_quorum_queues: false,
+        quorum_hosts: BTreeSet::new(),
     };
     if single_host::is_unnamed(&root) {
         let why = "it names no virtual host, so it goes into \"/\"; choose another with --vhost";
@@ -139,18 +143,22 @@ pub fn translate_into(
     }
     users::translate_all(&mut translator, &root);
 
-    translator.report_quorum_queues();
+    translator.report_quorum_queues(&policies);
     translator.omit_untranslated(&root);
     Ok(translator.result)
 }
 
 impl Translator<'_> {
-    fn report_quorum_queues(&mut self) {
+    fn report_quorum_queues(&mut self, policies: &Policies<'_>) {
         if self.has_quorum_queues {
             let why = "they are not replicated, so each message has one copy. To survive the loss \
                        of a disk, store messages in a replicated PostgreSQL. For one order across \
                        the nodes of a cluster, give a queue the setting home";
             self.omit("quorum queues", why);
+
+            if !policies.has_default_delivery_limit {
+                self.omit("quorum queues", quorum::REQUEUES_TO_FRONT);
+            }
         }
     }
 
@@ -282,7 +290,10 @@ impl Translator<'_> {
             .or(vhost["default_queue_type"].as_str())?;
 
         match given {
-            "quorum" | "rabbit_quorum_queue" => Some("quorum"),
+            "quorum" | "rabbit_quorum_queue" => {
+                self.quorum_hosts.insert(name.into());
+                Some("quorum")
+            }
             "classic" | "rabbit_classic_queue" | "undefined" => None,
             other => {
                 let why = format!("its default queue type {other:?} is not supported");
@@ -302,11 +313,14 @@ impl Translator<'_> {
         let kind = queue["arguments"]["x-queue-type"]
             .as_str()
             .or(queue["type"].as_str())
-            .unwrap_or("classic");
+            .unwrap_or(self.implied_type(queue));
         let kind = kind
             .trim_start_matches("rabbit_")
             .trim_end_matches("_queue");
-        self.has_quorum_queues |= kind == "quorum";
+        if kind == "quorum" {
+            self.has_quorum_queues = true;
+            self.report_quorum_arguments(&what, &queue["arguments"]);
+        }
 
         let mut arguments = object(&queue["arguments"]);
         arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());

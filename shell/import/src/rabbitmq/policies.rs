@@ -114,7 +114,7 @@ fn reason<'a>(key: &str, why: &'a str) -> &'a str {
 /// What the policies of a file mean for the declarations of its queues.
 pub(super) struct Policies<'v> {
     /// Quorum queues have had a default delivery limit only since RabbitMQ 4.0.
-    has_default_delivery_limit: bool,
+    pub(super) has_default_delivery_limit: bool,
     /// The virtual hosts in which a policy with a delivery limit is left out.
     hosts_with_lost_limit: BTreeSet<&'v str>,
 }
@@ -153,6 +153,7 @@ impl<'v> Policies<'v> {
                 continue;
             }
 
+            translator.report_quorum_policy(&what, source.body);
             let definition = source.definition(translator, is_version_3);
             translator.define("policy", what.clone(), &what, &source.fields(&definition));
         }
