@@ -32,6 +32,7 @@ const CONFIRMATIONS: usize = 2;
 
 const SUITES: &[Suite] = &[
     rabbitmq::SUITE,
+    rabbitmq::import::SUITE,
     artemis::SUITE,
     cluster::AMQP091,
     cluster::AMQP091_NODE_DOWN,

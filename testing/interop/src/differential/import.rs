@@ -10,6 +10,7 @@ use serde_json::Value as Json;
 use super::compare::{Difference, Observed};
 use super::peer::Peer;
 use super::script::Script;
+use super::side::Pace;
 use crate::broker::Broker;
 
 pub(super) struct Importer {
@@ -32,6 +33,7 @@ pub(super) enum Review {
 /// The scripts that are about to run, and the running brokers. A suite may `reset` either broker.
 pub(super) struct Batch<'a> {
     pub(super) installations: Vec<Installation<'a>>,
+    pub(super) pace: Pace,
     pub(super) peer: &'a mut Peer,
     pub(super) ours: &'a mut Broker,
     /// An empty directory, which exists until the next batch has been installed.

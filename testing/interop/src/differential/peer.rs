@@ -61,6 +61,11 @@ impl Peer {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }
 
+    /// Returns the port of RabbitMQ's HTTP API, which is open if the suite enables the plugins.
+    pub(super) fn http_port(&self) -> u16 {
+        self.port + 3
+    }
+
     /// Shuts the broker down gracefully, and starts it on the same data.
     pub(super) fn restart(&self) -> Result<(), String> {
         self.call("stop", &[])?;

@@ -2,6 +2,7 @@
 
 mod generator;
 mod history;
+pub(super) mod import;
 mod recognizers;
 mod restarts;
 mod topology;
@@ -72,6 +73,19 @@ const INTENDED: &[Intended] = &[
         "A message is requeued after its queue was deleted and declared again",
         recognizers::ignores_a_stale_requeue,
     ),
+    explained(
+        "A passive declaration by a user who has no right on the name",
+        import::hides_a_name,
+    ),
+    explained(
+        "A declaration of an imported quorum queue names no type",
+        import::accepts_a_missing_type,
+    ),
+    avoided("A quorum queue has `reject-publish-dlx`"),
+    avoided("A message is requeued into a quorum queue without a delivery limit"),
+    avoided("A policy lowers the limit of a rejecting queue below its length"),
+    avoided("A policy gives `max-length-bytes` to a queue that has messages"),
+    avoided("Several matching policies have the highest priority"),
     avoided("High and normal priorities in a quorum queue"),
     avoided("`x-max-priority` above 10"),
     avoided("Priority 10 behind a deep backlog of priority 9"),

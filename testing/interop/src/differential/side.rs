@@ -1,6 +1,7 @@
 //! Runs a batch of scripts on both brokers, each through its own process of the client program.
 //!
-//! The client program answers two commands, each a line of JSON with the `ports` of the running nodes and the `pace`:
+//! The client program answers two commands, each a line of JSON with the `ports` of the running nodes, the `http`
+//! port and the `pace`:
 //!
 //! - `{"do": "run", "scripts": [{"name": …, "steps": […]}, …]}` runs one phase of each script, concurrently, and leaves the
 //!   connections open. The answer's `observations` has a list for each script, with one value per step.
@@ -110,7 +111,7 @@ impl Sides {
             });
         }
 
-        let reports = self.install(scripts, &runs)?;
+        let reports = self.install(scripts, &runs, pace)?;
 
         let (peer, ours) = thread::scope(|scope| {
             let peer = scope.spawn(|| self.peer.run(&runs, pace));
@@ -129,7 +130,12 @@ impl Sides {
     }
 
     /// Gives both brokers the configuration that the scripts carry. Returns the import's report for each script.
-    fn install(&mut self, scripts: &[&Script], runs: &[Run]) -> Result<Vec<Vec<String>>, String> {
+    fn install(
+        &mut self,
+        scripts: &[&Script],
+        runs: &[Run],
+        pace: Pace,
+    ) -> Result<Vec<Vec<String>>, String> {
         let Some(importer) = self.importer else {
             return Ok(vec![Vec::new(); scripts.len()]);
         };
@@ -147,6 +153,7 @@ impl Sides {
         });
         let reports = (importer.install)(Batch {
             installations: installations.collect(),
+            pace,
             peer,
             ours,
             directory: directory.path(),
@@ -225,7 +232,8 @@ impl Side {
     fn call(&mut self, verb: &str, scripts: Vec<Json>, pace: Pace) -> Result<Vec<Json>, String> {
         let count = scripts.len();
         let ports = self.server.ports();
-        let command = json!({"do": verb, "ports": ports, "pace": pace as u32, "scripts": scripts});
+        let http = self.server.http_port();
+        let command = json!({"do": verb, "ports": ports, "http": http, "pace": pace as u32, "scripts": scripts});
 
         let mut answer = self
             .client
@@ -249,6 +257,13 @@ impl Server {
                 .iter()
                 .map(|node| node.amqp().port())
                 .collect(),
+        }
+    }
+
+    fn http_port(&self) -> Option<u16> {
+        match self {
+            Server::Peer(peer) => Some(peer.http_port()),
+            Server::Packhorse(broker) => Some(broker.listener("http").ok()?.port()),
         }
     }
 

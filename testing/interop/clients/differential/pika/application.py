@@ -2,11 +2,12 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from broker import Broker
-from wrappers import Channel, Closed, Connection, Json
+from wrappers import Channel, Closed, Connection, Json, Login
 
 NOT_FOUND = 404
 
@@ -46,6 +47,7 @@ class Application:
         self.broker = broker
         # The node of a cluster that each connection goes to.
         self.nodes: dict[str, int] = {}
+        self.login_of: Callable[[str], Login] = lambda _connection: Login()
         self.connections: dict[str, Connection] = {}
         self.channels: dict[str, Channel] = {}
         self.queues: dict[str, Queue] = {}
@@ -56,7 +58,7 @@ class Application:
     async def connection(self, name: str) -> Connection:
         if name not in self.connections or not self.connections[name].is_open:
             port = self.broker.port_of(self.nodes.get(name, 0))
-            self.connections[name] = await Connection.open(port)
+            self.connections[name] = await Connection.open(port, self.login_of(name))
         return self.connections[name]
 
     async def channel(self, name: str) -> Channel:

@@ -5,7 +5,7 @@ import os
 
 import pika
 
-from wrappers import Channel, Connection
+from wrappers import Channel, Connection, Login
 
 # The pause between two looks at a broker that may still be working.
 QUIET_SECONDS = 0.005
@@ -23,7 +23,7 @@ class Node:
 
     @classmethod
     async def connect(cls, port: int) -> "Node":
-        connection = await Connection.open(port)
+        connection = await Connection.open(port, Login())
         channel = await Channel.open(connection)
 
         await channel.call(
@@ -46,15 +46,16 @@ class Node:
 class Broker:
     """The broker or cluster of one command, which all its scripts share."""
 
-    def __init__(self, nodes: list[Node], pace: int) -> None:
+    def __init__(self, nodes: list[Node], http_port: int, pace: int) -> None:
+        self.http_port = http_port
         self.pace = pace
         self._nodes = nodes
         self._flushing = asyncio.Lock()
         self._flushes_begun = 0
 
     @classmethod
-    async def connect(cls, ports: list[int], pace: int) -> "Broker":
-        return cls([await Node.connect(port) for port in ports], pace)
+    async def connect(cls, ports: list[int], http_port: int, pace: int) -> "Broker":
+        return cls([await Node.connect(port) for port in ports], http_port, pace)
 
     def port_of(self, node: int) -> int:
         """Returns a node's port. A single broker stands for every node."""

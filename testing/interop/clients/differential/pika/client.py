@@ -11,12 +11,15 @@ import traceback
 from typing import Any
 
 from broker import Broker
+from hosted import HostedScript
 from script import Script
 from wrappers import Json
 
+SCRIPT_CLASS = HostedScript if "--own-hosts" in sys.argv else Script
+
 
 async def execute(command: Json, scripts: dict[str, Script]) -> list[Any]:
-    broker = await Broker.connect(command["ports"], command["pace"])
+    broker = await Broker.connect(command["ports"], command["http"], command["pace"])
 
     tasks: list[Any] = []
     for request in command["scripts"]:
@@ -26,7 +29,7 @@ async def execute(command: Json, scripts: dict[str, Script]) -> list[Any]:
             continue
 
         if name not in scripts:
-            scripts[name] = Script(name, broker)
+            scripts[name] = SCRIPT_CLASS(name, broker)
         tasks.append(scripts[name].run(broker, request["steps"]))
 
     observations = await asyncio.gather(*tasks)

@@ -1,7 +1,8 @@
 """Runs the steps of one script, and returns an observation for each.
 
 A step's field `do` names a method below, and `on` names its channel. In names, `$`
-stands for the prefix of the script.
+stands for the prefix of the script. If `counts` is false, the step neither waits for
+the broker to become quiet nor counts the messages in the queues.
 """
 
 import asyncio
@@ -30,6 +31,7 @@ class Script:
         self.prefix = f"{name}-"
         self.application = Application(broker)
         self.exchanges: set[str] = set()
+        self.default_queue_type = "classic"
         self.short_ttl_ms = 0
         self.has_published = False
         self.has_published_transient = False
@@ -88,16 +90,16 @@ class Script:
         if "on" in step:
             channel = await application.channel(step["on"])
             result = await self.attempt(operation(channel, step))
-            if result is not None:
-                observation["result"] = result
             if step.get("close"):
                 if not self.can_hurry(channel):
                     await application.await_quiet()
                 await application.close_channel(channel)
         else:
-            await operation(step)
+            result = await operation(step)
 
-        if self.has_published:
+        if result is not None:
+            observation["result"] = result
+        if self.has_published and step.get("counts", True):
             await application.await_quiet()
             observation["queues"] = application.counts
         return observation | application.take_events()
@@ -172,11 +174,15 @@ class Script:
 
     # Queues and exchanges
 
+    def is_quorum(self, arguments: Json) -> bool:
+        return bool(arguments.get("x-queue-type", self.default_queue_type) == "quorum")
+
     async def do_declare(self, channel: Channel, step: Json) -> list[int]:
         arguments = dict(step.get("arguments", {}))
         ttl_ms = arguments.get("x-message-ttl")
         if ttl_ms is not None:
             arguments["x-message-ttl"] = self.scale_ttl(ttl_ms)
+        ttl_ms = step.get("by_policy", {}).get("x-message-ttl", ttl_ms)
 
         flags = options(step, "queue", "passive", "durable", "exclusive", "auto_delete")
         reply = await channel.call("queue_declare", arguments=arguments, **flags)
@@ -184,7 +190,7 @@ class Script:
         queues = self.application.queues
         if not step.get("passive") or step["queue"] not in queues:
             queues[step["queue"]] = Queue(
-                is_quorum=arguments.get("x-queue-type") == "quorum",
+                is_quorum=self.is_quorum(arguments),
                 is_auto_delete=step.get("auto_delete", False),
                 is_durable=step.get("durable", False),
                 owner=step["on"][0] if step.get("exclusive") else None,

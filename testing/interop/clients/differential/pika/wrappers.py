@@ -227,17 +227,26 @@ class Channel(Endpoint):
         self.record("cancelled", frame.method.consumer_tag)
 
 
+@dataclass
+class Login:
+    host: str = "/"
+    user: str = "guest"
+    password: str = "guest"
+
+
 class Connection(Endpoint):
     def __init__(self) -> None:
         super().__init__()
         self.raw: Any = None
 
     @classmethod
-    async def open(cls, port: int) -> "Connection":
+    async def open(cls, port: int, login: Login) -> "Connection":
         connection = cls()
         parameters = pika.ConnectionParameters(
             "127.0.0.1",
             port,
+            login.host,
+            pika.PlainCredentials(login.user, login.password),
             heartbeat=0,
             socket_timeout=REPLY_TIMEOUT_SECONDS,
             stack_timeout=REPLY_TIMEOUT_SECONDS,

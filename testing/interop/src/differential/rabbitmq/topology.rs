@@ -36,8 +36,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
+    /// Returns the value in force, which may come from a policy.
     pub(super) fn argument(&self, name: &str) -> &Json {
-        &self.declaration["arguments"][name]
+        let by_policy = self.declaration["by_policy"].get(name);
+        by_policy.unwrap_or(&self.declaration["arguments"][name])
     }
 
     pub(super) fn is_quorum(&self) -> bool {
