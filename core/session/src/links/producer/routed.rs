@@ -92,7 +92,9 @@ pub(super) fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
 }
 
 impl Addresses<'_> {
-    /// Returns the exchange that an address names, unless a queue has that name.
+    /// Returns the exchange that an address names. A queue that is named like the address takes
+    /// its place only if the address is in the host `/`, and there is no such exchange. Otherwise
+    /// whoever can create a queue could intercept the messages for an exchange.
     #[inline]
     pub(in crate::links) fn find_exchange_address(
         &self,
@@ -102,7 +104,10 @@ impl Addresses<'_> {
         let Some(to) = exchange_address(text) else {
             return Ok(None);
         };
-        if self.topology.directory().by_name(text).is_some() {
+        if self.topology.directory().by_name(text).is_some()
+            && FullName::parse(&to.0).host().is_default()
+            && self.topology.exchanges().all().get(to.0.as_str()).is_none()
+        {
             return Ok(None);
         }
 
