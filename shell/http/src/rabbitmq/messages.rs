@@ -2,15 +2,15 @@
 //! client.
 
 use super::Call;
-use crate::exchanges::{self, read_arguments};
 use crate::problem::Problem;
-use crate::routes;
-use crate::service::{Draft, Field, body_field};
+use crate::service::{Draft, Field, body_field, encode};
+use crate::{forwards, routes};
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_access::Right;
 use packhorse_api::messages::{Binary, Message, MessageFields};
 use packhorse_api::{field, to_json};
+use packhorse_broker::{RoutingCommand, RoutingReply};
 use packhorse_model::FullName;
 use serde_json::{Map, Value, json};
 
@@ -97,7 +97,7 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Draft<MessageField
     }
 }
 
-/// Routes a message, and stores its copies one by one. After an error, some queues may have it.
+/// Publishes the message in the body, and answers once it is confirmed.
 pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<Value, Problem> {
     let exchange = if exchange == "amq.default" {
         ""
@@ -114,51 +114,68 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     }
 
     let message = compose(&call.body, exchange, key)?;
-    let name = call
-        .qualify(host, if exchange.is_empty() { key } else { exchange })
-        .await?;
-    let access = call.app().node.access();
-    if exchange.is_empty() {
-        access.authorize(call.caller.principal(), Right::Send, &name)?;
+    let routed = if exchange.is_empty() {
+        send_to_queue(call, &call.qualify(host, key).await?, &message).await?
     } else {
-        access.authorize_route(call.caller.principal(), &name)?;
-    }
-
-    let queues = if exchange.is_empty() {
-        vec![name]
-    } else {
-        let known = exchanges::all(call.app()).await?;
-        let is_internal = known
-            .iter()
-            .any(|known| known.name == name && known.internal);
-        if is_internal {
-            return Err(invalid("exchange", &exchange.into(), "is internal"));
-        }
-
-        let headers = message
-            .get(body_field!(MessageFields.properties))
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
-        exchanges::route(call.app(), name, key.into(), read_arguments(headers)?).await?
+        send_to_exchange(call, &call.qualify(host, exchange).await?, key, &message).await?
     };
-
-    let mut routed = false;
-    for queue in queues {
-        let send = async {
-            // The send alone would create a missing queue.
-            call.client.execute(routes::get_queue(&queue)).await?;
-            call.client
-                .execute(routes::send(&queue).draft(&message))
-                .await
-        };
-        match send.await {
-            Ok(_) => routed = true,
-            Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
-            Err(problem) => return Err(problem),
-        }
-    }
     Ok(json!({ "routed": routed }))
+}
+
+/// Returns whether a request has found its destination.
+fn is_found(outcome: Result<StatusCode, Problem>) -> Result<bool, Problem> {
+    match outcome {
+        Ok(_) => Ok(true),
+        Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(false),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// Returns whether the queue exists.
+async fn send_to_queue(
+    call: &Call,
+    queue: &str,
+    message: &Draft<MessageFields>,
+) -> Result<bool, Problem> {
+    let access = call.app().node.access();
+    access.authorize(call.caller.principal(), Right::Send, queue)?;
+
+    // The send alone would create a missing queue.
+    if !is_found(call.client.execute(routes::get_queue(queue)).await)? {
+        return Ok(false);
+    }
+    is_found(
+        call.client
+            .execute(routes::send(queue).draft(message))
+            .await,
+    )
+}
+
+/// Publishes as a producer does, with the same rights. Returns whether the message has a route.
+async fn send_to_exchange(
+    call: &Call,
+    exchange: &str,
+    key: &str,
+    message: &Draft<MessageFields>,
+) -> Result<bool, Problem> {
+    let access = call.app().node.access();
+    access.authorize_route(call.caller.principal(), exchange)?;
+
+    // The publish alone would answer alike for a missing exchange and a missing route.
+    let lookup = RoutingCommand::ExchangeGet(exchange.into());
+    if let RoutingReply::Exchange(found, _) = forwards::ask(call.app(), lookup).await?
+        && found.internal
+    {
+        let local = FullName::parse(exchange).local();
+        return Err(invalid("exchange", &local.into(), "is internal"));
+    }
+
+    let address = format!("/exchanges/{}/{}", encode(exchange), encode(key));
+    is_found(
+        call.client
+            .execute(routes::publish(&address).draft(message))
+            .await,
+    )
 }
 
 /// Converts a message of the management API to an item in the response to `get`.
