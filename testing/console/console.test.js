@@ -8,7 +8,7 @@ import { Broker, PASSWORD, until } from "./broker.js";
 import { Console } from "./browser.js";
 
 const XID = "7:6f72646572:01";
-const SECTIONS = ["Overview", "Queues", "Topics", "Exchanges", "Forwarding", "Dead letters", "Trace", "Transactions", "Network", "Connections", "Operations", "Settings"];
+const SECTIONS = ["Overview", "Queues", "Topics", "Exchanges", "Forwarding", "Policies", "Dead letters", "Trace", "Transactions", "Network", "Connections", "Operations", "Settings"];
 
 const data = (content) => rhea.message.data_section(Buffer.from(content));
 const order = (id) => ({ body: JSON.stringify({ id, item: "saddle" }), application_properties: { id } });

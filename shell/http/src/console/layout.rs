@@ -20,6 +20,7 @@ const SECTIONS: &[(&str, &str, &[&str])] = &[
     ("Topics", "/console/topics", &["/console/topic"]),
     ("Exchanges", "/console/exchanges", &["/console/exchange"]),
     ("Forwarding", "/console/forwards", &[]),
+    ("Policies", "/console/policies", &[]),
     ("Dead letters", "/console/dead-letters", &[]),
     ("Trace", "/console/trace", &[]),
     ("Transactions", "/console/transactions", &[]),

@@ -9,6 +9,7 @@ pub(super) mod message;
 mod network;
 mod operations;
 mod overview;
+mod policies;
 mod queue;
 mod queue_routes;
 mod queues;
@@ -47,6 +48,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/console/exchanges", page!(exchanges::list))
         .route("/console/exchange", page!(exchanges::show))
         .route("/console/forwards", page!(forwards::page))
+        .route("/console/policies", page!(policies::page))
         .route("/console/dead-letters", page!(dead_letters::page))
         .route("/console/transactions", page!(transactions::page))
         .route("/console/network", page!(network::page))
