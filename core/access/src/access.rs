@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+const EXCLUSION_ADVICE: &str = "this administrator is excluded from the virtual host; see `packhorse user set --excluded-vhosts`";
+
 /// Something of which a user may hold a limited number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,11 +19,13 @@ pub enum Resource {
     Connection,
     /// A producer or consumer.
     Link,
+    /// A channel of AMQP 0-9-1.
+    Channel,
 }
 
 /// One user's count of each [`Resource`]. All shards and snapshots share it, which makes the limits
 /// exact.
-type Usage = Arc<[AtomicU32; 2]>;
+type Usage = Arc<[AtomicU32; 3]>;
 
 /// One resource of a user. It counts against the user's limit until it is dropped.
 #[derive(Debug)]
@@ -208,6 +212,7 @@ impl Access {
         let advice = match account {
             None => "log in as a user who has it".into(),
             Some(user) if user.role == Role::Viewer => "the role viewer is read-only".into(),
+            Some(user) if user.is_excluded_from(Host::of(address)) => EXCLUSION_ADVICE.into(),
             Some(_) if let Some(failure) = failed_match => failure,
             Some(_) if matches!(principal, Principal::External(_)) => {
                 "an administrator can add it to a [[group]]".into()
@@ -269,6 +274,14 @@ impl Access {
     /// Checks that the principal has any right in the virtual host with this prefix.
     pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
         let account = self.effective_account(principal)?;
+        if account.is_some_and(|user| user.is_excluded_from(Host::of(prefix))) {
+            return Err(ErrorKind::Denied.error(format!(
+                "access to vhost '{}' refused for user '{}'; {EXCLUSION_ADVICE}",
+                Host::of(prefix).name(),
+                principal.name()
+            )));
+        }
+
         let mut permissions = account
             .into_iter()
             .flat_map(|user| user.permissions.iter().flatten());
@@ -352,6 +365,7 @@ impl Access {
         let (what, limit) = match resource {
             Resource::Connection => ("connections", user.limits.connections),
             Resource::Link => ("links", user.limits.links),
+            Resource::Channel => ("channels", user.limits.channels),
         };
         let limit = limit.unwrap_or(u32::MAX);
 

@@ -3,7 +3,7 @@
 use crate::{Error, ErrorKind, Regex, RegexPermissions, Right, Rights, Role};
 use packhorse_model::{FullName, Host, NAME_LIMIT_BYTES, Pattern, holds_private_letters};
 use packhorse_sasl::scram::{self, Key, Verifier};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// What a user with the default permissions may do on every address of the virtual host `/`.
@@ -13,6 +13,7 @@ const DEFAULT_EXCHANGE: &str = "amq.default";
 /// Users can create their own tokens, so the number needs a limit.
 const MAX_TOKENS: usize = 100;
 const MAX_TAGS: usize = 16;
+const MAX_EXCLUDED_HOSTS: usize = 1_000;
 
 /// What is stored instead of a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -82,6 +83,8 @@ pub struct Limits {
     pub links: Option<u32>,
     /// Existing queues that the user created.
     pub queues: Option<u32>,
+    /// Channels on all connections of AMQP 0-9-1.
+    pub channels: Option<u32>,
 }
 
 /// A user.
@@ -99,6 +102,8 @@ pub struct User {
     /// These add to `permissions`, and count only if those are not the default ones.
     pub(crate) regex_permissions: RegexPermissions,
     pub(crate) tags: Vec<String>,
+    /// The prefixes of the virtual hosts in which [`Role::Admin`] gives no rights.
+    pub(crate) excluded_hosts: BTreeSet<String>,
     /// The limits.
     pub limits: Limits,
     /// Bearer tokens by name.
@@ -182,6 +187,9 @@ impl User {
 
     /// Returns the rights that the role and the matching patterns give.
     fn rights_by_pattern(&self, address: &str) -> Rights {
+        if !self.excluded_hosts.is_empty() && self.is_excluded_from(Host::of(address)) {
+            return Rights::default();
+        }
         if self.role != Role::Admin && holds_private_letters(address) {
             return self.rights_by_exact_name(address);
         }
@@ -309,12 +317,43 @@ impl User {
         self.regex_permissions = RegexPermissions::default();
     }
 
-    /// Removes what was granted in one virtual host. Default permissions stay.
+    /// Removes what was granted in one virtual host, and any exclusion from it. Default
+    /// permissions stay.
     pub fn clear_permissions_in(&mut self, host: Host<'_>) {
         if let Some(permissions) = &mut self.permissions {
             permissions.retain(|pattern, _| Host::of(pattern.as_str()) != host);
         }
         self.regex_permissions.clear_host(host);
+        self.excluded_hosts.remove(host.prefix());
+    }
+
+    /// Takes away the rights that the role admin gives on the queues and exchanges of a virtual
+    /// host. The user can still manage the host.
+    pub fn exclude_from(&mut self, host: Host<'_>) -> Result<(), Error> {
+        let is_new = !self.excluded_hosts.contains(host.prefix());
+        if is_new && self.excluded_hosts.len() >= MAX_EXCLUDED_HOSTS {
+            return Err(ErrorKind::Limit.error(format!(
+                "a user can be excluded from at most {MAX_EXCLUDED_HOSTS} virtual hosts"
+            )));
+        }
+
+        self.excluded_hosts.insert(host.prefix().into());
+        Ok(())
+    }
+
+    /// Ends all [exclusions](User::exclude_from).
+    pub fn clear_exclusions(&mut self) {
+        self.excluded_hosts.clear();
+    }
+
+    /// Returns the [exclusions](User::exclude_from), which are in force while the role is admin.
+    pub fn excluded_hosts(&self) -> impl Iterator<Item = Host<'_>> {
+        self.excluded_hosts.iter().map(|prefix| Host::of(prefix))
+    }
+
+    /// Returns whether the user is an administrator without rights in a virtual host.
+    pub fn is_excluded_from(&self, host: Host<'_>) -> bool {
+        self.role == Role::Admin && self.excluded_hosts.contains(host.prefix())
     }
 
     /// Returns the user's tags, which are labels as in RabbitMQ.

@@ -34,8 +34,8 @@ pub use packhorse_engine::command::{
     AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply,
 };
 pub use packhorse_engine::command::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
-    RoutingCommand, RoutingReply, VirtualHost,
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, GlobalParameter,
+    HostMetadata, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use packhorse_engine::command::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,

@@ -39,6 +39,8 @@ pub enum Kind {
     BranchStarts = 16,
     /// A policy or an operator policy.
     Policy = 17,
+    /// A global parameter of RabbitMQ's HTTP API.
+    Parameter = 18,
 }
 
 impl Kind {
@@ -62,11 +64,12 @@ impl Kind {
             Kind::Undo,
             Kind::BranchStarts,
             Kind::Policy,
+            Kind::Parameter,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 
-    /// Returns whether every shard needs the definition to route messages. A single broker keeps
+    /// Returns whether every shard needs the definition to serve clients. A single broker keeps
     /// these in its catalog too.
     pub fn is_routing(self) -> bool {
         matches!(
@@ -77,6 +80,7 @@ impl Kind {
                 | Kind::DeclaredQueue
                 | Kind::VirtualHost
                 | Kind::Policy
+                | Kind::Parameter
         )
     }
 
@@ -110,6 +114,7 @@ impl Kind {
             Kind::Undo => "undo record",
             Kind::BranchStarts => "XA starts",
             Kind::Policy => "policy",
+            Kind::Parameter => "global parameter",
         }
     }
 }

@@ -5,6 +5,7 @@ mod clients;
 mod management;
 mod messages;
 mod network;
+mod parameters;
 mod policies;
 mod replay;
 mod retained;
@@ -31,6 +32,7 @@ pub use network::{
     NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
 };
 pub use packhorse_content::{NewMessage, TraceParent};
+pub use parameters::GlobalParameter;
 pub use policies::{AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply};
 pub use replay::{
     ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
@@ -39,8 +41,8 @@ pub use retained::{
     RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
 };
 pub use routing::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
-    RoutingCommand, RoutingReply, VirtualHost,
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, HostMetadata,
+    QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};

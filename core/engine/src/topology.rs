@@ -97,6 +97,8 @@ pub struct Topology {
     forwarding: forwarding::Rules,
     exchanges: exchanges::Exchanges,
     hosts: virtual_hosts::VirtualHosts,
+    /// The global parameter `cluster_name`.
+    cluster_name: Option<String>,
     subscriptions: Subscriptions,
     max_queues: u32,
     /// Registry only: the id of the next queue.
@@ -141,6 +143,7 @@ impl Topology {
             creators: Creators::default(),
             forwarding: Default::default(),
             hosts: Default::default(),
+            cluster_name: None,
             exchanges: exchanges::Exchanges::new(seed),
             policies: Policies::new(&Options::default()),
             subscriptions: Subscriptions::default(),

@@ -389,6 +389,13 @@ impl<'a> Broker<'a> {
         }
     }
 
+    /// Returns the global parameter `cluster_name`, or else the name of this broker.
+    pub fn advertised_cluster_name(&self) -> &str {
+        self.topology
+            .cluster_name()
+            .unwrap_or(self.cx.config.broker_name.as_str())
+    }
+
     /// Returns the table that combines the answers of several queues to one message.
     #[inline]
     pub fn tallies(&mut self) -> &mut Tallies {

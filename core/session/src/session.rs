@@ -29,6 +29,7 @@ pub use inspect::{LinkEnd, LinkPart, Part, clip};
 pub use login::LoginStep;
 pub use node_login::NodeLogin;
 pub use output::{KEPT_BYTES, Output, Piece};
+pub use packhorse_access::Permit;
 pub use peer_login::{DialReply, DialStep, PeerLogin};
 pub use publish::{Body, Message, Upload};
 pub use pump::{Delivery, Pump, Sink, Stored, Unsent};

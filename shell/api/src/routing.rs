@@ -162,6 +162,12 @@ pub struct Vhost {
     pub max_queues: Option<u32>,
     /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.
     pub default_queue_type: Option<String>,
+    /// Free text; omitted if it is empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// Labels; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
 }
 
 /// One page of virtual hosts.
@@ -184,9 +190,41 @@ pub struct VhostArguments {
     /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_queue_type: Option<String>,
+    /// Free text; omitted if it is empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// Labels; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
+}
+
+/// A named value that tools keep at the broker, as in RabbitMQ.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct GlobalParameter {
+    pub name: String,
+    pub value: serde_json::Value,
+}
+
+/// All global parameters.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct GlobalParameterList {
+    pub parameters: Vec<GlobalParameter>,
+}
+
+/// The value of a global parameter.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct GlobalParameterArguments {
+    /// Any JSON of up to 16 KiB.
+    pub value: serde_json::Value,
 }
 
 responses!(
+    GlobalParameter,
+    GlobalParameterList,
     Route,
     Vhost,
     VhostPage,

@@ -23,6 +23,11 @@ pub struct User {
     pub max_connections: Option<u32>,
     pub max_links: Option<u32>,
     pub max_queues: Option<u32>,
+    /// Channels of AMQP 0-9-1.
+    pub max_channels: Option<u32>,
+    /// The virtual hosts in which the role `admin` gives no rights; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded_vhosts: Vec<String>,
     pub tokens: Vec<Token>,
 }
 
@@ -133,6 +138,12 @@ pub struct UserArguments {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub max_queues: Option<Option<u32>>,
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
+    pub max_channels: Option<Option<u32>>,
+    /// Replaces the virtual hosts in which an administrator has no rights.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub excluded_vhosts: Option<Vec<String>>,
 }
 
 /// A new password.

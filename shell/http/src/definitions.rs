@@ -21,8 +21,8 @@ use axum::response::{IntoResponse, Response};
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_broker::{
-    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, PolicyDefinition,
-    QueueDeclaration, Reply, SubscriptionDefinition, VirtualHost,
+    BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, GlobalParameter,
+    PolicyDefinition, QueueDeclaration, Reply, SubscriptionDefinition, VirtualHost,
 };
 use packhorse_model::{PolicyPatch, ShardId};
 
@@ -39,6 +39,7 @@ enum Definition {
     Bridge(Box<Bridge>),
     Forward(ForwardingRule),
     Vhost(VirtualHost),
+    Parameter(GlobalParameter),
     Policy(Box<PolicyDefinition>),
     Exchange(ExchangeDefinition),
     Binding(BindingDefinition),
@@ -93,6 +94,7 @@ impl Definition {
                 )
             }
             Definition::Vhost(host) => format!("vhost {:?}", host.name),
+            Definition::Parameter(parameter) => format!("global parameter {:?}", parameter.name),
             Definition::Policy(policy) => policy.id.to_string(),
             Definition::Exchange(exchange) => format!("exchange {:?}", exchange.name),
             Definition::Binding(binding) => binding_identity(binding),

@@ -37,6 +37,7 @@ mod nodes;
 #[cfg(test)]
 mod openapi;
 mod operations;
+mod parameters;
 mod permanence;
 mod policies;
 mod problem;

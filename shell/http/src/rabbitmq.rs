@@ -6,6 +6,7 @@ mod clients;
 pub(crate) mod definitions;
 mod exchanges;
 mod features;
+mod global_parameters;
 mod health;
 mod hosts;
 mod lists;
@@ -147,7 +148,7 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
             let queue = queues::qualify_shared(call, host, name).await?;
             return Ok(Json(messages::get(call, &queue).await?).into_response());
         }
-        ("PUT", ["vhosts", host]) => hosts::put(call, host).await?,
+        ("PUT", ["vhosts", host]) => return hosts::put(call, host).await,
         ("DELETE", ["vhosts", host]) => hosts::delete(call, host).await?,
         ("DELETE", ["connections", name]) => clients::close(call, name).await?,
         ("PUT", [sort @ ("policies" | OPERATOR_POLICIES), host, name]) => {
@@ -195,11 +196,15 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
         }
     };
 
-    // RabbitMQ answers a change with 204, unless it has created something.
+    Ok(change_response(status))
+}
+
+/// RabbitMQ answers a change with 204, unless it has created something.
+fn change_response(status: StatusCode) -> Response {
     if status == StatusCode::OK {
-        return Ok(StatusCode::NO_CONTENT.into_response());
+        return StatusCode::NO_CONTENT.into_response();
     }
-    Ok(status.into_response())
+    status.into_response()
 }
 
 /// Answers a GET request. Returns `None` for a path that is not supported.

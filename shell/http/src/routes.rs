@@ -14,7 +14,8 @@ use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
-    policies, purge, queues, reload, settings, status, stuck, topics, transactions, vhosts,
+    parameters, policies, purge, queues, reload, settings, status, stuck, topics, transactions,
+    vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -34,7 +35,8 @@ use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
 use packhorse_api::retention::{EraseArguments, ReplayArguments, RestorableList, Trace};
 use packhorse_api::routing::{
     Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Forward, ForwardArguments,
-    ForwardPage, Route, Vhost, VhostArguments, VhostPage,
+    ForwardPage, GlobalParameter, GlobalParameterArguments, GlobalParameterList, Route, Vhost,
+    VhostArguments, VhostPage,
 };
 use packhorse_api::settings::{AddressSettings, Settings};
 use packhorse_api::status::Status;
@@ -192,6 +194,11 @@ routes! {
         GET "/forwards" Viewer => forwards::list_forwards() -> ForwardPage;
         PUT "/forwards/{name}" Admin => forwards::put_forward(name; ForwardArguments) -> Forward;
         DELETE "/forwards/{name}" Admin => forwards::delete_forward(name) -> Forward;
+        GET "/global-parameters" Viewer => parameters::list_parameters() -> GlobalParameterList;
+        PUT "/global-parameters/{name}" Admin
+            => parameters::put_parameter(name; GlobalParameterArguments) -> GlobalParameter;
+        DELETE "/global-parameters/{name}" Admin
+            => parameters::delete_parameter(name) -> GlobalParameter;
         GET "/policies" Login => policies::list_policies() -> PolicyPage;
         GET "/policies/{name}" Login => policies::get_policy(name) -> Policy;
         PUT "/policies/{name}" Permission => policies::put_policy(name; PolicyArguments) -> Policy;

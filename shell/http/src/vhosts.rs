@@ -3,14 +3,14 @@
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
-use crate::forwards::ask_as;
+use crate::forwards::{ask, ask_as};
 use crate::problem::Problem;
 use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use futures_util::future::try_join_all;
-use packhorse_access::Users;
+use packhorse_access::{Role, Users};
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
 use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
 use packhorse_model::{FullName, Host, host_prefix};
@@ -26,6 +26,8 @@ impl Arguments for VhostArguments {
         ("max_connections", "a whole number or null"),
         ("max_queues", "a whole number or null"),
         ("default_queue_type", "classic, quorum or null"),
+        ("description", "a string"),
+        ("tags", "a list of strings"),
     ];
 }
 
@@ -38,6 +40,8 @@ pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
         .default_queue_type
         .clone()
         .filter(|kind| kind != "classic");
+    host.metadata.description.clone_from(&given.description);
+    host.metadata.tags.clone_from(&given.tags);
     host
 }
 
@@ -47,6 +51,8 @@ pub(crate) fn arguments(host: &VirtualHost) -> VhostArguments {
         max_connections: host.max_connections,
         max_queues: host.max_queues,
         default_queue_type: host.default_queue_type.clone(),
+        description: host.metadata.description.clone(),
+        tags: host.metadata.tags.clone(),
     }
 }
 
@@ -57,15 +63,26 @@ fn shape(host: VirtualHost) -> Vhost {
         max_connections: host.max_connections,
         max_queues: host.max_queues,
         default_queue_type: host.default_queue_type,
+        description: host.metadata.description,
+        tags: host.metadata.tags,
     }
 }
 
 pub(crate) async fn all(app: &App) -> Result<Vec<VirtualHost>, Problem> {
-    let RoutingReply::Hosts(hosts) = crate::forwards::ask(app, RoutingCommand::HostList).await?
-    else {
+    let RoutingReply::Hosts(hosts) = ask(app, RoutingCommand::HostList).await? else {
         return Err(Problem::unexpected_reply());
     };
     Ok(hosts)
+}
+
+/// Checks that the caller may see a virtual host. An administrator also sees and manages those from
+/// which it is excluded.
+pub(crate) fn check_visible(app: &App, caller: &Caller, prefix: &str) -> Result<(), Problem> {
+    let access = app.node.access();
+    if access.role(caller.principal()) != Some(Role::Admin) {
+        access.authorize_host(caller.principal(), prefix)?;
+    }
+    Ok(())
 }
 
 async fn change(app: &App, caller: &Caller, command: RoutingCommand) -> StatusAnswer<Vhost> {
@@ -92,12 +109,8 @@ pub(crate) async fn list_vhosts(
 ) -> Answer<VhostPage> {
     query.allow(&["limit", "after"])?;
     let all = all(&app).await?.into_iter().map(shape);
-    let access = app.node.access();
     let mut rest = all.filter(|host| {
-        Some(&host.name) > query.get("after")
-            && access
-                .authorize_host(caller.principal(), &host.prefix)
-                .is_ok()
+        Some(&host.name) > query.get("after") && check_visible(&app, &caller, &host.prefix).is_ok()
     });
     let vhosts = Vec::from_iter(rest.by_ref().take(query.limit()?));
     let has_more = rest.next().is_some();
@@ -216,6 +229,11 @@ async fn check_none_in_doubt(app: &App, prefix: &str) -> Result<(), Problem> {
 
 /// Deletes the first queues of a virtual host. Returns whether there may be more.
 async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool, Problem> {
+    // An administrator may delete a host even if it has no rights on the queues.
+    let access = app.node.access();
+    let account = access.account(caller.principal()).ok().flatten();
+    let is_excluded = account.is_some_and(|user| user.is_excluded_from(Host::of(prefix)));
+
     let mut deletions = Vec::new();
     let command = Command::QueueList {
         after: Some(prefix.into()),
@@ -239,7 +257,13 @@ async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool,
                 if_unused: false,
                 if_empty: false,
             };
-            deletions.push(ask_as(app, caller, command));
+            deletions.push(async move {
+                if is_excluded {
+                    ask(app, command).await
+                } else {
+                    ask_as(app, caller, command).await
+                }
+            });
         }
     }
     Ok(try_join_all(deletions).await?.len() >= CONCURRENT)

@@ -1,5 +1,6 @@
 //! Translates RabbitMQ's `definitions.json`.
 
+mod metadata;
 pub mod permissions;
 mod policies;
 mod quorum;
@@ -12,7 +13,7 @@ use policies::Policies;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-const TRANSLATED: [&str; 8] = [
+const TRANSLATED: [&str; 9] = [
     "vhosts",
     "users",
     "permissions",
@@ -21,6 +22,7 @@ const TRANSLATED: [&str; 8] = [
     "queues",
     "exchanges",
     "bindings",
+    "global_parameters",
 ];
 
 /// Stands for a password hash in what Packhorse shows and exports in RabbitMQ's format.
@@ -142,6 +144,7 @@ pub fn translate_into(
         translator.binding(binding);
     }
     users::translate_all(&mut translator, &root);
+    metadata::global_parameters(&mut translator, &root);
 
     translator.report_quorum_queues(&policies);
     translator.omit_untranslated(&root);
@@ -268,12 +271,13 @@ impl Translator<'_> {
             let default_queue_type = self.default_queue_type(root, name);
             self.has_quorum_queues |= default_queue_type.is_some();
 
-            let fields = json!({
+            let mut fields = json!({
                 "name": name,
                 "max_connections": limit("max-connections"),
                 "max_queues": limit("max-queues"),
                 "default_queue_type": default_queue_type,
             });
+            metadata::add_to_host(self, root, &mut fields);
             self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
         }
     }

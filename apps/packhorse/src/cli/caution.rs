@@ -81,7 +81,7 @@ fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
 
 fn meaning_of_zero(command: &str, flag: &str) -> Option<&'static str> {
     Some(match (command, flag) {
-        ("add" | "set", "max-connections" | "max-links" | "max-queues") => {
+        ("add" | "set", "max-connections" | "max-links" | "max-queues" | "max-channels") => {
             "a limit of 0 allows none at all; write none for no limit"
         }
         (_, "max-deliveries") => {

@@ -113,6 +113,12 @@ pub(crate) struct UserSettings {
     /// Maximum queues created by the user, or none
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_queues: Option<Limit>,
+    /// Maximum channels on all connections of AMQP 0-9-1, or none
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_channels: Option<Limit>,
+    /// Replace the comma-separated virtual hosts that an administrator can manage, but not use
+    #[arg(long, value_name = "VHOSTS")]
+    excluded_vhosts: Option<String>,
 }
 
 /// `None` means no limit. As an alias, this is a single value to clap.
@@ -164,6 +170,8 @@ impl UserSettings {
             max_connections,
             max_links,
             max_queues,
+            max_channels,
+            ref excluded_vhosts,
         } = *self;
         let role = role.map(|role| role.to_string());
         let permissions = (no_permissions || !allow.is_empty()).then(|| allow.clone());
@@ -175,6 +183,8 @@ impl UserSettings {
             max_connections,
             max_links,
             max_queues,
+            max_channels,
+            excluded_vhosts: excluded_vhosts.as_deref().map(api::split_tags),
             ..UserArguments::default()
         })
     }
@@ -310,6 +320,7 @@ fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResu
         "MAX_CONNECTIONS",
         "MAX_LINKS",
         "MAX_QUEUES",
+        "MAX_CHANNELS",
     ];
 
     target.list(&header, |online, table| {
@@ -321,7 +332,8 @@ fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResu
                     user.has_password,
                     user.max_connections,
                     user.max_links,
-                    user.max_queues
+                    user.max_queues,
+                    user.max_channels
                 ]);
             }
         };
@@ -333,6 +345,13 @@ fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResu
 fn describe(done: &str, user: &api::User) {
     let name = escape(&user.name);
     let role = escape(&user.role);
+    if role == "admin" && !user.excluded_vhosts.is_empty() {
+        let hosts = user.excluded_vhosts.join(", ");
+        return outln!(
+            "user {name} {done} with the role admin, excluded from {}",
+            escape(&hosts)
+        );
+    }
     if role != "user" {
         return outln!("user {name} {done} with the role {role}");
     }

@@ -8,6 +8,7 @@ use crate::client::url::encode;
 use crate::output::escape;
 use clap::Subcommand;
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
+use packhorse_api::users::split_tags;
 
 const PATH: &str = "/api/v1/vhosts";
 
@@ -29,6 +30,12 @@ pub(crate) enum VhostVerb {
         /// Type of a durable queue that is declared without one: classic or quorum
         #[arg(long, value_name = "TYPE")]
         default_queue_type: Option<String>,
+        /// Free text for operators
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+        /// Comma-separated labels
+        #[arg(long, value_name = "TAGS")]
+        tags: Option<String>,
         #[command(flatten)]
         online: Online,
     },
@@ -55,6 +62,8 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                 "MAX CONNECTIONS",
                 "MAX QUEUES",
                 "DEFAULT QUEUE TYPE",
+                "TAGS",
+                "DESCRIPTION",
             ],
             |vhost| {
                 cells![
@@ -62,7 +71,9 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                     vhost.prefix,
                     vhost.max_connections,
                     vhost.max_queues,
-                    vhost.default_queue_type
+                    vhost.default_queue_type,
+                    vhost.tags.join(","),
+                    vhost.description
                 ]
             },
         ),
@@ -72,12 +83,16 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
             max_connections,
             max_queues,
             default_queue_type,
+            description,
+            tags,
             online,
         } => {
             let limits = body(&VhostArguments {
                 max_connections,
                 max_queues,
                 default_queue_type,
+                description: description.unwrap_or_default(),
+                tags: split_tags(&tags.unwrap_or_default()),
             });
 
             request(

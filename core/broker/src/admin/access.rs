@@ -147,6 +147,11 @@ impl Executor<'_> {
 
     /// Returns whether a user may see a queue's statistics, which any right allows.
     pub(super) fn is_visible(&self, user: &Principal, queue: &str) -> bool {
+        // This includes the hosts from which the administrator is excluded.
+        if self.cx.access.role(user) == Some(Role::Admin) {
+            return true;
+        }
+
         self.may_see_temporary(user, queue)
             .unwrap_or_else(|| !self.cx.access.rights(user, queue).is_empty())
     }

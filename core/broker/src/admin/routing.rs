@@ -1,5 +1,7 @@
 //! Commands about forwarding rules, virtual hosts, exchanges and policies, on the registry.
 
+mod parameters;
+
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
 use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
@@ -141,7 +143,7 @@ impl Executor<'_> {
             let error = Error::new(ErrorKind::Unauthorized, "this command needs the role admin");
             return Err(error.into());
         }
-        if let Some(reply) = query(self.topology, &command)? {
+        if let Some(reply) = query(self.cx, self.topology, &command)? {
             return Ok(Some(wrap(reply)));
         }
 
@@ -191,9 +193,14 @@ impl Executor<'_> {
 }
 
 /// Answers a read-only command. Returns `None` if the command changes something.
-fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<RoutingReply>, Refusal> {
+fn query(
+    cx: &Context,
+    topology: &Topology,
+    command: &RoutingCommand,
+) -> Result<Option<RoutingReply>, Refusal> {
     let exchanges = topology.exchanges();
     Ok(Some(match command {
+        RoutingCommand::ParameterList => RoutingReply::Parameters(parameters::list(cx)),
         RoutingCommand::RuleList => {
             RoutingReply::Rules(topology.forwarding().definitions().collect())
         }
@@ -274,6 +281,8 @@ fn prepare(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingCom
     let (change, reply) = match command {
         RoutingCommand::RulePut(definition) => return put_rule(cx, topology, &definition),
         RoutingCommand::RuleDelete(name) => return delete_rule(cx, topology, &name),
+        RoutingCommand::ParameterPut(parameter) => return parameters::put(cx, parameter),
+        RoutingCommand::ParameterDelete(name) => return parameters::delete(cx, &name),
         RoutingCommand::HostPut(host) => return put_host(cx, topology, host),
         RoutingCommand::HostDelete(name) => return delete_host(cx, topology, &name),
         RoutingCommand::ExchangePut(definition) => {
@@ -400,6 +409,9 @@ fn put_host(cx: &mut Context, topology: &Topology, host: VirtualHost) -> Prepare
     let defaults_to_quorum = host
         .defaults_to_quorum()
         .map_err(|why| invalid("invalid-argument", why))?;
+    host.metadata
+        .check()
+        .map_err(|why| invalid("invalid-argument", why))?;
     host.check().map_err(|why| invalid("invalid-name", why))?;
     let is_new = !topology
         .hosts()
@@ -416,7 +428,13 @@ fn put_host(cx: &mut Context, topology: &Topology, host: VirtualHost) -> Prepare
         connections: host.max_connections,
         queues: host.max_queues,
     };
-    let command = define_host(cx, &host.name, limits, defaults_to_quorum);
+    let command = define_host(
+        cx,
+        &host.name,
+        limits,
+        defaults_to_quorum,
+        host.metadata.clone(),
+    );
     Ok((
         RouteChange::Command(command),
         RoutingReply::Host(host, is_new),

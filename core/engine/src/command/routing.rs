@@ -1,6 +1,6 @@
 //! Commands about forwarding rules, virtual hosts and exchanges.
 
-use super::{PolicyCommand, PolicyReply};
+use super::{GlobalParameter, PolicyCommand, PolicyReply};
 
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +47,17 @@ pub struct VirtualHost {
     /// The type of a durable queue that is declared without one: `quorum` or `classic`. The broker
     /// reports `classic` as `None`.
     pub default_queue_type: Option<String>,
+    /// The description and the tags.
+    pub metadata: HostMetadata,
+}
+
+/// What operators note about a virtual host. It has no effect on clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostMetadata {
+    /// Free text.
+    pub description: String,
+    /// Labels, in the order in which they were given.
+    pub tags: Vec<String>,
 }
 
 /// How clients of AMQP 0-9-1 must declare a queue.
@@ -165,6 +176,12 @@ pub enum RoutingCommand {
     },
     /// A command about policies. Answered by [`RoutingReply::Policies`].
     Policies(PolicyCommand),
+    /// Answered by [`RoutingReply::Parameters`].
+    ParameterList,
+    /// Creates or replaces a global parameter. Answered by [`RoutingReply::Parameter`].
+    ParameterPut(GlobalParameter),
+    /// Answered by [`RoutingReply::Parameter`].
+    ParameterDelete(String),
 }
 
 /// The reply to a [`RoutingCommand`].
@@ -194,4 +211,8 @@ pub enum RoutingReply {
     Done,
     /// The reply to a command about policies.
     Policies(PolicyReply),
+    /// All global parameters, in name order.
+    Parameters(Vec<GlobalParameter>),
+    /// A global parameter, and whether the command created it.
+    Parameter(GlobalParameter, bool),
 }

@@ -138,7 +138,8 @@ impl Service {
             | Kind::Binding
             | Kind::DeclaredQueue
             | Kind::VirtualHost
-            | Kind::Policy => Service::Definitions,
+            | Kind::Policy
+            | Kind::Parameter => Service::Definitions,
         }
     }
 

@@ -155,6 +155,9 @@ fn send_patterns(access: &Access, user: &Principal, host: Host<'_>) -> Vec<Patte
     let Ok(Some(account)) = access.effective_account(user) else {
         return Vec::new();
     };
+    if account.is_excluded_from(host) {
+        return Vec::new();
+    }
     if account.role == Role::Admin {
         return Vec::from_iter(Pattern::new(&host.qualify("#")));
     }

@@ -6,6 +6,7 @@
 use super::Topology;
 use super::exchanges::PREDEFINED;
 use super::forwarding::{Rule, Rules};
+use crate::command::GlobalParameter;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AgentMail, Body, ReplayMail, TopologyMail};
@@ -62,6 +63,11 @@ impl Topology {
     /// Returns the virtual hosts.
     pub fn hosts(&self) -> &super::virtual_hosts::VirtualHosts {
         &self.hosts
+    }
+
+    /// Returns the global parameter `cluster_name`, if it is set.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.cluster_name.as_deref()
     }
 
     /// Registry of a single broker only: applies a command in this turn's batch, and puts its
@@ -179,6 +185,12 @@ impl Topology {
             self.exchanges.predefine(&prefix, exists);
             for (exchange, _) in PREDEFINED {
                 self.select_for_exchange(&format!("{prefix}{exchange}"));
+            }
+        } else if kind == Kind::Parameter {
+            if name == GlobalParameter::CLUSTER_NAME {
+                self.cluster_name = value
+                    .and_then(GlobalParameter::plain_text)
+                    .map(String::from);
             }
         } else if kind == Kind::Policy {
             self.set_stored_policy(name, value.map(Bytes::copy_from_slice));

@@ -2,7 +2,8 @@
 
 use super::{Topology, arguments};
 use crate::command::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, HostMetadata, QueueDeclaration,
+    VirtualHost,
 };
 use crate::mail::HostLimits;
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HashInput};
@@ -12,6 +13,8 @@ use packhorse_model::{Host, PolicyPatch, QueueName, host_prefix};
 /// Maximum length of a virtual host's prefix. It leaves room for the queue's name within the limit
 /// on a full name.
 const MAX_PREFIX_BYTES: usize = 128;
+const MAX_DESCRIPTION_BYTES: usize = 4_096;
+const MAX_HOST_TAGS: usize = 32;
 
 fn check_short(what: &str, text: &str) -> Result<(), String> {
     if text.len() > 255 {
@@ -55,6 +58,30 @@ fn decode(value: Value<'_>) -> Argument {
     }
 }
 
+impl HostMetadata {
+    /// Checks the sizes.
+    ///
+    /// # Errors
+    /// The limit that is exceeded.
+    pub fn check(&self) -> Result<(), String> {
+        if self.description.len() > MAX_DESCRIPTION_BYTES {
+            return Err(format!(
+                "description must have at most {MAX_DESCRIPTION_BYTES} bytes, got {}",
+                self.description.len()
+            ));
+        }
+        if self.tags.len() > MAX_HOST_TAGS {
+            return Err(format!(
+                "a virtual host can have at most {MAX_HOST_TAGS} tags, got {}",
+                self.tags.len()
+            ));
+        }
+        self.tags
+            .iter()
+            .try_for_each(|tag| check_short("a tag", tag))
+    }
+}
+
 impl VirtualHost {
     #[doc(hidden)]
     pub fn of(topology: &Topology, prefix: &str, limits: HostLimits) -> VirtualHost {
@@ -64,6 +91,7 @@ impl VirtualHost {
             max_connections: limits.connections,
             max_queues: limits.queues,
             default_queue_type: is_quorum.then(|| "quorum".into()),
+            metadata: topology.hosts().metadata(prefix),
         }
     }
 
@@ -78,12 +106,13 @@ impl VirtualHost {
         }
     }
 
-    /// Checks the name and the default queue type.
+    /// Checks the name, the default queue type and the metadata.
     ///
     /// # Errors
     /// The rule that it breaks.
     pub fn check(&self) -> Result<(), String> {
         self.defaults_to_quorum()?;
+        self.metadata.check()?;
         QueueName::new(&self.name).map_err(|why| why.to_string())?;
         match host_prefix(&self.name).len() {
             ..=MAX_PREFIX_BYTES => Ok(()),

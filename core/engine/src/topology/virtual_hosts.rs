@@ -4,6 +4,7 @@
 //! the host's queues carries the generation, so that it never reaches the later host.
 
 use super::route_changes::if_same_generation;
+use crate::command::HostMetadata;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::HostLimits;
@@ -39,6 +40,7 @@ struct HostRecord {
     defaults_to_quorum: bool,
     /// The generations that the host had on brokers that have joined the cluster.
     merged_generations: Vec<u64>,
+    metadata: HostMetadata,
 }
 
 impl HostRecord {
@@ -49,6 +51,10 @@ impl HostRecord {
             generation: Wire::get(&mut value).unwrap_or(0),
             defaults_to_quorum: Wire::get(&mut value).unwrap_or(false),
             merged_generations: Wire::get(&mut value).unwrap_or_default(),
+            metadata: HostMetadata {
+                description: Wire::get(&mut value).unwrap_or_default(),
+                tags: Wire::get(&mut value).unwrap_or_default(),
+            },
         })
     }
 
@@ -57,6 +63,10 @@ impl HostRecord {
         self.generation.put(&mut value);
         self.defaults_to_quorum.put(&mut value);
         self.merged_generations.put(&mut value);
+        if self.metadata != HostMetadata::default() {
+            self.metadata.description.put(&mut value);
+            self.metadata.tags.put(&mut value);
+        }
         value
     }
 
@@ -65,7 +75,7 @@ impl HostRecord {
     }
 }
 
-/// Returns whether two values of a virtual host differ at most in their generations.
+/// Returns whether two values of a virtual host differ at most in their generations and metadata.
 pub fn have_same_host_settings(one: &[u8], other: &[u8]) -> bool {
     let settings =
         |value| HostRecord::decode(value).map(|host| (host.limits, host.defaults_to_quorum));
@@ -77,6 +87,9 @@ pub fn have_same_host_settings(one: &[u8], other: &[u8]) -> bool {
 pub fn merge_host_records(winner: &[u8], other: &[u8]) -> Vec<u8> {
     let mut merged = HostRecord::decode(winner).unwrap_or_default();
     let other = HostRecord::decode(other).unwrap_or_default();
+    if merged.metadata == HostMetadata::default() {
+        merged.metadata = other.metadata;
+    }
 
     for generation in other
         .merged_generations
@@ -116,6 +129,7 @@ pub fn define_host(
     name: &str,
     limits: HostLimits,
     defaults_to_quorum: bool,
+    metadata: HostMetadata,
 ) -> Command {
     let stored = cx.catalog.value(Kind::VirtualHost, name);
     let old = match stored.and_then(|value| HostRecord::decode(value)) {
@@ -131,6 +145,7 @@ pub fn define_host(
     let new = HostRecord {
         limits,
         defaults_to_quorum,
+        metadata,
         ..old
     };
     Command::new()
@@ -163,6 +178,11 @@ impl VirtualHosts {
         self.records
             .get(prefix)
             .is_some_and(|host| host.defaults_to_quorum)
+    }
+
+    pub(super) fn metadata(&self, prefix: &str) -> HostMetadata {
+        let record = self.records.get(prefix);
+        record.map(|host| host.metadata.clone()).unwrap_or_default()
     }
 
     pub(super) fn find_generation(&self, prefix: &str) -> Option<u64> {
@@ -243,6 +263,17 @@ impl VirtualHosts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn metadata_follows_the_other_fields_and_survives_a_merge() {
+        let plain = HostRecord::default().encode();
+        let described = [&plain[..], b"\0\0\0\x01d\0\0\0\x01\0\0\0\x02eu"].concat();
+
+        let record = HostRecord::decode(&described).unwrap();
+        assert_eq!(record.metadata.description, "d");
+        assert_eq!(record.metadata.tags, ["eu"]);
+        assert_eq!(merge_host_records(&plain, &described), described);
+    }
 
     #[test]
     fn a_record_without_a_generation_has_the_first() {

@@ -10,7 +10,7 @@ use packhorse_amqp091::{Frame, Method};
 use packhorse_engine::mail::{Answer, CloseReason, LinkRef, TxnHandle};
 use packhorse_model::Outcome;
 use packhorse_session::links::{Asker, Broker, RETURN_SEEN, TxnRequest, TxnResponse};
-use packhorse_session::session::{LinkEnd, LinkPart, Part};
+use packhorse_session::session::{LinkEnd, LinkPart, Part, Permit};
 
 /// The tags of requests about a transaction.
 const BEGIN: u64 = 0;
@@ -35,6 +35,8 @@ pub(super) struct Channel {
     declarer: Declarer,
     is_transacted: bool,
     txn: Option<TxnHandle>,
+    /// Counts the channel against its user's limit.
+    _permit: Permit,
 }
 
 /// Returns the outcome that a `basic.nack` or `basic.reject` asks for.
@@ -49,7 +51,7 @@ fn nack_outcome(requeue: bool) -> Outcome {
 }
 
 impl Channel {
-    pub(super) fn new(id: u16, link: LinkRef) -> Channel {
+    pub(super) fn new(id: u16, link: LinkRef, permit: Permit) -> Channel {
         Channel {
             id,
             link,
@@ -59,6 +61,7 @@ impl Channel {
             declarer: Declarer::default(),
             is_transacted: false,
             txn: None,
+            _permit: permit,
         }
     }
 

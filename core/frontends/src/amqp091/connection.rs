@@ -193,8 +193,14 @@ impl Connection {
                     );
                     return refuse(NOT_ALLOWED, text);
                 }
-                self.channels
-                    .insert(id, Box::new(Channel::new(id, shared.next_link(id)?)));
+
+                // As in RabbitMQ, exceeding the user's limit closes the connection.
+                let permit = shared
+                    .session
+                    .admit_channel(broker)
+                    .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
+                let channel = Channel::new(id, shared.next_link(id)?, permit);
+                self.channels.insert(id, Box::new(channel));
                 shared.write(id, Method::ChannelOpenOk);
             }
 

@@ -59,10 +59,7 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
             "platform",
             concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into(),
         ),
-        (
-            "cluster_name",
-            broker.env().config.broker_name.as_str().into(),
-        ),
+        ("cluster_name", broker.advertised_cluster_name().into()),
     ]);
 
     let mut mechanisms = "PLAIN AMQPLAIN".to_owned();

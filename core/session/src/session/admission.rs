@@ -4,7 +4,7 @@
 use super::login::refusal;
 use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
 use crate::links::{Broker, XaMode};
-use packhorse_access::{Provider, Verdict};
+use packhorse_access::{Permit, Provider, Resource, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientIdEvent, Declaration, Exclusivity, Principal};
 use packhorse_model::{ClientSession, host_prefix};
@@ -164,6 +164,13 @@ impl Session {
             .copied()
             .filter(|mechanism| broker.access().offers(*mechanism, &self.login.channel))
             .collect()
+    }
+
+    /// Counts a channel of AMQP 0-9-1 against its user's limit, until the permit is dropped.
+    pub fn admit_channel(&self, broker: &Broker<'_>) -> Result<Permit, Error> {
+        Ok(broker
+            .access()
+            .acquire(&self.peer.user, Resource::Channel)?)
     }
 
     /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind

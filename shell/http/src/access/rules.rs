@@ -7,10 +7,11 @@ use serde::Serialize;
 
 /// The tag that opens the [`MONITORING_ROUTES`] to a user.
 pub(crate) const MONITORING_TAG: &str = "monitoring";
-/// The routes for viewers that show only the broker's status and its clients.
-const MONITORING_ROUTES: [&str; 8] = [
+/// The routes for viewers that show only the broker's status, its global parameters and its clients.
+const MONITORING_ROUTES: [&str; 9] = [
     "/api/v1/status",
     "/api/v1/cluster",
+    "/api/v1/global-parameters",
     "/api/v1/connections",
     "/api/v1/connections/{id}",
     "/api/v1/sessions",

@@ -5,7 +5,7 @@ use crate::api::{App, refusal};
 use crate::messages::pause;
 use crate::problem::Problem;
 use crate::request::next_cursor;
-use crate::{exchanges, forwards, network, policies, settings_json, vhosts};
+use crate::{exchanges, forwards, network, parameters, policies, settings_json, vhosts};
 use futures_util::future::try_join_all;
 use packhorse_api::routing::VhostArguments;
 use packhorse_broker::{
@@ -23,6 +23,10 @@ pub(super) async fn current(app: &App) -> Result<Vec<Definition>, Problem> {
 
     for rule in forwards::all(app).await? {
         others.push(Definition::Forward(rule));
+    }
+
+    for parameter in parameters::all(app).await? {
+        others.push(Definition::Parameter(parameter));
     }
 
     for bridge in network::bridge_reports(app, NetworkCommand::ClusterBridges).await? {
@@ -196,6 +200,11 @@ pub(super) fn table(definition: Definition) -> Option<String> {
             return None;
         }
         Definition::Vhost(host) => ("vhost", host.name.clone(), limits_of(&host)),
+        Definition::Parameter(parameter) => (
+            "global_parameter",
+            parameter.name,
+            fields_of(json!({ "json": parameter.json })),
+        ),
         Definition::Policy(policy) => (
             "policy",
             policy.id.name.clone(),

@@ -6,7 +6,7 @@ use crate::access::Caller;
 use crate::api::App;
 use crate::operations::Progress;
 use crate::problem::Problem;
-use crate::{forwards, policies};
+use crate::{forwards, parameters, policies};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_access::{Access, Role};
 use packhorse_api::definitions::{Difference, Imported};
@@ -41,6 +41,7 @@ fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> 
         | Definition::Binding(_)
         | Definition::User(..) => Map::new(),
         Definition::Vhost(host) => limits_of(host),
+        Definition::Parameter(parameter) => fields_of(parameters::shape(parameter.clone())),
         Definition::Policy(policy) => fields_of(policies::shape((**policy).clone())),
         Definition::Forward(rule) => fields_of(forwards::shape(rule.clone())),
         Definition::Bridge(bridge) => {
@@ -381,6 +382,9 @@ impl Change {
             Definition::User(..) => unreachable!("users are added together"),
             Definition::Vhost(host) => {
                 forwards::ask(app, RoutingCommand::HostPut(host)).await?;
+            }
+            Definition::Parameter(parameter) => {
+                forwards::ask(app, RoutingCommand::ParameterPut(parameter)).await?;
             }
             Definition::Policy(policy) => {
                 policies::ask(app, None, PolicyCommand::Put(policy)).await?;

@@ -14,7 +14,7 @@ use packhorse_api::policies::PolicyArguments;
 use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use packhorse_api::topics::SubscriptionArguments;
 use packhorse_api::users::UserArguments;
-use packhorse_broker::{PolicyId, QueueDeclaration, Selector};
+use packhorse_broker::{GlobalParameter, PolicyId, QueueDeclaration, Selector};
 use packhorse_model::{Address, Pattern, SettingKind};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -74,8 +74,8 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 /// Returns each definition with its offset in the document.
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], \
-                            [[bridge]], [[vhost]], [[policy]], [[exchange]], [[binding]] \
-                            or [[user]]";
+                            [[bridge]], [[vhost]], [[policy]], [[exchange]], [[binding]], \
+                            [[global_parameter]] or [[user]]";
     let text = str::from_utf8(bytes)
         .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
@@ -97,6 +97,7 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
                 "subscription" => table.subscription(),
                 "forward" => table.forward(),
                 "vhost" => table.vhost(),
+                "global_parameter" => table.global_parameter(),
                 // The plural has lost its last letter.
                 "policy" | "policie" => table.policy(),
                 "exchange" => table.exchange(),
@@ -171,6 +172,22 @@ impl Table {
         let host = vhosts::definition(name, &given);
         host.check().map_err(|why| self.locate(why))?;
         Ok(Definition::Vhost(host))
+    }
+
+    /// The value is a string of JSON, because TOML has no null.
+    fn global_parameter(mut self) -> Result<Definition, Mistake> {
+        let name = self.take("name", |name| Ok(name.into()))?;
+        let json = self.take("json", |text| match text.parse::<Value>() {
+            Ok(value) => Ok(value.to_string()),
+            Err(error) => Err(error.to_string()),
+        })?;
+        if let Some(key) = self.fields.keys().next() {
+            return Err(self.locate(format!("unknown key {key}; expected name and json")));
+        }
+
+        let parameter = GlobalParameter { name, json };
+        parameter.check().map_err(|why| self.locate(why))?;
+        Ok(Definition::Parameter(parameter))
     }
 
     fn policy(mut self) -> Result<Definition, Mistake> {

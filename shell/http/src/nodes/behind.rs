@@ -37,6 +37,7 @@ impl Notice {
             | "exchanges/{name}"
             | "forwards/{name}"
             | "policies/{name}"
+            | "global-parameters/{name}"
             | "bridges/{bridge}"
             | "users/{user}/tokens"
             | "definitions" => Some(Notice::HeaderAndField),

@@ -1,6 +1,9 @@
 //! The paths for users, permissions, limits, clients, nodes and definitions.
 
-use super::{Call, clients, definitions, features, health, hosts, lists, node, permissions, users};
+use super::{
+    Call, clients, definitions, features, global_parameters, health, hosts, lists, node,
+    permissions, users,
+};
 use crate::problem::Problem;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
@@ -48,10 +51,10 @@ async fn read_object(call: &Call, path: &[&str]) -> Result<Option<Value>, Proble
         ["topic-permissions", _, _] => return Err(permissions::no_topic_permission()),
         ["channels", name] => lists::find(clients::channels(call).await?, "name", name)?,
         ["nodes", name] => lists::find(node::list(call).await?, "name", name)?,
-        ["cluster-name"] => json!({ "name": node::cluster_name(call).await? }),
+        ["cluster-name"] => json!({ "name": global_parameters::cluster_name(call).await? }),
         ["version"] => packhorse_broker::RABBITMQ_VERSION.into(),
         ["global-parameters", name] => {
-            lists::find(node::global_parameters(call).await?, "name", name)?
+            lists::find(global_parameters::list(call).await?, "name", name)?
         }
         ["parameters", component, host, name] => {
             let all = hosts::parameters(call, Some(component), Some(host)).await?;
@@ -83,7 +86,7 @@ async fn read_list(call: &Call, path: &[&str]) -> Result<Option<Vec<Value>>, Pro
         ["parameters"] | ["parameters", _] | ["parameters", _, _] => {
             hosts::parameters(call, second, third).await?
         }
-        ["global-parameters"] => node::global_parameters(call).await?,
+        ["global-parameters"] => global_parameters::list(call).await?,
 
         ["connections", "username", user] => {
             lists::having(clients::connections(call).await?, "user", user)
@@ -138,6 +141,10 @@ pub(super) async fn change(
         ("DELETE", ["parameters", hosts::LIMITS, host, "limits"]) => {
             hosts::replace_limits(call, host, &json!({})).await?
         }
+
+        ("PUT", ["cluster-name"]) => global_parameters::set_cluster_name(call).await?,
+        ("PUT", ["global-parameters", name]) => global_parameters::put(call, name, "value").await?,
+        ("DELETE", ["global-parameters", name]) => global_parameters::delete(call, name).await?,
 
         ("DELETE", ["connections", "username", user]) => clients::close_all(call, user).await?,
         ("PUT", ["feature-flags", name, "enable"]) => features::enable(name)?,

@@ -145,10 +145,7 @@ impl Call {
     pub(super) async fn qualify(&self, host: &str, name: &str) -> Result<String, Problem> {
         let prefix = host_prefix(host);
         let full = Host::of(&prefix).qualify(name);
-        self.app()
-            .node
-            .access()
-            .authorize_host(self.caller.principal(), &prefix)?;
+        crate::vhosts::check_visible(self.app(), &self.caller, &prefix)?;
         if !FullName::parse(&full).is_in(&prefix) || !self.has_vhost(host).await? {
             let detail = format!("there is no virtual host {host:?} with the name {name:?}");
             return Err(Problem::not_found("vhost-not-found", detail));

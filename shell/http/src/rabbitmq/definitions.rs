@@ -1,6 +1,6 @@
 //! `/api/definitions`: RabbitMQ's format for all that operators define.
 
-use super::{Call, exchanges, hosts, node, permissions, policies, queues, users};
+use super::{Call, exchanges, global_parameters, hosts, permissions, policies, queues, users};
 use crate::erased::blocking;
 use crate::problem::Problem;
 use crate::routes;
@@ -109,7 +109,7 @@ pub(super) async fn export(call: &Call) -> Result<Value, Problem> {
     root["vhosts"] = hosts.iter().map(|host| pick(host, &fields)).collect();
     root["permissions"] = permissions::list(call, None, None).await?.into();
     root["topic_permissions"] = json!([]);
-    root["global_parameters"] = node::global_parameters(call).await?.into();
+    root["global_parameters"] = global_parameters::stored(call).await?.into();
     Ok(root)
 }
 
@@ -247,7 +247,7 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     call.scope(host).await?;
 
     let mut root = call.body.clone();
-    if !["vhosts", "users", "permissions"]
+    if !["vhosts", "users", "permissions", "global_parameters"]
         .iter()
         .chain(&LISTS)
         .any(|key| root[key].is_array())

@@ -1,11 +1,13 @@
 //! `/api/vhosts`, and the limits of hosts in `/api/vhost-limits` and `/api/parameters`.
 
 use super::call::read_limit;
-use super::{Call, policies};
+use super::{Call, change_response, policies, users};
 use crate::problem::Problem;
 use crate::routes;
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
 use packhorse_api::routing::{Vhost, VhostArguments};
+use packhorse_broker::HostMetadata;
 use serde_json::{Map, Value, json};
 
 /// The component whose runtime parameters are the limits of hosts.
@@ -25,8 +27,8 @@ pub(super) async fn fetch(call: &Call, name: Option<&str>) -> Result<Vec<Vhost>,
 
 pub(super) fn show_metadata(host: &Vhost) -> Value {
     json!({
-        "description": "",
-        "tags": [],
+        "description": host.description,
+        "tags": host.tags,
         "default_queue_type": host.default_queue_type.as_deref().unwrap_or("classic"),
     })
 }
@@ -38,6 +40,7 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
         shown["metadata"] = show_metadata(host);
         shown["name"] = host.name.as_str().into();
         shown["tracing"] = false.into();
+        shown["protected_from_deletion"] = false.into();
         shown["cluster_state"] = json!({ node: "running" });
         shown
     };
@@ -63,22 +66,69 @@ async fn edit(
         .await
 }
 
-/// Creates a virtual host. An existing one keeps what the body does not give.
-pub(super) async fn put(call: &Call, name: &str) -> Result<StatusCode, Problem> {
+/// Reads the description and the tags. As in RabbitMQ, omitting one clears it.
+fn read_metadata(body: &Value) -> Result<HostMetadata, String> {
+    let mut metadata = HostMetadata::default();
+    match &body["description"] {
+        Value::Null => {}
+        Value::String(text) => metadata.description.clone_from(text),
+        _ => return Err("description must be a string".into()),
+    }
+    if !body["tags"].is_null() {
+        metadata.tags = users::read_tags(&body["tags"]).map_err(|problem| problem.detail)?;
+    }
+
+    metadata.check()?;
+    Ok(metadata)
+}
+
+/// Applies the body of a PUT. Returns a warning for each field that it leaves out.
+fn apply_body(call: &Call, settings: &mut VhostArguments) -> Vec<String> {
+    let mut warnings = Vec::new();
     for field in ["tracing", "protected_from_deletion"] {
-        if call.flag(field, false)? {
-            return Err(super::unsupported(format!("{field} is not supported")));
+        if call.flag(field, false).unwrap_or(true) {
+            warnings.push(format!("{field} is left out: it is not supported"));
         }
     }
 
-    edit(call, name, |settings| {
-        match call.body["default_queue_type"].as_str() {
-            None | Some("" | "undefined") => {}
-            Some(given) => settings.default_queue_type = Some(given.into()),
+    match read_metadata(&call.body) {
+        Ok(metadata) => {
+            settings.description = metadata.description;
+            settings.tags = metadata.tags;
         }
+        Err(why) => warnings.push(format!("description and tags are left out: {why}")),
+    }
+
+    match call.body["default_queue_type"].as_str() {
+        None | Some("" | "undefined") => {}
+        Some("classic" | "rabbit_classic_queue") => settings.default_queue_type = None,
+        Some("quorum" | "rabbit_quorum_queue") => {
+            settings.default_queue_type = Some("quorum".into())
+        }
+        Some(_) => {
+            warnings.push("default_queue_type is left out: it must be classic or quorum".into())
+        }
+    }
+    warnings
+}
+
+/// Creates or changes a virtual host. Version 0.2.0 accepted any fields here, so one that cannot be
+/// applied gets a warning instead of an error.
+pub(super) async fn put(call: &Call, name: &str) -> Result<Response, Problem> {
+    let mut warnings = Vec::new();
+    let change = |settings: &mut VhostArguments| {
+        warnings = apply_body(call, settings);
         Ok(())
-    })
-    .await
+    };
+    let mut response = change_response(edit(call, name, change).await?);
+
+    for warning in warnings {
+        tracing::warn!("virtual host {name:?}: {warning}");
+        let value = HeaderValue::try_from(format!("299 - {warning:?}"))
+            .expect("control characters are escaped");
+        response.headers_mut().append(header::WARNING, value);
+    }
+    Ok(response)
 }
 
 pub(super) async fn delete(call: &Call, name: &str) -> Result<StatusCode, Problem> {

@@ -1,5 +1,6 @@
-//! `/api/overview`, `/api/nodes` and the name of the cluster.
+//! `/api/overview` and `/api/nodes`.
 
+use super::global_parameters::{CLUSTER_TAGS, cluster_name, public_value};
 use super::rates::MIN_INTERVAL;
 use super::{Call, queues};
 use crate::problem::Problem;
@@ -21,7 +22,8 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
         "rabbitmq_version": RABBITMQ_VERSION,
         "management_version": RABBITMQ_VERSION,
         "node": name,
-        "cluster_name": name,
+        "cluster_name": cluster_name(call).await?,
+        "cluster_tags": public_value(call, CLUSTER_TAGS).await?.unwrap_or(json!([])),
         "rates_mode": "basic",
     });
 
@@ -74,7 +76,6 @@ async fn statistics(call: &Call, mut status: Status) -> Result<Value, Problem> {
     }
 
     Ok(json!({
-        "cluster_name": cluster_name(call).await?,
         "listeners": all_listeners,
         "contexts": contexts,
         "exchange_types": exchange_types,
@@ -149,17 +150,6 @@ pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
         });
     }
     Ok(nodes)
-}
-
-/// Returns the name of the cluster, or that of a broker which is in none.
-pub(super) async fn cluster_name(call: &Call) -> Result<String, Problem> {
-    let cluster = call.get(routes::get_cluster()).await?.cluster;
-    Ok(cluster.name.unwrap_or(cluster.node))
-}
-
-pub(super) async fn global_parameters(call: &Call) -> Result<Vec<Value>, Problem> {
-    let name = cluster_name(call).await?;
-    Ok(vec![json!({ "name": "cluster_name", "value": name })])
 }
 
 /// Returns RabbitMQ's name for the scheme of a listener.

@@ -98,6 +98,7 @@ fn show_write(grants: &[Grant<'_>]) -> String {
 /// the user has only a part of what RabbitMQ means by it.
 fn show(user: &User, host: &str) -> Option<Value> {
     let [configure, write, read] = match role_of(user) {
+        Role::Admin if user.excluded_vhosts.iter().any(|name| name == host) => return None,
         Role::Admin => [EVERY_NAME; 3].map(String::from),
         Role::Viewer => Default::default(),
         _ => {
@@ -185,7 +186,7 @@ fn check_role(user: &User, body: &Value) -> Result<(), Problem> {
         Role::User => Ok(()),
         Role::Admin if FIELDS.into_iter().all(matches_all) => Ok(()),
         role => Err(invalid(format!(
-            "user {:?} has the role {role}, whose rights are fixed in every virtual host; use \
+            "user {:?} has the role {role}, whose rights in a virtual host cannot be narrowed; use \
              another user for these permissions",
             user.name
         ))),
@@ -222,7 +223,15 @@ pub(super) async fn put(
 }
 
 pub(super) async fn delete(call: &Call, host: &str, name: &str) -> Result<StatusCode, Problem> {
+    call.require_admin()?;
     get(call, host, name).await?;
+
+    let user = call.get(routes::get_user(name)).await?;
+    if role_of(&user) == Role::Viewer {
+        return Err(invalid(format!(
+            "user {name:?} has the role viewer, which can browse in every virtual host; change its role"
+        )));
+    }
 
     let request = routes::replace_permissions(name, host).json(&HostPermissions::default());
     call.client.execute(request).await

@@ -73,6 +73,15 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         "message_stats": call.server.rates.show(&queue.name, &queue.counts),
     });
 
+    // Without this field, NServiceBus assumes that there is no limit, and does not lift it.
+    if kind == "quorum" {
+        let max_deliveries = queue.settings.0.get("max_deliveries");
+        shown["delivery_limit"] = match max_deliveries.and_then(Value::as_u64) {
+            Some(deliveries @ 1..) => (deliveries - 1).into(),
+            _ => "unlimited".into(),
+        };
+    }
+
     for (key, count) in depths(&queue.counts).as_object().into_iter().flatten() {
         shown[key] = count.clone();
 
@@ -125,12 +134,13 @@ pub(super) async fn get(call: &Call, name: &str) -> Result<Value, Problem> {
 pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Result<String, Problem> {
     let full_name = call.qualify(host, name).await?;
 
+    // An administrator who is excluded from the host can see its queues, but not use them.
+    let access = call.app().node.access();
+    access.authorize_host(call.caller.principal(), Host::of(&full_name).prefix())?;
+
     // A user without any right on the queue learns nothing about it, and is refused by the
     // operation itself.
-    let is_visible = !call
-        .app()
-        .node
-        .access()
+    let is_visible = !access
         .rights(call.caller.principal(), &full_name)
         .is_empty();
 

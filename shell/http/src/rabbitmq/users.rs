@@ -35,10 +35,14 @@ pub(super) fn role_of(user: &User) -> Role {
 }
 
 fn show_limits(user: &User) -> Value {
-    match user.max_connections {
-        Some(limit) => json!({ MAX_CONNECTIONS: limit }),
-        None => json!({}),
+    let mut shown = json!({});
+    if let Some(limit) = user.max_connections {
+        shown[MAX_CONNECTIONS] = limit.into();
     }
+    if let Some(limit) = user.max_channels {
+        shown[MAX_CHANNELS] = limit.into();
+    }
+    shown
 }
 
 /// No route reveals a password's hash, so the field only says whether there is one.
@@ -210,7 +214,7 @@ pub(super) async fn delete_many(call: &Call) -> Result<StatusCode, Problem> {
 
 pub(super) async fn limits(call: &Call, name: Option<&str>) -> Result<Vec<Value>, Problem> {
     let mut users = fetch(call, name).await?;
-    users.retain(|user| user.max_connections.is_some());
+    users.retain(|user| user.max_connections.is_some() || user.max_channels.is_some());
 
     let show = |user: &User| json!({ "user": user.name, "value": show_limits(user) });
     Ok(users.iter().map(show).collect())
@@ -221,14 +225,9 @@ fn apply_limit(
     name: &str,
     limit: Option<u32>,
 ) -> Result<(), Problem> {
-    match (name, limit) {
-        (MAX_CONNECTIONS, _) => arguments.max_connections = Some(limit),
-        (MAX_CHANNELS, None) => {}
-        (MAX_CHANNELS, Some(_)) => {
-            return Err(super::unsupported(
-                "the limit max-channels is not supported; see `packhorse user set --max-links`",
-            ));
-        }
+    match name {
+        MAX_CONNECTIONS => arguments.max_connections = Some(limit),
+        MAX_CHANNELS => arguments.max_channels = Some(limit),
         _ => return Err(invalid(format!("a user has no limit {name:?}"))),
     }
     Ok(())

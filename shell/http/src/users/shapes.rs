@@ -6,7 +6,7 @@ use packhorse_api::users::{
     HostPermissions, PasswordArguments, Permission, RegexPermission, Token, User, UserArguments,
 };
 use packhorse_auth::{hash_password, import_hash};
-use packhorse_model::{Host, Pattern, host_prefix};
+use packhorse_model::{Host, Pattern, QueueName, host_prefix};
 
 pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
     let permissions = user.effective_permissions().into_iter();
@@ -26,6 +26,11 @@ pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
         max_connections: user.limits.connections,
         max_links: user.limits.links,
         max_queues: user.limits.queues,
+        max_channels: user.limits.channels,
+        excluded_vhosts: user
+            .excluded_hosts()
+            .map(|host| host.name().into())
+            .collect(),
         tokens: user
             .tokens
             .iter()
@@ -79,6 +84,8 @@ impl Arguments for UserArguments {
         REGEX_PERMISSIONS,
         ("tags", "a list of strings"),
         ("password_hash", "a string"),
+        ("max_channels", "a whole number or null"),
+        ("excluded_vhosts", "a list of strings"),
     ];
 }
 
@@ -115,6 +122,10 @@ pub(crate) fn apply(
     user.limits.connections = arguments.max_connections.unwrap_or(user.limits.connections);
     user.limits.links = arguments.max_links.unwrap_or(user.limits.links);
     user.limits.queues = arguments.max_queues.unwrap_or(user.limits.queues);
+    user.limits.channels = arguments.max_channels.unwrap_or(user.limits.channels);
+    if let Some(hosts) = arguments.excluded_vhosts {
+        replace_exclusions(&hosts, user)?;
+    }
     if let Some(tags) = arguments.tags {
         user.set_tags(tags)?;
     }
@@ -126,6 +137,21 @@ pub(crate) fn apply(
     }
     if let Some(password) = arguments.password {
         user.password = password.as_deref().map(hash_password).transpose()?;
+    }
+    Ok(())
+}
+
+fn replace_exclusions(hosts: &[String], user: &mut packhorse_access::User) -> Result<(), Error> {
+    if user.role != Role::Admin && !hosts.is_empty() {
+        let rule = format!("excluded_vhosts needs the role admin, got {}", user.role);
+        return Err(ErrorKind::Invalid.error(rule));
+    }
+
+    user.clear_exclusions();
+    for host in hosts {
+        QueueName::new(host)
+            .map_err(|why| ErrorKind::Invalid.error(format!("excluded_vhosts: {why}")))?;
+        user.exclude_from(Host::of(&host_prefix(host)))?;
     }
     Ok(())
 }
@@ -148,7 +174,8 @@ fn grant_all(given: &HostPermissions, user: &mut packhorse_access::User) -> Resu
 }
 
 /// Replaces a user's permissions in one virtual host, and keeps those in the others. A user with
-/// another role than `user` gets them for the case of a demotion.
+/// another role than `user` gets them for the case of a demotion. An administrator who gets none is
+/// excluded from the host.
 pub(super) fn replace_in_host(
     vhost: &str,
     given: &HostPermissions,
@@ -172,6 +199,11 @@ pub(super) fn replace_in_host(
     changed.permissions = Some(changed.effective_permissions());
     changed.clear_permissions_in(host);
     grant_all(given, &mut changed)?;
+
+    let is_empty = given.permissions.is_empty() && given.regex_permissions.is_empty();
+    if is_empty && user.role == Role::Admin {
+        changed.exclude_from(host)?;
+    }
 
     changed.role = user.role;
     *user = changed;

@@ -11,9 +11,15 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         RoutingCommand::RuleDelete(_) => RoutingReply::Rule(Default::default(), false),
         RoutingCommand::ExchangeList(..) => RoutingReply::Exchanges(Vec::new()),
         RoutingCommand::ExchangePut(exchange) => RoutingReply::Exchange(exchange, true),
+        RoutingCommand::ParameterList => RoutingReply::Parameters(Vec::new()),
+        RoutingCommand::ParameterPut(parameter) => RoutingReply::Parameter(parameter, true),
+        RoutingCommand::ParameterDelete(_) => RoutingReply::Parameter(Default::default(), false),
         RoutingCommand::HostList => RoutingReply::Hosts(Vec::new()),
         RoutingCommand::HostPut(_) | RoutingCommand::HostDelete(_) => {
-            RoutingReply::Host(Default::default(), false)
+            let mut host = packhorse_broker::VirtualHost::default();
+            host.metadata.description = "The shop".into();
+            host.metadata.tags = vec!["eu".into()];
+            RoutingReply::Host(host, false)
         }
         RoutingCommand::Route(..) => RoutingReply::Queues(Vec::new()),
         RoutingCommand::BindingsTo(..) => RoutingReply::Bindings(Vec::new()),

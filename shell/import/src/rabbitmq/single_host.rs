@@ -6,7 +6,13 @@ use serde_json::{Value, json};
 /// The lists whose items belong to a host.
 const LISTS: [&str; 5] = ["queues", "exchanges", "bindings", "policies", "parameters"];
 /// The fields of the host, which such an export has at its top level.
-const HOST_FIELDS: [&str; 4] = ["limits", "metadata", "description", "default_queue_type"];
+const HOST_FIELDS: [&str; 5] = [
+    "limits",
+    "metadata",
+    "description",
+    "tags",
+    "default_queue_type",
+];
 
 /// Rewrites the export of a single host as the export of a broker with only that host. The host is
 /// `target`, or else the one that the file names. Any other file stays as it is.

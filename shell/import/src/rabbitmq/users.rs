@@ -46,6 +46,7 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
         "name": name,
         "password": user["password"],
         "max_connections": user["limits"]["max-connections"].as_u64(),
+        "max_channels": user["limits"]["max-channels"].as_u64(),
     });
     match text(&user["password_hash"]) {
         "" => {}
@@ -54,9 +55,6 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
         }
         super::HIDDEN_HASH => translator.omit(&what, "the file lacks its hash; set a password"),
         hash => fields["password_hash"] = format!("$rabbitmq${hash}").into(),
-    }
-    if user["limits"]["max-channels"].is_u64() {
-        translator.omit(&what, "max-channels is left out; see max_links");
     }
 
     let tags = tags(user);
@@ -88,8 +86,8 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     translator.define("user", name.into(), &what, &fields);
 }
 
-/// Returns the tags of a user, which are either a list or one comma-separated string.
-fn tags(user: &Value) -> Vec<&str> {
+/// Returns the tags of a user or a host, which are either a list or one comma-separated string.
+pub(super) fn tags(user: &Value) -> Vec<&str> {
     let listed = list(&user["tags"]).iter().map(text);
     listed
         .chain(text(&user["tags"]).split(','))

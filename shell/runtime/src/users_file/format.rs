@@ -30,6 +30,9 @@ struct UserEntry {
     max_connections: Option<u32>,
     max_links: Option<u32>,
     max_queues: Option<u32>,
+    max_channels: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    excluded_vhosts: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<String>,
     permissions: Option<RightsByText>,
@@ -126,6 +129,11 @@ impl From<&User> for UserEntry {
             max_connections: user.limits.connections,
             max_links: user.limits.links,
             max_queues: user.limits.queues,
+            max_channels: user.limits.channels,
+            excluded_vhosts: user
+                .excluded_hosts()
+                .map(|host| host.name().into())
+                .collect(),
             permissions: user.permissions.as_ref().map(|all| {
                 all.iter()
                     .map(|(pattern, rights)| (pattern.spelling(), rights.names()))
@@ -194,6 +202,10 @@ impl UserEntry {
         user.limits.connections = self.max_connections;
         user.limits.links = self.max_links;
         user.limits.queues = self.max_queues;
+        user.limits.channels = self.max_channels;
+        for host in &self.excluded_vhosts {
+            user.exclude_from(Host::of(&host_prefix(host)))?;
+        }
 
         for (name, TokenEntry { digest, expires_ms }) in self.tokens {
             let digest = key("digest", &digest)?;
@@ -244,6 +256,18 @@ mod tests {
             .map(|name| ann.rights(name).to_string());
         assert_eq!(rights, ["create,delete", "receive", "", ""]);
         assert_eq!(ann.tags(), ["monitoring"]);
+    }
+
+    #[test]
+    fn exclusions_and_the_channel_limit_are_read_whole() {
+        let fixture = include_str!("../../tests/fixtures/users-1-excluded.toml");
+        let users = decode(fixture).unwrap();
+        assert_eq!(encode(&users), fixture);
+
+        let root = users.get("root").unwrap();
+        assert_eq!(root.limits.channels, Some(2));
+        assert!(root.rights("vhost:a%2Eb.q").is_empty());
+        assert!(!root.rights("q").is_empty());
     }
 
     #[test]

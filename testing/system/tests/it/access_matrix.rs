@@ -86,7 +86,13 @@ fn assert_described(document: &Value, operation: &Value, status: u16, body: &Val
     let schema = schema.unwrap_or_else(|| panic!("{status} is not described: {body}"));
 
     // Only a cluster has the first two fields, and only a user who uses them has the others.
-    let optional = ["home_node", "nodes_behind", "regex_permissions", "tags"];
+    let optional = [
+        "home_node",
+        "nodes_behind",
+        "regex_permissions",
+        "tags",
+        "excluded_vhosts",
+    ];
     let described = fields(document, schema)
         .into_iter()
         .filter(|field| !optional.contains(&field.as_str()));

@@ -1,5 +1,6 @@
 //! Virtual hosts: separate names, rights and limits.
 
+mod administration;
 mod other_protocols;
 
 use super::client::Rabbit;

@@ -40,7 +40,7 @@ pub(in crate::peers) fn additions(cx: &Context) -> Command {
 /// Returns a command for each definition that a member has made while it ran without its cluster.
 /// It is rejected if the cluster has the name, or has deleted what the definition depends on.
 pub(in crate::peers) fn made_outside_cluster(cx: &Context) -> Vec<Command> {
-    const PARENTS_FIRST: [Kind; 8] = [
+    const PARENTS_FIRST: [Kind; 9] = [
         Kind::VirtualHost,
         Kind::Policy,
         Kind::Queue,
@@ -49,6 +49,7 @@ pub(in crate::peers) fn made_outside_cluster(cx: &Context) -> Vec<Command> {
         Kind::Exchange,
         Kind::Binding,
         Kind::Forward,
+        Kind::Parameter,
     ];
 
     let state = cx.catalog.state();

@@ -11,6 +11,7 @@ pub(super) type Fields = SortedMap<String, Bytes>;
 pub(super) const ID: &str = "id";
 const PASSWORD: &str = "password";
 const REGEX: &str = "regex";
+const EXCLUDED: &str = "excluded";
 const TAGS: &str = "tags";
 
 /// Encodes a user as fields. Each right and each token is a field of its own.
@@ -36,6 +37,10 @@ pub(super) fn split(user: &User) -> Fields {
     );
     set("max_links", user.limits.links.map(|limit| limit.encode()));
     set("max_queues", user.limits.queues.map(|limit| limit.encode()));
+    set(
+        "max_channels",
+        user.limits.channels.map(|limit| limit.encode()),
+    );
     set("default", user.permissions.is_none().then(Vec::new));
 
     // The default rights get fields too. Otherwise revoking one of them would look like granting
@@ -57,6 +62,10 @@ pub(super) fn split(user: &User) -> Fields {
             let name = format!("{REGEX}:{right}:{prefix}\n{}", permission.regex);
             set(&name, Some(Vec::new()));
         }
+    }
+
+    for host in user.excluded_hosts() {
+        set(&format!("{EXCLUDED}:{}", host.prefix()), Some(Vec::new()));
     }
 
     if !user.tags().is_empty() {
@@ -90,6 +99,11 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             ("max_connections", _) => user.limits.connections = Some(Wire::decode(value).ok()?),
             ("max_links", _) => user.limits.links = Some(Wire::decode(value).ok()?),
             ("max_queues", _) => user.limits.queues = Some(Wire::decode(value).ok()?),
+            ("max_channels", _) => user.limits.channels = Some(Wire::decode(value).ok()?),
+            (EXCLUDED, prefix) => {
+                // Concurrent additions can exceed the limit, as they can that on tokens.
+                let _ = user.exclude_from(Host::of(prefix));
+            }
             (TAGS, _) => user.set_tags(Wire::decode(value).ok()?).ok()?,
             (REGEX, grant) => {
                 let (right, scope) = grant.split_once(':')?;
@@ -133,6 +147,29 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
 mod tests {
     use super::*;
     use packhorse_access::Role;
+
+    #[test]
+    fn exclusions_and_the_channel_limit_have_stable_fields() {
+        let mut user = User::default();
+        user.clear_permissions();
+        user.limits.channels = Some(2);
+        for prefix in ["", "vhost:shop."] {
+            user.exclude_from(Host::of(prefix)).unwrap();
+        }
+
+        let fields = split(&user);
+        assert_eq!(
+            Vec::from_iter(fields.keys()),
+            [
+                "excluded:",
+                "excluded:vhost:shop.",
+                "id",
+                "max_channels",
+                "role"
+            ]
+        );
+        assert_eq!(join(&fields), Some(user));
+    }
 
     #[test]
     fn regular_expressions_and_tags_have_stable_fields() {

@@ -25,8 +25,13 @@ fn with_access(
     user: Option<User>,
     form: &Fields,
 ) -> Action<UserArguments> {
-    let current = user.as_ref().map_or([None; 3], |user| {
-        [user.max_connections, user.max_links, user.max_queues]
+    let current = user.as_ref().map_or([None; 4], |user| {
+        [
+            user.max_connections,
+            user.max_links,
+            user.max_queues,
+            user.max_channels,
+        ]
     });
     let limits = [
         (
@@ -35,6 +40,7 @@ fn with_access(
         ),
         (body_field!(UserArguments.max_links), "Link limit"),
         (body_field!(UserArguments.max_queues), "Queue limit"),
+        (body_field!(UserArguments.max_channels), "Channel limit"),
     ];
 
     for ((field, label), limit) in limits.into_iter().zip(current) {

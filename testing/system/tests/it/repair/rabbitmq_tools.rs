@@ -1,5 +1,7 @@
 //! What provisioning and monitoring tools call in RabbitMQ's HTTP API.
 
+mod sequences;
+
 use super::rabbitmq::declare_exclusive;
 use super::*;
 use crate::users::{basic, start_with_admin};
@@ -8,7 +10,7 @@ use serde_json::json;
 /// A broker with the user `admin` and the virtual host `shop`.
 struct Api {
     broker: Broker,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Api {
@@ -16,10 +18,18 @@ impl Api {
         let dir = tempfile::tempdir().unwrap();
         let api = Api {
             broker: start_with_admin(dir.path()),
-            _dir: dir,
+            dir,
         };
         api.change("PUT vhosts/shop", json!({}));
         api
+    }
+
+    fn crash(self) -> Api {
+        self.broker.kill();
+        Api {
+            broker: start_with_admin(self.dir.path()),
+            dir: self.dir,
+        }
     }
 
     /// `line` is a method and a path below `/api`.
@@ -93,6 +103,7 @@ fn permissions_read_back_as_they_were_put_and_replace_only_their_host() {
 fn what_cannot_be_honored_is_refused_by_name() {
     let api = Api::start();
     api.add_user("ann", "");
+    api.change("PUT v1/users/watcher", json!({ "role": "viewer" }));
 
     for (line, body, status, part) in [
         (
@@ -120,16 +131,34 @@ fn what_cannot_be_honored_is_refused_by_name() {
             "topic permissions",
         ),
         (
-            "PUT user-limits/ann/max-channels",
-            json!({ "value": 1 }),
-            501,
-            "max-channels",
+            "PUT global-parameters/mqtt_default_vhosts",
+            json!({ "value": {} }),
+            400,
+            "mqtt_default_vhosts",
         ),
         (
-            "PUT vhosts/shop",
-            json!({ "tracing": true }),
+            "PUT global-parameters/large",
+            json!({ "value": "x".repeat(16 << 10) }),
+            400,
+            "16384",
+        ),
+        (
+            "PUT cluster-name",
+            json!({ "name": 1 }),
+            400,
+            "cluster_name",
+        ),
+        (
+            "POST vhosts/shop/deletion/protection",
+            json!({}),
             501,
-            "tracing",
+            "protection",
+        ),
+        (
+            "DELETE permissions/shop/watcher",
+            Value::Null,
+            400,
+            "role viewer",
         ),
         ("PUT parameters/shovel/shop/s", json!({}), 501, "shovel"),
         (
@@ -172,6 +201,10 @@ fn each_user_reaches_only_what_its_role_and_tags_allow() {
         ("GET health/checks/is-in-service", [200, 200]),
         ("GET health/checks/alarms", [403, 200]),
         ("GET nodes", [403, 200]),
+        ("GET cluster-name", [200, 200]),
+        ("GET global-parameters", [403, 200]),
+        ("PUT global-parameters/p", [403, 403]),
+        ("DELETE global-parameters/p", [403, 403]),
         ("GET channels", [403, 200]),
         ("GET consumers", [403, 200]),
         ("GET vhost-limits/shop", [200, 403]),
@@ -292,4 +325,151 @@ fn channels_consumers_and_listeners_are_shown() {
 
     api.change("DELETE connections/username/admin", Value::Null);
     wait_until(|| api.get("connections") == json!([]));
+}
+
+#[test]
+fn metadata_and_limits_are_imported_stored_and_exported() {
+    let api = Api::start();
+    let parameters = json!([
+        { "name": "cluster_name", "value": "production" },
+        { "name": "owners", "value": { "shop": ["ann", null] } },
+    ]);
+    let metadata =
+        json!({ "description": "The \"shop\"", "tags": ["eu"], "default_queue_type": "classic" });
+    let file = json!({
+        "vhosts": [{ "name": "shop", "metadata": metadata }],
+        "users": [{ "name": "ann", "tags": [], "limits": { "max-channels": 3 } }],
+        "global_parameters": parameters,
+    });
+    api.change("POST definitions", file);
+
+    // Neither of these mentions the metadata.
+    api.change("PUT vhost-limits/shop/max-queues", json!({ "value": 7 }));
+    api.change(
+        "POST definitions/shop",
+        json!({ "queues": [{ "name": "q" }] }),
+    );
+
+    let api = api.crash();
+    let exported = api.get("definitions");
+    assert_eq!(exported["vhosts"][1]["metadata"], metadata);
+    assert_eq!(exported["global_parameters"], parameters);
+    assert_eq!(exported["users"][1]["limits"], json!({ "max-channels": 3 }));
+    assert_eq!(api.get("overview")["cluster_name"], "production");
+}
+
+#[test]
+fn global_parameters_are_limited_and_part_of_the_own_export() {
+    let rig = Rig::start();
+    let table =
+        |number| format!("[[global_parameter]]\nname = \"p{number:03}\"\njson = \"[null]\"\n");
+    let document = Vec::from_iter((0..256).map(table)).join("\n");
+    rig.write("parameters.toml", &document);
+    rig.run("definitions import parameters.toml");
+    assert!(rig.run("definitions export").contains(&document));
+
+    rig.write("more.toml", table(256));
+    rig.assert_refused("definitions import more.toml", "at most 256");
+    assert_eq!(rig.call("PUT", "/global-parameters/p000", "{}").0, 200);
+}
+
+#[test]
+fn a_host_is_created_with_a_warning_for_each_unsupported_field() {
+    let api = Api::start();
+    let body =
+        json!({ "tracing": true, "protected_from_deletion": true, "default_queue_type": "stream" });
+    assert_eq!(api.ask("admin", "PUT vhosts/old", &body).0, 201);
+
+    let host = api.get("vhosts/old");
+    let log = || std::fs::read_to_string(api.dir.path().join("log")).unwrap();
+    for (field, value) in body.as_object().unwrap() {
+        assert_ne!(host[field], *value);
+        wait_until(|| log().contains(&format!("{field} is left out")));
+    }
+}
+
+#[test]
+fn deleting_the_permission_of_an_administrator_ends_its_use_of_the_host() {
+    let api = Api::start();
+    api.change("PUT queues/shop/q", json!({}));
+    api.change("DELETE permissions/shop/admin", Value::Null);
+
+    let api = api.crash();
+    for (line, status) in [
+        ("GET permissions/shop/admin", 404),
+        ("GET permissions/%2F/admin", 200),
+        ("PUT queues/shop/other", 403),
+        ("POST queues/shop/q/get", 403),
+        ("GET vhosts/shop", 200),
+        ("GET definitions", 200),
+    ] {
+        assert_eq!(api.status("admin", line), status, "{line}");
+    }
+    assert_eq!(api.get("queues/shop")[0]["name"], "q");
+
+    api.change("PUT permissions/shop/admin", permission(".*", ".*", ".*"));
+    api.change("PUT queues/shop/other", json!({}));
+
+    // The exclusion ends with the host.
+    api.change("DELETE permissions/shop/admin", Value::Null);
+    api.change("DELETE vhosts/shop", Value::Null);
+    api.change("PUT vhosts/shop", json!({}));
+    assert_eq!(api.status("admin", "PUT queues/shop/q"), 201);
+}
+
+#[test]
+fn a_publish_needs_only_the_right_on_its_exchange() {
+    let api = Api::start();
+    api.add_user("ann", "management");
+    api.change("PUT permissions/shop/ann", permission("", "^e", ""));
+    api.change("PUT exchanges/shop/e", json!({ "type": "fanout" }));
+    api.change("PUT queues/shop/q", json!({}));
+    api.change("POST bindings/shop/e/e/q/q", json!({}));
+    // This queue is named like the address of the exchange, and must not take its place.
+    api.change(
+        "PUT queues/%2F/%2Fexchanges%2Fvhost%253Ashop.e%2Fq",
+        json!({}),
+    );
+
+    let publish = |exchange: &str, key: &str, user_id: &str| {
+        let message = json!({
+            "routing_key": key, "payload": "x", "payload_encoding": "string",
+            "properties": { "user_id": user_id },
+        });
+        api.ask(
+            "ann",
+            &format!("POST exchanges/shop/{exchange}/publish"),
+            &message,
+        )
+        .0
+    };
+    let keys = ["q", "", &"/%?,é".repeat(42)];
+    for key in keys {
+        assert_eq!(publish("e", key, "ann"), 200);
+    }
+    assert_eq!(publish("e", "q", "admin"), 403);
+    assert_eq!(publish("amq.default", "q", "ann"), 403);
+    assert_eq!(publish("amq.fanout", "q", "ann"), 403);
+    assert_eq!(publish("else", "q", "ann"), 404);
+
+    let request = json!({ "count": 9, "ackmode": "ack_requeue_false" });
+    let (_, messages) = api.ask("admin", "POST queues/shop/q/get", &request);
+    let received = messages.as_array().unwrap().iter();
+    assert_eq!(
+        Vec::from_iter(received.map(|message| &message["routing_key"])),
+        keys
+    );
+    assert_eq!(messages[0]["exchange"], "e");
+}
+
+#[test]
+fn the_console_lists_policies() {
+    let rig = Rig::start();
+    let policy = json!({ "regex": "^<b>", "definition": { "max-length": 9 } });
+    rig.call("PUT", "/policies/short", &policy.to_string());
+
+    let url = format!("http://{}", rig.broker.http());
+    let page = crate::common::get_text(&url, "/console/policies");
+    assert!(page.contains("<bdi>short</bdi>") && page.contains("max-length = 9"), "{page}");
+    assert!(!page.contains("^<b>"), "{page}");
 }

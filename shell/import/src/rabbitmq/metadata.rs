@@ -1,0 +1,53 @@
+//! What describes an installation: the descriptions and tags of its hosts, and its global parameters.
+
+use super::{Translator, list, text, users};
+use serde_json::{Value, json};
+
+/// Adds the description and the tags to the table of a host. The host is imported even if those
+/// cannot be.
+pub(super) fn add_to_host(translator: &mut Translator<'_>, root: &Value, fields: &mut Value) {
+    let mut hosts = list(&root["vhosts"]).iter();
+    let Some(host) = hosts.find(|host| host["name"] == fields["name"]) else {
+        return;
+    };
+    let what = format!("vhost {:?}", text(&host["name"]));
+
+    // A field in `metadata` overrides the same one beside it.
+    let holder = |field: &str| {
+        if host["metadata"][field].is_null() {
+            host
+        } else {
+            &host["metadata"]
+        }
+    };
+    for field in ["tracing", "protected_from_deletion"] {
+        if holder(field)[field] == true {
+            translator.omit(&what, &format!("{field} is not supported"));
+        }
+    }
+
+    let description = text(&holder("description")["description"]);
+    let tags = users::tags(holder("tags"));
+    for (field, value) in [("description", json!(description)), ("tags", json!(tags))] {
+        if value == "" || value == json!([]) {
+            continue;
+        }
+
+        match translator.checked_table("vhost", &json!({ "name": "/", field: value })) {
+            Ok(table) if table.contains('\u{fffd}') => {
+                translator.omit(&what, &format!("{field} is left out: it must be UTF-8"));
+            }
+            Ok(_) => fields[field] = value,
+            Err(why) => translator.omit(&what, &format!("{field} is left out: {why}")),
+        }
+    }
+}
+
+pub(super) fn global_parameters(translator: &mut Translator<'_>, root: &Value) {
+    for parameter in list(&root["global_parameters"]) {
+        let name = text(&parameter["name"]);
+        let what = format!("global parameter {name:?}");
+        let fields = json!({ "name": name, "json": parameter["value"].to_string() });
+        translator.define("global_parameter", name.into(), &what, &fields);
+    }
+}
