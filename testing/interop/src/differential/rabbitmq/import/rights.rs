@@ -125,7 +125,9 @@ impl Generator {
         self.steps.push(entry("permissions", permission));
 
         if self.chance(8) {
-            let mut topic = json!({"user": user, "exchange": self.exchange()});
+            // RabbitMQ closes the connection when asked to delete a missing exchange that has a topic permission.
+            let existing = [self.exchanges[0]["exchange"].clone(), "amq.topic".into()];
+            let mut topic = json!({"user": user, "exchange": pick(&mut self.rng, &existing)});
             for field in ["write", "read"] {
                 topic[field] = pick(&mut self.rng, &[".*", "^a", ""]).into();
             }
