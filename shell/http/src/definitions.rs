@@ -1,5 +1,6 @@
 //! `/api/v1/definitions`: all that operators define, as one TOML document.
 
+mod earlier_imports;
 mod export;
 mod import;
 mod parse;

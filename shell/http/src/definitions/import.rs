@@ -1,7 +1,7 @@
 //! Compares definitions with those of the broker, and applies the differences.
 
 use super::export::{address, limits_of};
-use super::{CONCURRENT, Definition, QueueState, ask, fields_of};
+use super::{CONCURRENT, Definition, QueueState, ask, earlier_imports, fields_of};
 use crate::access::Caller;
 use crate::api::App;
 use crate::operations::Progress;
@@ -107,13 +107,17 @@ pub(super) fn plan(
     for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
+        if let Some(warning) = earlier_imports::keep_declaration(&mut definition, existing) {
+            let warning = format!("line {line}: {identity} {warning}");
+            summary.warnings.push(warning);
+        }
         inherit(&mut definition, existing);
 
         let is_existing_user =
             matches!(&definition, Definition::User(name, _) if access.user(name).is_some());
         if is_existing_user {
             summary.warnings.push(format!(
-                "line {line}: {identity} exists, and stays as it is"
+                "line {line}: {identity} exists, and stays as it is; to replace it, remove it and import again"
             ));
         }
         if is_existing_user || existing == Some(&definition) {

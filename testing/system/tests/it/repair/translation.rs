@@ -227,3 +227,33 @@ fn write_allows_sending_to_a_queue_only_through_the_default_exchange() {
     );
     assert!(report.contains("every right in every vhost"), "{report}");
 }
+
+#[test]
+fn an_import_adds_policies_to_queues_into_which_an_earlier_release_copied_them() {
+    let earlier = r#"
+        [[queue]]
+        name = "queue://q"
+        declaration = { durable = true, arguments = { queue-type = "classic", max-length = 5 } }
+    "#;
+    let rig = Rig::start();
+    rig.write("earlier.toml", earlier);
+    rig.run("definitions import earlier.toml");
+    rig.run("send q kept");
+
+    let mut definitions = json!({
+        "queues": [{ "name": "q" }, { "name": "later" }],
+        "policies": [{ "name": "p", "pattern": ".*", "definition": { "max-length": 7 } }],
+    });
+    rig.write("old.json", definitions.to_string());
+    let summary = rig.json("definitions import old.json");
+
+    let warning = summary["warnings"][0].as_str().unwrap();
+    assert!(warning.contains("differs in max-length;"), "{warning}");
+    let limits = json!([["q", "max_messages", 5], ["later", "max_messages", 7]]);
+    assert_settings(&rig, limits);
+    assert_eq!(rig.run("receive q --count 1 --timeout 1min"), "kept\n");
+
+    definitions["queues"][0]["type"] = "quorum".into();
+    rig.write("old.json", definitions.to_string());
+    rig.assert_refused("definitions import old.json", "another declaration");
+}
