@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::NONE;
+use crate::indexed::Preferred;
 use crate::input::{Deliver, DeliveryKey, Effect};
 use crate::lanes::{Guests, Verdict};
 use crate::list::Place;
@@ -123,10 +124,10 @@ impl<'a, 't> Dispatcher<'a, 't> {
     /// Offers a consumer its next entry, from the highest priority that has one.
     #[inline(always)]
     fn offer(&mut self, index: u32) -> Offer {
-        if let Some((level, place)) = self.cx.entries.preferred_entry()
+        if let Some(preferred) = self.cx.entries.preferred_entry()
             && !self.cx.entries.has_exclusions()
         {
-            return self.offer_preferred(index, level, place);
+            return self.offer_preferred(index, preferred);
         }
 
         let mut remaining_levels = self.cx.entries.base.level_bits();
@@ -154,11 +155,14 @@ impl<'a, 't> Dispatcher<'a, 't> {
         Offer::Nothing
     }
 
-    /// Offers the entry that a quorum queue prefers. This function is cold so that the hot loop
+    /// Offers the entry that the queue prefers. This function is cold so that the hot loop
     /// inlines [`Dispatcher::offer_entry`] only once.
     #[cold]
-    fn offer_preferred(&mut self, index: u32, level: u8, place: Place) -> Offer {
-        self.offer_entry(index, level, place)
+    fn offer_preferred(&mut self, index: u32, preferred: Preferred) -> Offer {
+        match preferred {
+            Preferred::Resident { level, place } => self.offer_entry(index, level, place),
+            Preferred::Loading => Offer::Nothing,
+        }
     }
 
     /// Offers a [guest](Guests) if it is a guest's turn, and otherwise the entry at `first`.

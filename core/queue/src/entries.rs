@@ -8,6 +8,8 @@ mod settings;
 mod top_priority;
 mod transitions;
 
+pub(crate) use top_priority::HIGHEST_LEVEL;
+
 use crate::counts::PackedCounts;
 use crate::discard::Discards;
 use crate::entry::State;
@@ -16,6 +18,7 @@ use crate::history::{Histories, History, NONE};
 use crate::input::{DeliveryKey, Turn};
 use crate::limits::{Capacity, Usage};
 use crate::list::{List, Place};
+use crate::paging::SequenceSet;
 use crate::rejected::RejectedEntries;
 use crate::retention::Retention;
 use crate::returns::ReturnOrder;
@@ -87,8 +90,8 @@ struct Rare {
     /// Origins of the live entries that arrived over a lane.
     origins: Runs<Bytes>,
     return_order: ReturnOrder,
-    /// No ready entry in memory with the top priority is older than this. `None` if there is none.
-    top_priority_floor: Option<Sequence>,
+    /// The ready entries whose priority is above the highest level.
+    top_priority: SequenceSet,
     rejected: RejectedEntries,
     /// The reserved copies that have been neither released nor abandoned.
     undecided_copies: Usage,
@@ -102,7 +105,7 @@ impl Empty for Rare {
         discards: Discards::NONE,
         origins: Runs::new(),
         return_order: ReturnOrder::EMPTY,
-        top_priority_floor: None,
+        top_priority: SequenceSet::EMPTY,
         rejected: RejectedEntries::EMPTY,
         retention: Retention::EMPTY,
         undecided_copies: Usage {
@@ -114,7 +117,7 @@ impl Empty for Rare {
 
 impl Rare {
     /// Returns whether the allocation can be freed. In an empty queue, `return_order` and
-    /// `top_priority_floor` name only entries that are gone, and so do not count.
+    /// `top_priority` name only entries that are gone, and so do not count.
     fn is_unused(&self, is_queue_empty: bool) -> bool {
         let Rare {
             held,
@@ -122,7 +125,7 @@ impl Rare {
             discards,
             origins,
             return_order,
-            top_priority_floor,
+            top_priority,
             rejected,
             undecided_copies,
             retention,
@@ -135,7 +138,7 @@ impl Rare {
             && origins.is_empty()
             && rejected.is_empty()
             && (is_queue_empty || return_order.is_empty())
-            && (is_queue_empty || top_priority_floor.is_none())
+            && (is_queue_empty || top_priority.first_from(0).is_none())
     }
 }
 

@@ -7,10 +7,12 @@ mod loading;
 mod ready;
 mod scheduling;
 
+pub(crate) use ready::Preferred;
+
 use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::PackedCounts;
 use crate::discard::DiscardReason;
-use crate::entries::{Change, Entries, Setting};
+use crate::entries::{Change, Entries, HIGHEST_LEVEL, Setting};
 use crate::entry::{Event, State};
 use crate::exclusions::Exclusions;
 use crate::footprint::Lazy;
@@ -259,10 +261,13 @@ impl IndexedEntries {
             turn.batch.require_flush();
         }
 
-        if change.from == State::Available
-            && let Some(matcher) = self.matching.matcher_mut()
-        {
-            matcher.on_unready(level, sequence, flags);
+        if change.from == State::Available {
+            if level == HIGHEST_LEVEL {
+                self.base.untrack_top_priority(sequence);
+            }
+            if let Some(matcher) = self.matching.matcher_mut() {
+                matcher.on_unready(level, sequence, flags);
+            }
         }
 
         match change.to {

@@ -13,10 +13,10 @@ mod pages;
 mod sequences;
 
 pub(crate) use pages::Pages;
-pub(crate) use sequences::{Bitmap, SPAN};
+pub(crate) use sequences::{Bitmap, SPAN, SequenceSet};
 
 use crate::consumers::Consumers;
-use crate::entries::Entries;
+use crate::entries::{Entries, HIGHEST_LEVEL};
 use crate::entry::State;
 use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
@@ -24,11 +24,11 @@ use crate::matching::Matching;
 use crate::timers::Timers;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use core::ops::Range;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::{LoadEntries, RecoveredPage, Summary, Ticket};
 use page_out::Sweep;
 use pages::Page;
-use sequences::SequenceSet;
 
 /// How much of a queue stays in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +102,9 @@ pub(crate) struct Pager {
     needed: Lazy<SortedSet<Sequence>>,
     overdue: Lazy<SortedSet<OverduePage>>,
     loading: Option<LoadEntries>,
+    /// The part of the highest level that recovery has left in the store, and that has not been
+    /// loaded since. Any of its entries may have the top priority.
+    unread: Range<Sequence>,
     /// Entries that stay in memory, by the token of the operation that uses them.
     pins: Lazy<SortedMap<u64, SequenceSet>>,
     sweep: Option<Box<Sweep>>,
@@ -124,6 +127,7 @@ impl Empty for Pager {
         needed: Lazy::NEW,
         overdue: Lazy::NEW,
         loading: None,
+        unread: 0..0,
         pins: Lazy::NEW,
         sweep: None,
         unpageable: 0,
@@ -178,6 +182,13 @@ impl Pager {
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
         self.paged.contains(sequence)
+    }
+
+    /// Returns the first position of the highest level that may be a ready entry of unknown priority.
+    pub(crate) fn first_unread(&self, entries: &Entries) -> Option<Sequence> {
+        let list = entries.reader().list(HIGHEST_LEVEL)?;
+        let barrier = list.pages.barrier_from(self.unread.start)?;
+        self.unread.contains(&barrier).then_some(barrier)
     }
 
     pub(crate) fn pin(&mut self, token: u64, sequence: Sequence) {
@@ -328,6 +339,9 @@ impl Paging<'_> {
             }
             summary.delayed = summary.delayed.min(summary.count);
             self.entries.recover_summary(&summary);
+            if summary.level == HIGHEST_LEVEL {
+                self.pager.unread.end = self.pager.unread.end.max(summary.last + 1);
+            }
 
             self.absorb_overlapping(&mut summary);
             self.absorb_preceding(&mut summary, joined);

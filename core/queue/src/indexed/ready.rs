@@ -2,6 +2,7 @@
 
 use super::IndexedEntries;
 use crate::consumers::ConsumerId;
+use crate::entries::HIGHEST_LEVEL;
 use crate::entry::{Event, State};
 use crate::input::{Effect, Turn};
 use crate::list::{List, Place};
@@ -15,23 +16,71 @@ const HIGH_LEVEL: u8 = 9;
 /// A quorum queue gives one turn in this many to a normal priority, as in RabbitMQ.
 const PRIORITY_CYCLE: u64 = 3;
 
+/// An entry that is delivered out of the levels' order.
+pub(crate) enum Preferred {
+    Resident {
+        level: u8,
+        place: Place,
+    },
+    /// There may be such an entry in a page, which has been requested.
+    Loading,
+}
+
 impl IndexedEntries {
-    /// Returns the level and place of the entry that is delivered out of the levels' order.
+    /// Returns the entry that is delivered out of the levels' order.
     ///
     /// In a quorum queue, returned entries come first, and then a normal priority gets every third
     /// delivery. In a queue with more priorities than levels, the top priority comes first.
     #[inline]
-    pub(crate) fn preferred_entry(&mut self) -> Option<(u8, Place)> {
+    pub(crate) fn preferred_entry(&mut self) -> Option<Preferred> {
+        if self.base.policy().queue_type != Some(QueueType::Quorum) {
+            return self.top_priority_entry();
+        }
+
+        let returned = self.base.first_returned();
+        let (level, place) = returned.or_else(|| self.due_normal_priority())?;
+        Some(Preferred::Resident { level, place })
+    }
+
+    /// Returns the oldest ready entry with the top priority, if the queue has more priorities than
+    /// levels.
+    #[inline]
+    pub(crate) fn top_priority_entry(&mut self) -> Option<Preferred> {
         let policy = self.base.policy();
-        if policy.queue_type == Some(QueueType::Quorum) {
-            self.base
-                .first_returned()
-                .or_else(|| self.due_normal_priority())
-        } else if policy.max_priority > u32::from(HIGH_LEVEL) {
-            self.base.first_of_top_priority()
+        if policy.max_priority > u32::from(HIGHEST_LEVEL)
+            && policy.queue_type != Some(QueueType::Quorum)
+        {
+            self.find_top_priority()
         } else {
             None
         }
+    }
+
+    #[inline(never)]
+    fn find_top_priority(&mut self) -> Option<Preferred> {
+        let level = HIGHEST_LEVEL;
+        let unread = self.pager.first_unread(&self.base);
+
+        while let Some(first) = self.base.first_of_top_priority()
+            && unread.is_none_or(|unread| first < unread)
+        {
+            if let Some(list) = self.base.reader().list(level) {
+                if let Some(place) = list.ready_at(first) {
+                    return Some(Preferred::Resident { level, place });
+                }
+                if self.pager.contains(first) && list.pages.may_be_ready(first) {
+                    self.pager.want(level, first);
+                    return Some(Preferred::Loading);
+                }
+            }
+
+            // A damaged store has lost the entry.
+            self.base.untrack_top_priority(first);
+        }
+
+        let unread = unread?;
+        self.pager.want(level, unread);
+        Some(Preferred::Loading)
     }
 
     /// Returns the oldest entry of normal priority, if this delivery is that priority's turn and
@@ -156,8 +205,10 @@ impl IndexedEntries {
         if !self.base.has_rabbitmq_semantics() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }
-        if let Some(preferred) = self.preferred_entry() {
-            return Some(preferred);
+        match self.preferred_entry() {
+            Some(Preferred::Resident { level, place }) => return Some((level, place)),
+            Some(Preferred::Loading) => return None,
+            None => {}
         }
 
         for level in (0..10u8).rev() {

@@ -2,7 +2,7 @@
 //! again.
 
 use crate::footprint::Lazy;
-use crate::indexed::IndexedEntries;
+use crate::indexed::{IndexedEntries, Preferred};
 use crate::input::{Effect, Turn};
 use crate::list::{List, Place, Seen};
 use crate::matching::{Contents, Merge};
@@ -60,6 +60,8 @@ impl Returns {
 #[derive(Clone, Debug, Default)]
 pub struct LaneCursor {
     levels: Vec<LevelCursor>,
+    /// The entry that was found last, if it overtakes others of its level.
+    out_of_order: Option<Sequence>,
     /// The peer's searches by selector were restarted for this cursor.
     pub(crate) has_restarted_searches: bool,
 }
@@ -102,6 +104,10 @@ impl LaneCursor {
 
     /// Moves past the entry that was found last.
     pub(super) fn advance(&mut self, level: u8, sequence: Sequence) {
+        if self.out_of_order.take() == Some(sequence) {
+            return;
+        }
+
         let cursor = self.level(level);
         if !cursor.revisit.remove(&sequence) {
             cursor.from = sequence + 1;
@@ -190,6 +196,20 @@ impl LaneCursor {
         budget: &mut u32,
         eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Result<(u8, Place), Backlog> {
+        match entries.top_priority_entry() {
+            Some(Preferred::Resident { level, place }) => {
+                let Slot { sequence, packed } = *entries.slot(level, place);
+                let origin = entries.base.origin_of(sequence);
+                if eligible(sequence, packed.length(), origin.as_ref()) {
+                    self.out_of_order = Some(sequence);
+                    return Ok((level, place));
+                }
+            }
+            Some(Preferred::Loading) => return Err(Backlog::Ready),
+            None => {}
+        }
+        self.out_of_order = None;
+
         for level in (0..10).rev() {
             let reader = entries.base.reader();
             let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else {

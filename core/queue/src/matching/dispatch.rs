@@ -10,6 +10,7 @@ use crate::consumers::{ConsumerId, Consumers};
 use crate::dispatch::{Dispatcher, Offer};
 use crate::entries::Entries;
 use crate::entry::State;
+use crate::indexed::Preferred;
 use crate::input::Effect;
 use crate::lanes::{Guests, Verdict};
 use crate::slot::Slot;
@@ -389,7 +390,17 @@ impl Dispatcher<'_, '_> {
                 return self.deliver_interleaved(found, taker, contents);
             }
             Ok(Some(found)) => {
-                let found = self.preferred_entry(search).unwrap_or(found);
+                let found = match self.preferred_entry(search) {
+                    None => found,
+                    Some(Preferred::Resident { level, place }) => Found {
+                        position: Position::new(level, self.cx.entries.slot(level, place).sequence),
+                        membership: None,
+                    },
+                    Some(Preferred::Loading) => {
+                        self.cx.entries.matching_mut().active().members.stall(index);
+                        return Served::Passed;
+                    }
+                };
                 return self.deliver_found(found, taker);
             }
             Ok(None) => matcher.members.sleep(index),
@@ -413,13 +424,18 @@ impl Dispatcher<'_, '_> {
         Served::Passed
     }
 
-    /// Returns the entry that a quorum queue delivers out of order. Returns `None` if a refusal, a
-    /// group, a gate or the search's selector might keep that entry from the consumer.
-    fn preferred_entry(&mut self, search: SearchId) -> Option<Found> {
+    /// Returns the entry that the queue delivers out of order. Returns `None` if a refusal, a group,
+    /// a gate or the search's selector might keep that entry from the consumer.
+    fn preferred_entry(&mut self, search: SearchId) -> Option<Preferred> {
         let entries = &mut *self.cx.entries;
-        let (level, place) = entries.preferred_entry()?;
-        let Slot { sequence, packed } = *entries.slot(level, place);
-        if entries.has_exclusions() || packed.head().flags.has(HeadFlags::GROUPED) {
+        let preferred = entries.preferred_entry()?;
+        if let Preferred::Resident { level, place } = preferred {
+            let flags = entries.slot(level, place).packed.head().flags;
+            if flags.has(HeadFlags::GROUPED) {
+                return None;
+            }
+        }
+        if entries.has_exclusions() {
             return None;
         }
 
@@ -427,10 +443,7 @@ impl Dispatcher<'_, '_> {
         if matcher.gate.is_some() || matcher.searches.get_mut(search).selector.is_some() {
             return None;
         }
-        Some(Found {
-            position: Position::new(level, sequence),
-            membership: None,
-        })
+        Some(preferred)
     }
 
     /// Delivers a matching [guest](Guests) if it is a guest's turn, and otherwise `first`.

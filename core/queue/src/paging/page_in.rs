@@ -2,7 +2,7 @@
 //! page.
 
 use super::{Pager, Paging, Window};
-use crate::entries::Entries;
+use crate::entries::{Entries, HIGHEST_LEVEL};
 use crate::entry::State;
 use crate::input::Turn;
 use crate::relocate::Target;
@@ -96,14 +96,21 @@ impl Paging<'_> {
         let LoadedEntries { load, entries } = loaded;
         self.pager.loading.take_if(|loading| *loading == load)?;
 
-        let mut page = self.take_page(load.level, load.last);
         // An answer with fewer entries than requested has covered the whole page.
         let end = match entries.last() {
             Some(last) if entries.len() >= load.count as usize => last.key.sequence,
             _ => load.last,
         };
 
+        if load.level == HIGHEST_LEVEL
+            && let Some(unread) = self.pager.first_unread(self.entries)
+            && (load.first..=end).contains(&unread)
+        {
+            self.pager.unread.start = end + 1;
+        }
+
         // The store may also return entries that are resident or gone. Those are skipped.
+        let mut page = self.take_page(load.level, load.last);
         for entry in entries {
             if page.summary.count > 0 && self.pager.paged.remove(entry.key.sequence) {
                 self.restore(entry, &mut page.summary, turn);

@@ -45,19 +45,19 @@ impl Bitmap {
 /// A set of sequence numbers. It is one short range while it can be, which needs no heap memory,
 /// and bitmaps otherwise.
 #[derive(Debug, Default)]
-pub(super) struct SequenceSet {
+pub(crate) struct SequenceSet {
     range: Range<Sequence>,
     /// Non-empty bitmaps by sequence number divided by [`SPAN`].
     bitmaps: Lazy<SortedMap<u64, Bitmap>>,
 }
 
 impl SequenceSet {
-    pub(super) const EMPTY: SequenceSet = SequenceSet {
+    pub(crate) const EMPTY: SequenceSet = SequenceSet {
         range: 0..0,
         bitmaps: Lazy::NEW,
     };
 
-    pub(super) fn insert(&mut self, new: Range<Sequence>) {
+    pub(crate) fn insert(&mut self, new: Range<Sequence>) {
         let old = if self.range.is_empty() {
             new.start..new.start
         } else {
@@ -92,7 +92,7 @@ impl SequenceSet {
     }
 
     /// Returns whether the number was in the set.
-    pub(super) fn remove(&mut self, sequence: Sequence) -> bool {
+    pub(crate) fn remove(&mut self, sequence: Sequence) -> bool {
         if self.range.start == sequence && !self.range.is_empty() {
             self.range.start += 1;
             return true;
@@ -114,7 +114,7 @@ impl SequenceSet {
         true
     }
 
-    pub(super) fn contains(&self, sequence: Sequence) -> bool {
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
         self.range.contains(&sequence)
             || self
                 .bitmaps
@@ -122,7 +122,7 @@ impl SequenceSet {
                 .is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
     }
 
-    pub(super) fn first_from(&self, from: Sequence) -> Option<Sequence> {
+    pub(crate) fn first_from(&self, from: Sequence) -> Option<Sequence> {
         if !self.range.is_empty() {
             return (from < self.range.end).then(|| from.max(self.range.start));
         }
@@ -133,7 +133,7 @@ impl SequenceSet {
         })
     }
 
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         let bits = self
             .bitmaps
             .values()

@@ -88,3 +88,44 @@ fn the_top_priority_overtakes_after_a_commit_and_after_a_requeue() {
         },
     );
 }
+
+/// Returns the bodies `PREFIX0 PREFIX1 …`.
+fn numbered(prefix: &str, count: usize) -> String {
+    Vec::from_iter((0..count).map(|number| format!("{prefix}{number}"))).join(" ")
+}
+
+#[test]
+fn the_top_priority_overtakes_from_within_a_paged_backlog() {
+    let [early, first, middle, second, late] =
+        ["a", "b", "c", "d", "e"].map(|prefix| numbered(prefix, 50));
+    let batches = [
+        (&early, 9),
+        (&first, 10),
+        (&middle, 9),
+        (&second, 10),
+        (&late, 9),
+    ];
+    let expected = format!("{first} {second} {early} {middle} {late}");
+
+    for arguments in ["", "x-single-active-consumer=true"] {
+        for restarts in [false, true] {
+            paged(
+                |_| {},
+                |world| {
+                    let mut client = Rabbit::connect(world);
+                    client.expect(world, &format!("queue q x-max-priority=10 {arguments}"), "");
+                    for (bodies, priority) in batches {
+                        client.expect(world, &format!("send - q {bodies} priority={priority}"), "");
+                    }
+
+                    world.pass(1_000);
+                    if restarts {
+                        world.restart();
+                    }
+                    assert!(world.resident_entries() < 50);
+                    Rabbit::connect(world).drain(world, "q", &expected);
+                },
+            );
+        }
+    }
+}
