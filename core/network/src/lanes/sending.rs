@@ -389,6 +389,12 @@ impl QueueLanes {
             Some(Backlog::Empty) | None => pairing.backlog = delayed(env, pairing),
         }
 
+        let unsent = match backlog {
+            Some(Backlog::Ready | Backlog::Searching) => share - sent,
+            Some(Backlog::Empty) | None => 0,
+        };
+        pairing.turns.defer(env, sent, unsent);
+
         // Come back when a message that was passed over may go.
         if let Some(delay_ms) = pairing.selection.shortest_delay_ms()
             && let Some(idle_ms) = idle_ms

@@ -14,6 +14,8 @@ use packhorse_queue::{Contenders, LocalTurns};
 
 /// How long messages wait for the lane to a node whose consumers have a higher priority.
 const PRIORITY_WAIT_MS: u64 = 250;
+/// How long a node keeps its turns while its lane sends nothing.
+const DEFERRAL_MS: u64 = 250;
 /// With a longer redistribution delay, an operator wants messages to stay on their node.
 const MAX_DELAY_MS: u64 = 100;
 /// The virtual time that a turn takes on a node with one consumer.
@@ -41,6 +43,29 @@ pub(super) struct PeerTurns {
     /// The messages that are the peer's in this visit, if it takes turns. They exceed the lane's
     /// credit while they wait for more.
     pub(super) share: Option<u64>,
+    /// The part of its share that the lane has credit for, but must first load or fit into a batch.
+    /// Otherwise the local consumers would get these messages.
+    deferred: u64,
+    /// Since when messages have been deferred, without any leaving.
+    deferred_since_ms: Option<u64>,
+}
+
+impl PeerTurns {
+    /// Keeps `unsent` messages for the peer until the next visit, unless its lane has stalled.
+    pub(super) fn defer(&mut self, env: &mut Env<'_>, sent: u64, unsent: u64) {
+        if sent > 0 {
+            self.deferred_since_ms = None;
+        }
+        if unsent == 0 || self.share.is_none() {
+            return;
+        }
+
+        let until_ms = *self.deferred_since_ms.get_or_insert(env.now_ms()) + DEFERRAL_MS;
+        if env.now_ms() < until_ms {
+            self.deferred = unsent;
+            env.revisit_at(until_ms);
+        }
+    }
 }
 
 /// A node whose consumers want messages.
@@ -61,7 +86,7 @@ struct Taker {
 pub(super) enum LocalShare {
     /// The consumers take no turns.
     Unlimited,
-    /// They get all that the lanes leave, and this many messages that are still arriving.
+    /// They get all that the lanes neither send nor defer, and this many that are still arriving.
     Rest { arriving: u64 },
     /// They get only this many, because the other messages wait for a higher priority.
     Only(u64),
@@ -212,16 +237,18 @@ impl QueueLanes {
             Some(queue) if can_take_turns => LocalTurns::contenders(queue),
             _ => Contenders::default(),
         };
-        for pairing in &mut self.pairings {
-            pairing.turns.share = None;
-            pairing.report_contenders(env, local);
-        }
-
         let mut takers = if can_take_turns {
             self.remote_takers(env)
         } else {
             Vec::new()
         };
+
+        for pairing in &mut self.pairings {
+            pairing.turns.share = None;
+            pairing.turns.deferred = 0;
+            pairing.report_contenders(env, local);
+        }
+
         // Without local consumers, sharing by credit does as well among equal priorities.
         let have_equal_priority = takers
             .windows(2)
@@ -248,7 +275,14 @@ impl QueueLanes {
             takers.insert(0, taker);
         }
 
-        let is_waiting = self.divide_among(env, &mut takers, ready - kept);
+        // So do the other nodes.
+        let mut undivided = ready - kept;
+        for taker in &mut takers {
+            taker.share = taker.share.min(taker.capacity).min(undivided);
+            undivided -= taker.share;
+        }
+
+        let is_waiting = self.divide_among(env, &mut takers, undivided);
         let mut local_share = 0;
         for taker in takers {
             if let Some(at) = taker.pairing {
@@ -304,7 +338,7 @@ impl QueueLanes {
                     capacity: self.credit_to(pairing),
                     expects_credit: lane.is_none_or(|lane| lane.shortage().is_none()),
                     time: pairing.turns.time,
-                    share: 0,
+                    share: pairing.turns.deferred,
                 });
             }
         }
@@ -317,7 +351,10 @@ impl QueueLanes {
         let allowance = match share {
             _ if self.activity.demand.consumers == 0 => None,
             LocalShare::Unlimited => None,
-            LocalShare::Rest { arriving } => Some(queue.ready() + arriving),
+            LocalShare::Rest { arriving } => {
+                let deferred = self.pairings.iter().map(|pairing| pairing.turns.deferred);
+                Some(queue.ready().saturating_sub(deferred.sum()) + arriving)
+            }
             LocalShare::Only(count) => Some(count),
         };
         let before = LocalTurns::allowance(queue);

@@ -2,18 +2,6 @@
 
 use super::{A, B, C, Client, clusters, isolate, run};
 use crate::world::Mesh;
-use packhorse_broker::Window;
-
-/// Runs a test in clusters that keep a whole burst in memory. Paged messages take no turns.
-fn clusters_without_paging(test: impl Fn(&mut Mesh)) {
-    clusters(|mesh| {
-        for node in [A, B, C] {
-            mesh.options[node].window = Some(Window::new(1_000, 16));
-            mesh.configure(node);
-        }
-        test(mesh);
-    });
-}
 
 /// Starts a consumer of `q`. `options` begin with its prefetch count.
 fn worker(mesh: &mut Mesh, node: usize, options: &str) -> Client {
@@ -42,7 +30,7 @@ fn counts<const N: usize>(mesh: &mut Mesh, workers: &mut [Client; N]) -> [usize;
 
 #[test]
 fn workers_with_a_large_prefetch_share_a_burst_and_a_trickle() {
-    clusters_without_paging(|mesh| {
+    clusters(|mesh| {
         let mut workers = [A, B, C].map(|node| worker(mesh, node, "250"));
         send_burst(mesh, C, 60);
         assert_eq!(counts(mesh, &mut workers), [20, 20, 20]);
@@ -58,7 +46,7 @@ fn workers_with_a_large_prefetch_share_a_burst_and_a_trickle() {
 
 #[test]
 fn a_node_gets_a_turn_for_each_worker_that_has_credit() {
-    clusters_without_paging(|mesh| {
+    clusters(|mesh| {
         let mut workers = [(A, "250"), (B, "250"), (B, "250"), (C, "3")]
             .map(|(node, prefetch)| worker(mesh, node, prefetch));
         send_burst(mesh, A, 63);
@@ -73,7 +61,7 @@ fn a_node_gets_a_turn_for_each_worker_that_has_credit() {
 #[test]
 fn a_higher_priority_on_any_node_gets_all_for_which_it_has_credit() {
     for producer in [A, B, C] {
-        clusters_without_paging(|mesh| {
+        clusters(|mesh| {
             let mut workers = [worker(mesh, A, "250"), worker(mesh, B, "30 x-priority=5")];
             send_burst(mesh, producer, 25);
             assert_eq!(counts(mesh, &mut workers), [0, 25]);
@@ -98,5 +86,19 @@ fn the_local_worker_goes_on_when_the_preferred_one_leaves_or_is_cut_off() {
         worker(mesh, C, "250 x-priority=5");
         isolate(mesh, C);
         local.expect(mesh, "send - q b", "b");
+    });
+}
+
+#[test]
+fn the_top_priority_overtakes_for_a_worker_on_another_node() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-max-priority=10", "");
+        let backlog = format!("send - q {}priority=9", "job ".repeat(100));
+        for commands in [&backlog, "send - q urgent priority=10", &backlog] {
+            run(mesh, A, commands, "");
+        }
+
+        let mut worker = Client::connect(mesh, B);
+        worker.expect(mesh, "qos 2; consume q", "urgent job");
     });
 }
