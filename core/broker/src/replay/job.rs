@@ -35,6 +35,8 @@ const MAX_PAUSE_MS: u64 = 250;
 const READ_AHEAD_MS: u64 = 50;
 /// Maximum bytes of a file's copy that wait for the disk.
 const UNWRITTEN_BYTES: u64 = 4 << 20;
+/// The end of the note that a restore stores for each node that it has skipped.
+const UNANSWERED: &str = "did not answer; repeat the restore when it is back";
 
 /// What a job waits for. A number is the index of a list or a cursor in its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -373,10 +375,8 @@ impl Job {
         }
 
         self.on_lists(from, Vec::new());
-        self.record.notes.push(format!(
-            "node {} did not answer; repeat the restore when it is back",
-            node_name(cx, from)
-        ));
+        let note = format!("node {} {UNANSWERED}", node_name(cx, from));
+        self.record.notes.push(note);
     }
 
     fn on_counted(&mut self, index: usize, counts: Vec<Count>, next: Option<Sequence>) {
@@ -578,12 +578,21 @@ impl Job {
         self.awaiting = Awaiting::Timer;
     }
 
-    fn end(&mut self, end: JobEnd) {
+    fn end(&mut self, mut end: JobEnd) {
         let lost = self.record.total.saturating_sub(self.record.messages);
         if end == JobEnd::Done && self.record.target.is_some() && lost > 0 {
             let note =
                 format!("{lost} messages were damaged, or no longer retained when their turn came");
             self.record.notes.push(note);
+        }
+
+        // A restore that has skipped a node may have left messages there.
+        let notes = &mut self.record.notes;
+        if end == JobEnd::Done
+            && self.record.target.is_some()
+            && let Some(at) = notes.iter().position(|note| note.ends_with(UNANSWERED))
+        {
+            end = JobEnd::Failed(notes.remove(at));
         }
 
         self.record.end = Some(end);

@@ -441,7 +441,7 @@ fn a_repeated_restore_takes_prefetched_messages_from_a_node_that_was_down() {
         let restore = delete_after_prefetch(mesh, "", 4);
         isolate(mesh, B);
         let report = begin(mesh, A, restore.clone());
-        assert_eq!((report.state, report.messages), (ReplayState::Done, 0));
+        assert_eq!((report.state, report.messages), (ReplayState::Failed, 0));
         assert!(report.detail.unwrap().contains("node b did not answer"));
 
         heal(mesh);
