@@ -54,6 +54,11 @@ impl Layers<'_> {
         }
         self.own.apply(&mut policy);
 
+        // Only address rules and stored policies have templates, and most queues have neither.
+        if self.rules.is_empty() && self.policies.is_empty() {
+            return policy;
+        }
+
         let mut contributed = PolicyPatch::default();
         for found in self.contributions() {
             contributed

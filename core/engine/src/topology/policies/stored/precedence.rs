@@ -82,7 +82,7 @@ impl Selection {
         ruled: impl Fn(&str) -> Option<&'r str>,
     ) -> Vec<Contribution<'_>> {
         let mut all = Vec::new();
-        if self.policies().next().is_none() {
+        if self.is_empty() {
             return all;
         }
 

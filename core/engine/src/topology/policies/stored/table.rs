@@ -38,6 +38,10 @@ impl Selection {
         }
     }
 
+    pub(in crate::topology) fn is_empty(&self) -> bool {
+        self.ordinary.is_none() && self.operator.is_none()
+    }
+
     pub(super) fn subject(&self) -> Subject {
         self.subject
     }
