@@ -15,7 +15,7 @@ use packhorse_broker::{
 use packhorse_model::ShardId;
 use packhorse_store::{Batch, Store};
 
-fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
+pub(crate) fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
     let mut all = Discards::default();
     for shard in 0..usize::from(world.kind.shards) {
         let Reply::Shard(report) = world.ask_at(shard, Command::Status) else {

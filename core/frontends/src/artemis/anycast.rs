@@ -10,7 +10,6 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::NewAnycastQueue;
 use packhorse_model::QueueName;
 use packhorse_session::links::{Broker, is_wildcard_queue};
-use packhorse_session::session::clip;
 
 pub(super) fn has_wildcards(address: &str) -> bool {
     address
@@ -32,7 +31,7 @@ pub(super) fn lacks_own_queue(broker: &Broker<'_>, address: &str) -> bool {
 
 pub(super) fn create_queue(
     broker: &mut Broker<'_>,
-    shared: &mut Shared,
+    shared: &Shared,
     replies: &Replies,
     new: &Declaration,
 ) -> Result<Reply, Stop> {
@@ -50,7 +49,7 @@ pub(super) fn create_queue(
     }
 
     let user = shared.session.peer.user.clone();
-    if !needs_rule(broker, shared, new) {
+    if !needs_rule(broker, new) {
         broker.create_destination(replies.receipt(), &user, &format!("queue://{}", new.name))?;
         return Ok(Reply::After(1));
     }
@@ -68,24 +67,9 @@ pub(super) fn create_queue(
     Ok(Reply::After(1))
 }
 
-fn needs_rule(broker: &mut Broker<'_>, shared: &mut Shared, new: &Declaration) -> bool {
+fn needs_rule(broker: &Broker<'_>, new: &Declaration) -> bool {
     if new.filter != Filter::default() || is_wildcard_queue(&new.address) {
         return true;
     }
-    if new.name == new.address {
-        return lacks_own_queue(broker, &new.address);
-    }
-    if !new.is_auto_created || broker.may_own(&shared.session.peer.user, &new.address) {
-        return true;
-    }
-
-    // A JMS application that always writes `ADDRESS::QUEUE` needs no right on the address.
-    let text = format!(
-        "queue \"{}\" gets no messages that are sent to \"{}\", because its creator lacks the rights \
-         create and receive there",
-        clip(&new.name),
-        clip(&new.address)
-    );
-    shared.warn(broker, &Error::new(ErrorKind::Unauthorized, text));
-    false
+    new.name != new.address || lacks_own_queue(broker, &new.address)
 }

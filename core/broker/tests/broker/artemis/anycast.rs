@@ -2,10 +2,11 @@
 
 use super::client::*;
 use crate::any_node::xa::clusters;
+use crate::discards::discards;
 use crate::permissions::{run_as, users};
 use crate::world::{World, each, each_with, number};
 use packhorse_artemis::property;
-use packhorse_broker::{Command, ForwardingRule, Reply, RoutingCommand, TopicCommand};
+use packhorse_broker::{Command, DiscardReason, ForwardingRule, Reply, RoutingCommand, TopicCommand};
 
 const JOBS: QueueSpec<'_> = on("job", "jobs");
 
@@ -129,6 +130,7 @@ fn filters_choose_the_queue_and_an_unmatched_message_is_reported() {
         }
         assert_eq!([peek(world, "job"), peek(world, "jobs")], ["1", "2 4"]);
         assert!(world.logged("no queue's filter matches"));
+        assert_eq!(discards(world), [(DiscardReason::Unrouted, 1)]);
     });
 }
 
@@ -302,6 +304,25 @@ fn a_queue_on_an_address_needs_the_right_to_receive_from_that() {
             .create_queue(world, QueueSpec::anycast("orders.*"))
             .fails(DENIED, "orders.*");
     });
+}
+
+#[test]
+fn an_auto_created_queue_is_refused_without_the_rights_on_its_address() {
+    let spec = QueueSpec {
+        auto_created: true,
+        ..on("job", "mine")
+    };
+
+    for rights in ["mine=all", "mine=all job=create", "mine=all job=receive"] {
+        each(|world| {
+            world.set_users(users(&[("app", rights)]));
+
+            Core::connect_as(world, "app")
+                .create_queue(world, spec)
+                .fails(DENIED, "job");
+            assert!(!world.exists("mine"));
+        });
+    }
 }
 
 #[test]

@@ -115,6 +115,8 @@ pub(crate) struct QueueSpec<'a> {
     pub(crate) routing: i8,
     pub(crate) durable: bool,
     pub(crate) temporary: bool,
+    /// The JMS client sets this for a queue that its application has only named.
+    pub(crate) auto_created: bool,
 }
 
 impl<'a> QueueSpec<'a> {
@@ -126,6 +128,7 @@ impl<'a> QueueSpec<'a> {
             routing: ANYCAST,
             durable: true,
             temporary: false,
+            auto_created: false,
         }
     }
 
@@ -370,7 +373,7 @@ impl Core {
             queue: spec.encode(&mut buffers),
             temporary: spec.temporary,
             responds: true,
-            auto_created: false,
+            auto_created: spec.auto_created,
             routing: spec.routing,
             max_consumers: -1,
             purges: false,
