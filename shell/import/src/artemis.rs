@@ -1,6 +1,7 @@
 //! Translates the `broker.xml` of ActiveMQ Artemis.
 
 mod addresses;
+mod divert_changes;
 mod diverts;
 mod layout;
 mod overlaps;

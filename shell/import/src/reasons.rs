@@ -54,12 +54,20 @@ const REASONS: &[(&str, &str)] = &[
         "limits.max_message_bytes is one limit for all listeners",
     ),
     (
-        "autodeleteaddresses autocreateaddresses",
-        "topics follow auto_create and auto_delete of their pattern",
+        "autodeleteaddresses",
+        "topics follow auto_delete of their pattern",
     ),
     (
         "subscriptionrecovery retroactive",
         "set retroactive_messages, which counts messages; consumers must ask for them",
+    ),
+    (
+        "sendtodlaonnoroute",
+        "a message that no queue accepts is discarded and counted as unrouted; to keep it, add a queue whose filter matches it",
+    ),
+    (
+        "defaultringsize",
+        "set max_messages with full = \"drop-oldest\", which dead-letters what it drops",
     ),
     ("schedulersupport", "delivery delays always work"),
     ("advisorysupport", "advisories are always on"),

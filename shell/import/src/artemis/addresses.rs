@@ -2,13 +2,13 @@
 
 use super::layout::Layout;
 use super::overlaps::has_wildcards;
-use super::settings::{LAST_VALUE_KEY, size_limit};
+use super::settings::{LAST_VALUE_KEY, has_limit, in_force, size_limit};
 use crate::output::{Output, flag, table, text};
 use crate::source::{Element, Item};
 use packhorse_artemis::{Filter, SubscriptionName};
 use packhorse_model::QueueName;
 use packhorse_selector::Selector;
-use toml::Table;
+use toml::{Table, Value};
 
 pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
     for address in core.all("addresses/address") {
@@ -24,6 +24,13 @@ pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>
         }
         if !address.all("multicast").is_empty() && !has_wildcards(&name.text) {
             out.destination("topic", &name, Table::new());
+        }
+
+        if layout.has_rival_queues(&name.text) {
+            name.omit("its anycast queues take turns in the order of their names, whether or not they have consumers");
+        }
+        if layout.queue_count(&name.text) > 1 && has_limit(&in_force(&name.text, out)) {
+            name.omit("its size limit applies to each of its queues, not to their sum");
         }
     }
 }
@@ -55,7 +62,7 @@ pub(super) fn selector(parent: Element<'_>) -> Result<Option<String>, Unusable> 
 }
 
 /// Translates the attributes of a `<queue>` into the settings of a queue or subscription.
-fn queue_settings(queue: Element<'_>, out: &Output<'_>) -> Table {
+fn queue_settings(queue: Element<'_>, address: &str, out: &Output<'_>) -> Table {
     for (setting, usual) in [
         ("durable", "true"),
         ("enabled", "true"),
@@ -66,31 +73,73 @@ fn queue_settings(queue: Element<'_>, out: &Output<'_>) -> Table {
     }
 
     let mut fields = Table::new();
-    let has_default_key = |rule: &Table| rule.get("last_value_key") == Some(&LAST_VALUE_KEY.into());
-    if queue.is("last-value", "true") {
-        fields.insert("last_value_key".into(), LAST_VALUE_KEY.into());
-    } else if queue.has("last-value") && out.rules.values().any(has_default_key) {
-        fields.insert("last_value_key".into(), "".into());
+    if let Some(key) = switched_last_value_key(queue, address, out) {
+        fields.insert("last_value_key".into(), key.into());
     }
     fields.extend(out.setting("#", "last_value_key", queue.get("last-value-key"), text));
     fields.extend(out.setting("#", "exclusive", queue.get("exclusive"), flag));
+    fields.extend(ring(queue, address, &fields, out));
+    fields
+}
 
-    let ring_size = queue.get("ring-size").filter(|item| item.text != "-1");
-    if let Some(limit) = out.setting("#", "max_messages", ring_size, size_limit) {
-        fields.extend([
-            limit,
-            ("full".into(), "drop-oldest".into()),
-            ("limit_ready_only".into(), true.into()),
-        ]);
+/// Translates the attribute `last-value`. It has no effect if the address names a key.
+fn switched_last_value_key(
+    queue: Element<'_>,
+    address: &str,
+    out: &Output<'_>,
+) -> Option<&'static str> {
+    if !queue.has("last-value") {
+        return None;
+    }
 
-        // At the byte limit of an address, Artemis blocks or rejects. The ring would drop instead.
-        if out
-            .rules
-            .values()
-            .any(|rule| rule.get("max_bytes").is_some_and(toml::Value::is_integer))
-        {
-            fields.insert("max_bytes".into(), "none".into());
-        }
+    let is_on = queue.is("last-value", "true");
+    let inherited = in_force(address, out);
+    match inherited.get("last_value_key").and_then(Value::as_str) {
+        None | Some("" | LAST_VALUE_KEY) if is_on => Some(LAST_VALUE_KEY),
+        Some(LAST_VALUE_KEY) => Some(""),
+        _ => None,
+    }
+}
+
+/// Translates `ring-size`, unless the limit of the address keeps the ring from ever overflowing.
+/// `own` has the queue's other settings.
+fn ring(queue: Element<'_>, address: &str, own: &Table, out: &Output<'_>) -> Table {
+    let item = queue.get("ring-size").filter(|item| item.text != "-1");
+    let Some((_, Value::Integer(size))) = out.setting("#", "max_messages", item, size_limit) else {
+        return Table::new();
+    };
+
+    let inherited = in_force(address, out);
+    let limit = |key| inherited.get(key).and_then(Value::as_integer);
+    if limit("max_messages").is_some_and(|limit| limit <= size) {
+        return Table::new();
+    }
+
+    let why =
+        "the messages that leave the ring go to the dead-letter queue instead of being discarded";
+    queue.omit_part("ring-size", why);
+
+    let key = own
+        .get("last_value_key")
+        .or(inherited.get("last_value_key"));
+    if key.is_some_and(|key| key.as_str() != Some("")) {
+        let why = "a message that replaces a last value pushes no other out of the ring";
+        queue.omit_part("ring-size", why);
+    }
+
+    let mut fields = table([
+        ("max_messages", size.into()),
+        ("full", "drop-oldest".into()),
+        ("limit_ready_only", true.into()),
+    ]);
+
+    // At the byte limit of an address, Artemis blocks or rejects. The ring would drop instead.
+    if limit("max_bytes").is_some() {
+        queue.omit_part(
+            "ring-size",
+            "the max-size-bytes of its address does not limit a ring",
+        );
+        fields.insert("max_bytes".into(), "none".into());
     }
     fields
 }
@@ -101,7 +150,7 @@ fn anycast_queue(queue: Element<'_>, address: &Item<'_>, layout: &Layout, out: &
     let Some(name) = queue.require("name") else {
         return;
     };
-    let mut fields = queue_settings(queue, out);
+    let mut fields = queue_settings(queue, &address.text, out);
     let is_wildcard = address
         .text
         .split('.')
@@ -153,10 +202,15 @@ fn subscription(queue: Element<'_>, address: &Item<'_>, out: &mut Output<'_>) {
     let Some(name) = queue.require("name") else {
         return;
     };
-    let mut fields = queue_settings(queue, out);
+    let mut fields = queue_settings(queue, &address.text, out);
     let Ok(selector) = selector(queue) else {
         return;
     };
+
+    if selector.is_some() && has_limit(&in_force(&address.text, out)) {
+        let why = "while this queue is full, the limit also stops the messages that its filter leaves out";
+        queue.omit_part("filter", why);
+    }
 
     let subscription = SubscriptionName::parse(&name.text, true);
     fields.extend(table([

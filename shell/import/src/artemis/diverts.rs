@@ -4,10 +4,12 @@
 //! the file does not define as either, so it stands for both.
 
 use super::addresses::selector;
+use super::divert_changes::{self, Divert};
 use super::layout::Layout;
 use crate::forwarding::{Rule, define};
 use crate::output::Output;
 use crate::source::{Element, Item};
+use std::collections::BTreeSet;
 
 const QUEUE: &str = "queue";
 const TOPIC: &str = "topic";
@@ -16,39 +18,28 @@ const TOPIC: &str = "topic";
 /// need particular names.
 pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
     let diverts = core.all("diverts/divert");
-    let mut redirected = Vec::new();
-    for divert in diverts.iter().filter(|one| one.is("exclusive", "true")) {
-        redirected.extend(divert.get("address").map(|item| item.text));
-    }
+    let typed_targets = typed_targets(&diverts);
 
+    let mut translated = Vec::new();
     for divert in diverts {
-        let Some(address) = translate_divert(divert, layout, out) else {
-            continue;
-        };
-
-        let own = usize::from(divert.is("exclusive", "true"));
-        if redirected.iter().filter(|other| **other == address).count() > own {
-            divert.omit_part(
-                "address",
-                "this divert also applies to the messages that another, exclusive one takes",
-            );
-        }
-        if is_letter_address(core, &address) {
-            divert.omit_part(
-                "address",
-                "rules do not apply to dead letters and expired messages",
-            );
-        }
+        translated.extend(translate_divert(divert, layout, &typed_targets, out));
     }
+    divert_changes::report(core, &translated, layout, out);
 }
 
-fn is_letter_address(core: Element<'_>, address: &str) -> bool {
-    let settings = core.all("address-settings/address-setting");
-    settings.iter().any(|setting| {
-        ["dead-letter-address", "expiry-address"]
-            .into_iter()
-            .any(|name| setting.get(name).is_some_and(|item| item.text == address))
-    })
+/// Returns the addresses to which a divert sends with a routing type. That need not be their own,
+/// and their diverts apply nevertheless.
+fn typed_targets(diverts: &[Element<'_>]) -> BTreeSet<String> {
+    let mut targets = BTreeSet::new();
+    for divert in diverts {
+        if divert.has("routing-type")
+            && !divert.is("routing-type", "STRIP")
+            && let Some(addresses) = divert.get("forwarding-address")
+        {
+            targets.extend(addresses.text.split(',').map(|name| name.trim().into()));
+        }
+    }
+    targets
 }
 
 /// Returns whether an address is a queue, a topic or both. `None` if the file does not say.
@@ -61,16 +52,25 @@ fn kinds_of(address: &str, layout: &Layout) -> Option<&'static [&'static str]> {
     })
 }
 
-/// Defines a rule for each kind of a divert's address. Returns that address, or `None` if a part of
-/// the divert is unusable.
-fn translate_divert(divert: Element<'_>, layout: &Layout, out: &mut Output<'_>) -> Option<String> {
+/// Defines a rule for each kind of a divert's address. Returns `None` if a part of the divert is
+/// unusable.
+fn translate_divert<'a>(
+    divert: Element<'a>,
+    layout: &Layout,
+    typed_targets: &BTreeSet<String>,
+    out: &mut Output<'_>,
+) -> Option<Divert<'a>> {
     let name = divert.require("name")?.text;
     let from = divert.require("address")?.text;
     let to = divert.require("forwarding-address")?;
     let selector = selector(divert).ok()?;
     let routing = divert.get("routing-type").map(|item| item.text);
 
-    for &kind in kinds_of(&from, layout).unwrap_or(&[QUEUE, TOPIC]) {
+    let kinds = match kinds_of(&from, layout) {
+        Some(kinds) if !typed_targets.contains(&from) => kinds,
+        _ => &[QUEUE, TOPIC],
+    };
+    for &kind in kinds {
         let target_kind = match routing.as_deref() {
             Some("ANYCAST") => Some(QUEUE),
             Some("MULTICAST") => Some(TOPIC),
@@ -95,7 +95,12 @@ fn translate_divert(divert: Element<'_>, layout: &Layout, out: &mut Output<'_>) 
         };
         define(divert, rule, out);
     }
-    Some(from)
+
+    Some(Divert {
+        element: divert,
+        from,
+        to: to.text.split(',').map(|name| name.trim().into()).collect(),
+    })
 }
 
 /// Returns the queues and topics for a list of addresses. `kind` is set if the divert states it.
@@ -107,6 +112,11 @@ fn targets(addresses: &Item<'_>, kind: Option<&str>, layout: &Layout) -> Vec<Str
         } else if address.contains("::") {
             addresses.omit("a rule cannot send to a single subscription, or to an undefined queue");
         } else if let Some(kind) = kind {
+            if !kinds_of(address, layout).is_some_and(|kinds| kinds.contains(&kind)) {
+                addresses.omit(format!(
+                    "the file does not define this address as a {kind}; the rule creates one, where Artemis would drop or refuse the messages"
+                ));
+            }
             targets.push(format!("{kind}://{address}"));
         } else {
             let kinds = kinds_of(address, layout).unwrap_or_else(|| {

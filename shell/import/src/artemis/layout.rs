@@ -10,6 +10,7 @@ pub(super) struct Address {
     pub(super) is_anycast: bool,
     pub(super) is_multicast: bool,
     anycast_queues: Vec<AnycastQueue>,
+    multicast_queue_count: usize,
 }
 
 struct AnycastQueue {
@@ -32,6 +33,7 @@ impl Layout {
             let address = addresses.entry(name.text).or_default();
             address.is_anycast |= element.has("anycast");
             address.is_multicast |= element.has("multicast");
+            address.multicast_queue_count += element.all("multicast/queue").len();
             for queue in element.all("anycast/queue") {
                 if let Some(name) = queue.get("name") {
                     address.anycast_queues.push(AnycastQueue {
@@ -57,6 +59,26 @@ impl Layout {
             [only] => only.name == address && !only.has_filter,
             _ => false,
         }
+    }
+
+    /// Returns whether `ADDRESS::QUEUE` can be more than another spelling of the address.
+    pub(super) fn has_qualified_names(&self, address: &str) -> bool {
+        !self.is_plain(address) || self.multicast_queue_count(address) > 0
+    }
+
+    /// Returns whether an anycast queue without a filter shares the address with another one.
+    pub(super) fn has_rival_queues(&self, address: &str) -> bool {
+        let queues = self.anycast_queues(address);
+        queues.len() > 1 && queues.iter().any(|queue| !queue.has_filter)
+    }
+
+    pub(super) fn queue_count(&self, address: &str) -> usize {
+        self.anycast_queues(address).len() + self.multicast_queue_count(address)
+    }
+
+    fn multicast_queue_count(&self, address: &str) -> usize {
+        self.address(address)
+            .map_or(0, |address| address.multicast_queue_count)
     }
 
     fn anycast_queues(&self, address: &str) -> &[AnycastQueue] {

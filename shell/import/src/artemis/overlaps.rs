@@ -16,7 +16,28 @@ pub(super) struct TooComplex;
 
 /// Returns whether `general` matches every name that `specific` matches.
 pub(super) fn covers(general: &str, specific: &str) -> bool {
+    if begin_differently(general, specific) {
+        return false;
+    }
     general == specific || Pattern::new(general).is_ok_and(|pattern| pattern.covers(specific))
+}
+
+/// Returns whether two patterns differ before the first wildcard of either, so that no name matches
+/// both. This spares most pairs of a large file the full comparison.
+fn begin_differently(a: &str, b: &str) -> bool {
+    let mut left = a.as_bytes();
+    let mut right = b.as_bytes();
+    while let ([x, after_x @ ..], [y, after_y @ ..]) = (left, right) {
+        if matches!(x, b'*' | b'#') || matches!(y, b'*' | b'#') {
+            return false;
+        }
+        if *x != *y {
+            return true;
+        }
+        left = after_x;
+        right = after_y;
+    }
+    false
 }
 
 pub(super) fn has_wildcards(pattern: &str) -> bool {
@@ -52,9 +73,22 @@ struct Search {
 }
 
 impl Search {
+    fn step(&mut self) -> Result<(), TooComplex> {
+        self.steps += 1;
+        if self.steps > MAX_STEPS {
+            return Err(TooComplex);
+        }
+        Ok(())
+    }
+
     /// Returns patterns that together match what both `a` and `b` match. Returns none if one of the
     /// two covers the other.
     fn overlaps(&mut self, a: &str, b: &str) -> Result<Vec<String>, TooComplex> {
+        if begin_differently(a, b) {
+            self.step()?;
+            return Ok(Vec::new());
+        }
+
         let mut all = Vec::new();
         let [left, right] = [a, b].map(|pattern| Vec::from_iter(pattern.split('.')));
         self.intersect(&left, &right, &mut Vec::new(), &mut all)?;
@@ -81,8 +115,8 @@ impl Search {
         start: &mut Vec<&'a str>,
         out: &mut Vec<String>,
     ) -> Result<(), TooComplex> {
-        self.steps += 1;
-        if self.steps > MAX_STEPS || out.len() > MAX_OVERLAPS {
+        self.step()?;
+        if out.len() > MAX_OVERLAPS {
             return Err(TooComplex);
         }
 

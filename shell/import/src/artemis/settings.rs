@@ -6,7 +6,7 @@
 use super::layout::Layout;
 use super::overlaps::{self, covers, has_wildcards};
 use crate::output::{
-    Convert, OWN_NAME, Output, count, duration, factor, flag, millis, size, table, text,
+    Convert, OWN_NAME, Output, count, duration, factor, flag, integer, millis, size, table, text,
 };
 use crate::reasons;
 use crate::source::{Element, Item};
@@ -22,7 +22,7 @@ const SCAN_PERIOD_MS: i64 = 30_000;
 
 /// The elements that have a setting of the same meaning.
 const PLAIN: [(&str, &str, Convert); 7] = [
-    ("expiry-delay", "ttl_ms", millis),
+    ("expiry-delay", "ttl_ms", expiry_delay),
     ("max-delivery-attempts", "max_deliveries", count),
     ("redelivery-delay", "redelivery_delay_ms", millis),
     (
@@ -161,6 +161,8 @@ fn usable_settings(core: Element<'_>) -> Vec<AddressSetting<'_>> {
         } else if settings.iter().any(|earlier| earlier.pattern == pattern) {
             element.omit("Artemis ignores a match that is repeated");
         } else if Output::accepts_pattern(element, &pattern) {
+            element.expect("send-to-dla-on-no-route", "false");
+            element.expect("default-ring-size", "-1");
             settings.push(AddressSetting { pattern, element });
         }
     }
@@ -201,8 +203,11 @@ impl<'a> Translator<'a, '_> {
             None => Table::new(),
         };
 
+        let hierarchy = self.hierarchy(pattern);
+        report_auto_creation(&hierarchy);
+
         let inherited = in_force(pattern, out);
-        for (key, value) in self.values(&self.hierarchy(pattern), out) {
+        for (key, value) in self.values(&hierarchy, out) {
             if own.contains_key(&key) || inherited.get(&key) != Some(&value) {
                 out.put_rule(pattern, &key, value);
             }
@@ -275,8 +280,8 @@ impl<'a> Translator<'a, '_> {
             let mut item = element.get(names.address)?;
             if is_per_address && !item.text.is_empty() {
                 item.text = format!("{prefix}{OWN_NAME}{suffix}");
-                item.omit(format!(
-                    "these messages go only to ordinary queues named {}; consume them without this address",
+                hierarchy.get(names.per_address)?.omit(format!(
+                    "these messages go only to ordinary queues named {}; consume them by that name alone",
                     item.text
                 ));
             } else {
@@ -316,7 +321,7 @@ impl<'a> Translator<'a, '_> {
 }
 
 /// Returns the settings that this broker takes for a pattern from the tables so far.
-fn in_force(pattern: &str, out: &Output<'_>) -> Table {
+pub(super) fn in_force(pattern: &str, out: &Output<'_>) -> Table {
     let covering = out.rules.keys().filter(|other| covers(other, pattern));
     let rules = Vec::from_iter(covering.filter_map(|other| {
         let other = Pattern::new(other).ok()?;
@@ -328,6 +333,42 @@ fn in_force(pattern: &str, out: &Output<'_>) -> Table {
         values.extend(out.rules[rule.pattern.as_str()].clone());
     }
     values
+}
+
+/// Returns whether settings limit the size of a queue.
+pub(super) fn has_limit(settings: &Table) -> bool {
+    ["max_bytes", "max_messages"]
+        .iter()
+        .any(|key| settings.get(*key).is_some_and(Value::is_integer))
+}
+
+/// Converts `expiry-delay`. With 0, messages expire at once on Artemis, and would never do so here.
+fn expiry_delay(text: &str) -> Result<Value, &'static str> {
+    match integer(text)? {
+        0 => Ok(duration(1)),
+        delay_ms => Ok(duration(delay_ms)),
+    }
+}
+
+/// Reports if only one of Artemis's two switches is off, because `auto_create` stands for both.
+fn report_auto_creation(hierarchy: &Hierarchy<'_>) {
+    let switched_off = |name| {
+        hierarchy
+            .get(name)
+            .filter(|item| item.text.eq_ignore_ascii_case("false"))
+    };
+
+    match (
+        switched_off("auto-create-queues"),
+        switched_off("auto-create-addresses"),
+    ) {
+        (Some(queues), None) => {
+            queues.omit("clients cannot create topics either; define those that they need")
+        }
+        (None, Some(addresses)) => addresses
+            .omit("clients can create queues and topics unless auto-create-queues is false too"),
+        _ => {}
+    }
 }
 
 /// Returns the settings that apply if no pattern has one, beside the given `values`.

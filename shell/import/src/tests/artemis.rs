@@ -1,6 +1,7 @@
 //! Tests of Artemis's addresses, diverts and prefixes.
 
 use super::{omitted, run};
+use crate::Translation;
 use toml::{Table, toml};
 
 fn parse(text: &str) -> Table {
@@ -64,7 +65,11 @@ fn a_divert_that_applies_to_other_messages_than_before_is_reported() {
 
     assert_eq!(
         omitted(&translation),
-        [(5, "<divert> address"), (6, "<divert> address")]
+        [
+            (5, "<divert> address"),
+            (5, "<divert> forwarding-address"),
+            (6, "<divert> address")
+        ]
     );
 }
 
@@ -95,7 +100,10 @@ fn each_address_keeps_its_own_dead_letter_queue() {
         address = [{ "match" = "#", dead_letter = "DLQ.{queue}.old" }, { "match" = "jobs", dead_letter = "DLQ.job.old" }]
     };
     assert_eq!(parse(&translation.configuration), expected);
-    assert_eq!(omitted(&translation), [(2, "<dead-letter-address>")]);
+    assert_eq!(
+        omitted(&translation),
+        [(3, "<auto-create-dead-letter-resources>")]
+    );
 }
 
 #[test]
@@ -143,4 +151,162 @@ fn patterns_that_overlap_in_too_many_ways_are_reported() {
     .unwrap();
 
     assert_eq!(omitted(&translation), [(1, "<address-setting> match")]);
+}
+
+/// Translates a file with the settings and queues of the address `a`, a queue `b`, and diverts.
+fn run_address(settings: &str, queues: &str, diverts: &str) -> Translation {
+    run(format!(
+        "<core><address-settings><address-setting match='a'>{settings}</address-setting></address-settings>
+        <addresses><address name='a'><anycast>{queues}</anycast></address><address name='b'><anycast/></address></addresses>
+        <diverts>{diverts}</diverts></core>"
+    ))
+    .unwrap()
+}
+
+fn divert_to_b(elements: &str) -> String {
+    format!(
+        "<divert name='d'><address>a</address><forwarding-address>b</forwarding-address>{elements}</divert>"
+    )
+}
+
+#[track_caller]
+fn assert_reports_only(translation: &Translation, phrase: &str) {
+    let omissions = &translation.omissions;
+    assert!(
+        matches!(&omissions[..], [only] if only.reason.contains(phrase)),
+        "{omissions:?}"
+    );
+}
+
+const FAIL_AT_3: &str =
+    "<address-full-policy>FAIL</address-full-policy><max-size-messages>3</max-size-messages>";
+
+#[test]
+fn the_last_value_key_of_an_address_outranks_the_switch_of_its_queue() {
+    for switch in [true, false] {
+        let queue = format!("<queue name='a' last-value='{switch}'/>");
+        let translation = run_address(
+            "<default-last-value-key>k</default-last-value-key>",
+            &queue,
+            "",
+        );
+
+        assert_eq!(
+            parse(&translation.definitions),
+            toml! { queue = [{ name = "a" }] }
+        );
+        assert_eq!(omitted(&translation), []);
+    }
+}
+
+#[test]
+fn a_ring_applies_only_below_the_limit_of_its_address() {
+    let at_limit = run_address(FAIL_AT_3, "<queue name='a' ring-size='3'/>", "");
+    assert_eq!(
+        parse(&at_limit.definitions),
+        toml! { queue = [{ name = "a" }] }
+    );
+    assert_eq!(omitted(&at_limit), []);
+
+    let below = run_address(FAIL_AT_3, "<queue name='a' ring-size='2'/>", "");
+    assert!(below.definitions.contains("drop-oldest"));
+    assert_reports_only(&below, "dead-letter queue");
+}
+
+#[test]
+fn an_expiry_delay_of_zero_still_expires_messages() {
+    let translation = run_address("<expiry-delay>0</expiry-delay>", "", "");
+    assert_eq!(
+        parse(&translation.configuration),
+        toml! { address = [{ "match" = "a", ttl_ms = "1ms" }] }
+    );
+}
+
+#[test]
+fn queues_that_share_messages_or_a_limit_are_reported() {
+    let rivals = "<queue name='x'/><queue name='y'/>";
+    assert_reports_only(&run_address("", rivals, ""), "take turns");
+
+    let filtered = "<queue name='x'><filter string='n=1'/></queue><queue name='y'><filter string='n=2'/></queue>";
+    assert_reports_only(&run_address(FAIL_AT_3, filtered, ""), "not to their sum");
+}
+
+#[test]
+fn dead_letters_for_unrouted_messages_are_reported_if_they_are_on() {
+    let run = |switch| {
+        run_address(
+            &format!("<send-to-dla-on-no-route>{switch}</send-to-dla-on-no-route>"),
+            "",
+            "",
+        )
+    };
+
+    assert_reports_only(&run(true), "discarded and counted");
+    assert_eq!(omitted(&run(false)), []);
+}
+
+#[test]
+fn switches_for_auto_creation_are_reported_if_they_disagree() {
+    let queues = "<auto-create-queues>false</auto-create-queues>";
+    let addresses = "<auto-create-addresses>false</auto-create-addresses>";
+
+    assert_reports_only(&run_address(queues, "", ""), "cannot create topics");
+    assert_reports_only(&run_address(addresses, "", ""), "can create queues");
+    assert_eq!(
+        omitted(&run_address(&[queues, addresses].concat(), "", "")),
+        []
+    );
+}
+
+#[test]
+fn a_divert_is_reported_where_its_address_makes_the_rule_differ() {
+    let run = |settings, queues| run_address(settings, queues, &divert_to_b(""));
+
+    assert_eq!(omitted(&run("", "<queue name='a'/>")), []);
+    assert_reports_only(&run("", "<queue name='x'/>"), "ADDRESS::QUEUE");
+    assert_reports_only(&run("<expiry-delay>5</expiry-delay>", ""), "expiry-delay");
+    assert_reports_only(&run(FAIL_AT_3, ""), "no other queue");
+}
+
+#[test]
+fn a_divert_is_reported_where_its_target_gets_more_or_fewer_copies() {
+    let twice = divert_to_b("<exclusive>true</exclusive>").repeat(2);
+    assert_reports_only(&run_address("", "", &twice), "one copy");
+
+    let multicast = divert_to_b("<routing-type>MULTICAST</routing-type>");
+    assert_reports_only(&run_address("", "", &multicast), "as a topic");
+}
+
+#[test]
+fn a_divert_applies_to_what_another_one_sends_with_a_foreign_routing_type() {
+    let first =
+        "<divert name='first'><address>c</address><forwarding-address>a</forwarding-address>
+        <routing-type>MULTICAST</routing-type></divert>";
+    let translation = run_address("", "", &[first, &divert_to_b("")].concat());
+
+    let definitions = parse(&translation.definitions);
+    let onward = toml! { name = "d-topic" from = "topic://a" to = ["queue://b"] redirect = false };
+    assert!(
+        definitions["forward"]
+            .as_array()
+            .unwrap()
+            .contains(&onward.into())
+    );
+}
+
+#[test]
+fn a_ring_of_last_values_is_reported() {
+    let translation = run_address("", "<queue name='a' ring-size='2' last-value='true'/>", "");
+
+    let mut reasons = translation.omissions.iter().map(|one| &one.reason);
+    assert!(reasons.any(|reason| reason.contains("replaces a last value")));
+}
+
+#[test]
+fn a_limit_on_a_subscription_with_a_filter_is_reported() {
+    let translation = run(format!(
+        "<core><address-settings><address-setting match='t'>{FAIL_AT_3}</address-setting></address-settings><addresses>
+        <address name='t'><multicast><queue name='s'><filter string='n=1'/></queue></multicast></address></addresses></core>"
+    ));
+    assert_reports_only(&translation.unwrap(), "its filter leaves out");
 }

@@ -232,7 +232,9 @@ fn an_imported_configuration_runs() {
     };
     let report = String::from_utf8(import().stdout).unwrap();
     assert!(
-        report.starts_with("line 1: <global-max-size>") && report.contains("not translated: 1\n"),
+        report.starts_with("line 1: <global-max-size>")
+            && report.contains("line 4: <queue> ring-size")
+            && report.contains("not translated: 2\n"),
         "{report}"
     );
     assert!(
