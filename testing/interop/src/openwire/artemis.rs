@@ -1,9 +1,12 @@
 //! Checks with Artemis's resource adapter and its current client. Their Java side is in
 //! `clients/java/artemis`.
 
-use super::{Outcome, Result, Rig};
+use super::{Jvm, Outcome, Result, Rig, until};
 use crate::broker::{Broker, Source};
+use crate::cluster::await_formation;
 use crate::install;
+use packhorse_test_support::ReservedPort;
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -20,6 +23,45 @@ fn run(rig: &Rig<'_>, broker: &Broker, check: &str) -> Outcome {
 pub(super) fn beans(rig: &Rig<'_>) -> Outcome {
     let broker = rig.broker(&[("PACKHORSE_BROKER__SHARDS", "2".into())])?;
     run(rig, &broker, "beans")
+}
+
+/// Kills and restarts each node whenever the Java program creates the file `restart`.
+pub(super) fn beans_across_restarts(rig: &Rig<'_>) -> Outcome {
+    let port = ReservedPort::any();
+    let mut broker = rig.broker(&[
+        ("PACKHORSE_BROKER__SHARDS", "2".into()),
+        ("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string()),
+    ])?;
+
+    let mut java = install::artemis(rig.cache)?;
+    let address = broker.listener("openwire")?.to_string();
+    java.environment.push(("OPENWIRE".into(), address));
+    let mut jvm = Jvm::start(&java, &["restarts"])?;
+
+    let request = jvm.dir.path().join("restart");
+    until("the beans to finish", || {
+        if request.exists() {
+            restart_each_node(&mut broker)?;
+            fs::remove_file(&request)?;
+        }
+        Ok(jvm.process.try_wait()?.is_some())
+    })?;
+
+    match jvm.finish() {
+        Ok(output) => Ok(Some(output)),
+        Err(error) => Err(format!("{error}\n{}", broker.log_tail()).into()),
+    }
+}
+
+fn restart_each_node(broker: &mut Broker) -> Result<()> {
+    let node_count = broker.nodes().len();
+    for _ in 0..node_count {
+        broker.kill_and_restart()?;
+        if node_count > 1 {
+            await_formation(broker.nodes())?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs applications on the import of a `broker.xml`.

@@ -74,6 +74,11 @@ pub(crate) const CHECKS: &[Check] = &[
     ("failover-cuts", Size::Full, |rig| {
         rig.on_fresh_broker(&["cuts"]).map(Some)
     }),
+    (
+        "core-bean-kills",
+        Size::Full,
+        artemis::beans_across_restarts,
+    ),
     ("classic-tests", Size::Full, classic_tests),
     ("classic-drain", Size::OnRequest, classic_drain),
     ("spring-xa", Size::OnRequest, |rig| {

@@ -30,11 +30,11 @@ final class Beans {
   private static final int COUNT = 30;
   private static final Container.Bean ACCEPT = (message, transaction) -> Container.Ending.COMMIT;
 
-  private static List<Integer> range(int first, int end) {
+  static List<Integer> range(int first, int end) {
     return IntStream.range(first, end).boxed().toList();
   }
 
-  private static void send(Destination destination, List<Integer> numbers) {
+  static void send(Destination destination, List<Integer> numbers) {
     try (JMSContext context = Main.core("").createContext()) {
       numbers.forEach(number -> context.createProducer().setProperty("n", (int) number).send(destination, "body"));
     }
@@ -46,7 +46,7 @@ final class Beans {
     return fails ? Container.Ending.ROLL_BACK : Container.Ending.COMMIT;
   }
 
-  private static void assertEmpty(Queue queue) {
+  static void assertEmpty(Queue queue) {
     try (JMSContext context = Main.core("").createContext()) {
       assertNull(context.createConsumer(queue).receiveNoWait());
     }

@@ -18,6 +18,7 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.function.IntPredicate;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
@@ -32,8 +33,8 @@ final class Container implements AutoCloseable {
   private final ActiveMQResourceAdapter adapter = new ActiveMQResourceAdapter();
   private final Semaphore finishedWork = new Semaphore(0);
 
-  /** How the container ends the transaction of a delivery. */
-  enum Ending { COMMIT, ROLL_BACK, STAY_PREPARED }
+  /** How the container ends the transaction of a delivery. With TRY_COMMIT, the broker may refuse to prepare it. */
+  enum Ending { COMMIT, TRY_COMMIT, ROLL_BACK, STAY_PREPARED }
 
   /** A message-driven bean. It gets no transaction if it was deployed without XA. */
   interface Bean {
@@ -95,19 +96,40 @@ final class Container implements AutoCloseable {
       branches.add(branch);
     }
 
-    private void end(Ending ending) throws XAException {
-      for (Branch branch : branches) {
-        branch.resource.end(branch.xid, XAResource.TMSUCCESS);
-        if (ending == Ending.ROLL_BACK) {
-          branch.resource.rollback(branch.xid);
-        } else {
-          branch.resource.prepare(branch.xid);
+    /** Returns how the transaction has really ended. */
+    private Ending end(Ending ending) throws XAException {
+      try {
+        for (Branch branch : branches) {
+          branch.resource.end(branch.xid, XAResource.TMSUCCESS);
+          if (ending == Ending.ROLL_BACK) {
+            branch.resource.rollback(branch.xid);
+          } else {
+            branch.resource.prepare(branch.xid);
+          }
         }
+      } catch (XAException failure) {
+        if (ending != Ending.TRY_COMMIT) {
+          throw failure;
+        }
+        abandon();
+        return Ending.ROLL_BACK;
       }
 
-      if (ending == Ending.COMMIT) {
+      if (ending == Ending.COMMIT || ending == Ending.TRY_COMMIT) {
         for (Branch branch : branches) {
           branch.resource.commit(branch.xid, false);
+        }
+      }
+      return ending;
+    }
+
+    /** Rolls back the branches that the broker still has. */
+    private void abandon() {
+      for (Branch branch : branches) {
+        try {
+          branch.resource.rollback(branch.xid);
+        } catch (XAException failure) {
+          System.err.println("the rollback of an abandoned branch returned " + failure.errorCode);
         }
       }
     }
@@ -121,11 +143,17 @@ final class Container implements AutoCloseable {
     private final ActiveMQActivationSpec spec;
     private final boolean usesXa;
     private final Bean bean;
+    private IntPredicate isIgnored = number -> false;
 
     private Deployment(ActiveMQActivationSpec spec, boolean usesXa, Bean bean) {
       this.spec = spec;
       this.usesXa = usesXa;
       this.bean = bean;
+    }
+
+    /** Lets the messages with these numbers arrive any number of times. */
+    void ignore(IntPredicate numbers) {
+      isIgnored = numbers;
     }
 
     /** Waits for `count` messages, and returns their numbers in ascending order. */
@@ -136,7 +164,9 @@ final class Container implements AutoCloseable {
         if (!(result instanceof Integer number)) {
           throw new AssertionError("got only " + numbers, (Throwable) result);
         }
-        numbers.add(number);
+        if (!isIgnored.test(number)) {
+          numbers.add(number);
+        }
       }
       numbers.sort(null);
       return numbers;
@@ -146,6 +176,7 @@ final class Container implements AutoCloseable {
     @Override
     public void close() {
       adapter.endpointDeactivation(this, spec);
+      results.removeIf(result -> result instanceof Integer number && isIgnored.test(number));
       Assert.assertEquals(List.of(), List.copyOf(results));
     }
 
@@ -210,7 +241,7 @@ final class Container implements AutoCloseable {
       @Override
       public void afterDelivery() {
         if (resource != null) {
-          record(() -> transaction.end(ending));
+          record(() -> ending = transaction.end(ending));
         }
         if (ending != Ending.ROLL_BACK) {
           results.add(number);

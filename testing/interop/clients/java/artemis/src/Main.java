@@ -21,6 +21,7 @@ public final class Main {
     try {
       switch (arguments[0]) {
         case "beans" -> runAll(Beans.CASES);
+        case "restarts" -> runAll(Restarts.CASES);
         case "addresses" -> runAll(Addresses.CASES);
         default -> throw new IllegalArgumentException("unknown check " + arguments[0]);
       }
