@@ -34,6 +34,7 @@ const SUITES: &[Suite] = &[
     rabbitmq::SUITE,
     rabbitmq::import::SUITE,
     artemis::SUITE,
+    artemis::import::SUITE,
     cluster::AMQP091,
     cluster::AMQP091_NODE_DOWN,
     cluster::CORE,

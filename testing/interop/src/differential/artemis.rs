@@ -1,6 +1,7 @@
 //! The suite that compares Packhorse with Artemis, through the JMS API of its Core client.
 
 mod generator;
+pub(super) mod import;
 mod intended;
 mod profile;
 

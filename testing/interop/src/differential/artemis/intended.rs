@@ -91,7 +91,10 @@ fn restart_used_no_attempt(script: &Script, difference: &Difference) -> bool {
     } else {
         DELIVERY_LIMIT + 1
     };
-    has_restarted && has_delivery_count(&difference.ours, count)
+
+    // A script with an installation has its own limits, and holds no message during a restart.
+    let has_usual_limit = script.installation().next().is_none();
+    has_usual_limit && has_restarted && has_delivery_count(&difference.ours, count)
 }
 
 fn has_delivery_count(observation: &Json, count: u32) -> bool {

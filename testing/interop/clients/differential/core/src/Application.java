@@ -54,6 +54,7 @@ final class Application {
     private final String script;
     private final String prefix;
     private final Branches branches;
+    private final Probes probes;
     private final Map<String, ActiveMQConnection> connections = new TreeMap<>();
     private final Map<String, OpenSession> sessions = new TreeMap<>();
     private final Map<String, OpenConsumer> consumers = new TreeMap<>();
@@ -69,6 +70,7 @@ final class Application {
         this.script = script;
         prefix = script + "-";
         branches = new Branches(script);
+        probes = new Probes(script);
     }
 
     void setBroker(JsonArray ports, int pace) {
@@ -78,10 +80,13 @@ final class Application {
 
     JsonElement run(Step step) throws InterruptedException {
         try {
+            if (Probes.VERBS.contains(step.text("do"))) {
+                return probes.run(step, factory(Probes.OPTIONS), QUIET_MILLISECONDS * pace);
+            }
             return step.text("session") == null ? runOutsideSession(step) : runInSession(step);
         } catch (Step.Skipped skipped) {
             return Observe.SKIPPED;
-        } catch (JMSException | XAException error) {
+        } catch (JMSException | XAException | ActiveMQException error) {
             return Observe.error(error);
         }
     }
@@ -159,8 +164,11 @@ final class Application {
 
     /** Without prefetch, a message stays in its queue until a step receives it, so that consumers cannot race. */
     private ActiveMQConnectionFactory factory(boolean prefetches) {
-        String url = "tcp://127.0.0.1:" + ports.get(node % ports.size()) + "?blockOnNonDurableSend=true&useTopologyForLoadBalancing=false"
-            + (prefetches ? "" : "&consumerWindowSize=0");
+        return factory(prefetches ? "" : "&consumerWindowSize=0");
+    }
+
+    private ActiveMQConnectionFactory factory(String options) {
+        String url = "tcp://127.0.0.1:" + ports.get(node % ports.size()) + "?blockOnNonDurableSend=true&useTopologyForLoadBalancing=false" + options;
         return FACTORIES.computeIfAbsent(url, ActiveMQConnectionFactory::new);
     }
 
@@ -200,6 +208,7 @@ final class Application {
 
     /** Releases the connections that a restart of the broker has broken. */
     private void forgetConnections() throws JMSException {
+        probes.disconnect();
         branches.forgetUnprepared();
         consumers.clear();
         sessions.clear();
@@ -380,6 +389,7 @@ final class Application {
             for (ActiveMQConnection connection : List.copyOf(connections.values())) {
                 disconnect(connection);
             }
+            probes.disconnect();
             collectLeftovers(seen);
         } catch (JMSException | XAException | ActiveMQException error) {
             seen.add("failure", Observe.error(error));
