@@ -6,7 +6,9 @@ use crate::discards::discards;
 use crate::permissions::{run_as, users};
 use crate::world::{World, each, each_with, number};
 use packhorse_artemis::property;
-use packhorse_broker::{Command, DiscardReason, ForwardingRule, Reply, RoutingCommand, TopicCommand};
+use packhorse_broker::{
+    Command, DiscardReason, ForwardingRule, Reply, RoutingCommand, TopicCommand,
+};
 
 const JOBS: QueueSpec<'_> = on("job", "jobs");
 

@@ -62,6 +62,13 @@ pub(super) const DIFFERENCES: &[Intended] = &[
     avoided("A dead letter is sent back with its duplicate id, outside a transaction"),
     avoided("The duplicate id of a non-persistent message, after a restart"),
     avoided("The age of a duplicate id"),
+    avoided("A JMS producer sends to an address whose anycast queues all have other names"),
+    avoided("The filters of several anycast queues match a message"),
+    avoided("A message to `ADDRESS::QUEUE` does not match the queue's filter"),
+    avoided("A message lacks the key of its last-value queue, and has `_AMQ_LVQ_NAME`"),
+    avoided("A full address refuses a message of a transaction"),
+    avoided("The size of a message under `max-size-bytes`"),
+    avoided("The failed deliveries of a paged message, after a restart"),
     avoided("A selector has `name <> 1` for a string, `name <> missing`, `-0.0 < 0.0` or `7 / 2`"),
 ];
 

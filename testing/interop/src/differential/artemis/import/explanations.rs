@@ -64,7 +64,7 @@ enum Effect {
 pub(super) struct Report<'a> {
     pub(super) model: Model<'a>,
     pub(super) lines: &'a [String],
-    /// The `produce` steps that a full address has refused on either broker.
+    /// The steps that have failed on either broker.
     pub(super) refused: Vec<&'a Json>,
 }
 
@@ -283,7 +283,12 @@ impl<'a> Report<'a> {
         changes
     }
 
-    fn add_changes_of_address(&self, address: &'a str, send: &Json, changes: &mut Vec<Change<'a>>) {
+    fn add_changes_of_address(
+        &self,
+        address: &'a str,
+        send: &'a Json,
+        changes: &mut Vec<Change<'a>>,
+    ) {
         let model = self.model;
         let mut add = |kind, address, effect| {
             changes.push(Change {
@@ -299,7 +304,13 @@ impl<'a> Report<'a> {
             add("DROP", address, Effect::Adds);
         }
         if let Some(kind) = self.why_existence_differs(address) {
-            for reached in model.reach(address, send) {
+            // A message that is refused there is also missing from the addresses before it.
+            let first = if self.refused.contains(&send) {
+                text(&send["address"])
+            } else {
+                address
+            };
+            for reached in model.reach(first, send) {
                 add(kind, reached, Effect::Adds);
             }
         }

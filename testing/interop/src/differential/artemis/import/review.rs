@@ -38,7 +38,7 @@ fn explain_all(script: &Script, observed: &Observed) -> Option<&'static str> {
     let mut refused = Vec::new();
     for observations in [&observed.peer, &observed.ours] {
         for (step, result) in script.steps.iter().zip(observations) {
-            if result["code"] == "ADDRESS_FULL" {
+            if result["error"].is_string() {
                 refused.push(step);
             }
         }
