@@ -70,6 +70,12 @@ pub(crate) const CHECKS: &[Check] = &[
     ("rabbitmq-celery", Size::OnRequest, |rig| {
         rabbitmq::run(rig, "celery")
     }),
+    ("rabbit-hole", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "rabbit-hole")
+    }),
+    ("amqpstorm", Size::OnRequest, |rig| {
+        rabbitmq::run(rig, "amqpstorm")
+    }),
     ("transit-postgres", Size::Full, transit::from_postgres),
     ("failover-cuts", Size::Full, |rig| {
         rig.on_fresh_broker(&["cuts"]).map(Some)
