@@ -110,6 +110,7 @@ pub(crate) struct Reconciler<'a> {
 
 impl Reconciler<'_> {
     pub(crate) fn on_event(&mut self, event: ServiceEvent) {
+        self.topology.follow_currency(self.cx);
         if self.state.has_started {
             self.state.hosts.follow_log(self.cx);
         }

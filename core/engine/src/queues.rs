@@ -529,7 +529,7 @@ impl QueueSet {
             reserved,
             is_dead_letter_queue,
         );
-        queue.set_policy(policy);
+        queue.set_policy(topology.acting_policy(id, policy));
         queue.remember_ids(cx.config.duplicate_ids);
         self.lists.on_configured(cx, &queue);
 
@@ -773,8 +773,9 @@ impl QueueSet {
             }
             QueuesMail::PolicyChanged(id) => {
                 if let Some(policy) = topology.policy(id) {
+                    let policy = topology.acting_policy(id, policy.clone());
                     self.driver
-                        .change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
+                        .change(cx, id, |queue, _, _| queue.set_policy(policy));
                 }
                 if let Some(queue) = self.driver.slots.get(id) {
                     self.lists.on_configured(cx, queue);

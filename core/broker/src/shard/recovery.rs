@@ -181,6 +181,7 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
     } = owners;
     cluster.legacy.finish_recovery(cx, topology);
     cluster.reset_mode(cx);
+    topology.follow_currency(cx);
 
     let may_resume = admin.replays.has_interrupted_job || cx.network.cluster.is_some();
     queues.retention(cx).finish_recovery(may_resume);

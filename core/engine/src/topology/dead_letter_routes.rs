@@ -198,7 +198,7 @@ pub(super) fn read_declarers(declared: &DeclaredQueue, mut rest: &[u8]) -> Decla
 wire_enum! {
     /// Where a dead letter goes. Names are those within the virtual host of its queue.
     pub enum DeadLetterRoute {
-        /// This node does not know the queue's declaration yet.
+        /// This node does not know the queue's declaration or its present policies yet.
         0 => Unknown,
         /// The queue has no dead-letter exchange.
         1 => Discard,
@@ -234,8 +234,8 @@ impl Topology {
         };
         let Some((exchange, key)) = declared.dead_letter_route() else {
             return match own {
-                Some(_) => DeadLetterRoute::Discard,
-                None => DeadLetterRoute::Unknown,
+                Some(_) if !self.has_provisional_policies() => DeadLetterRoute::Discard,
+                _ => DeadLetterRoute::Unknown,
             };
         };
         let allowed = DeadLetterRoute::Exchange {

@@ -12,6 +12,7 @@
 
 mod defaults;
 mod layers;
+mod provisional;
 mod roles;
 pub(super) mod stored;
 mod templates;
@@ -59,6 +60,8 @@ pub(super) struct Policies {
     discard_expired: bool,
     rules: Vec<AddressRule>,
     stored: StoredPolicies,
+    /// The cluster may have changed the stored policies.
+    is_provisional: bool,
     declared: SortedMap<QueueId, Declared>,
     in_force: SortedMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
@@ -74,6 +77,7 @@ impl Policies {
             discard_expired: options.discard_expired,
             rules: options.addresses.clone(),
             stored: StoredPolicies::default(),
+            is_provisional: false,
             declared: SortedMap::new(),
             in_force: SortedMap::new(),
             recent: Arc::default(),
@@ -523,7 +527,11 @@ impl Topology {
         source: QueueId,
         reason: Reason,
     ) -> Cow<'a, str> {
-        let mut target = self.configured_target(cx, source, reason);
+        let mut target = if reason == Reason::Expired && self.holds_expired(source) {
+            REROUTING_QUEUE.into()
+        } else {
+            self.configured_target(cx, source, reason)
+        };
         if self.is_defunct(source) {
             target = self.target_after_deletion(cx, source, target);
         }

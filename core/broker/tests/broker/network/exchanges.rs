@@ -5,6 +5,7 @@ mod exclusive;
 mod exclusive_consumers;
 mod late;
 mod outages;
+mod outdated_policies;
 mod parameters;
 mod quorum;
 mod races;

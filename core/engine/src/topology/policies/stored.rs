@@ -73,6 +73,12 @@ impl StoredPolicies {
         (selection, cost)
     }
 
+    /// Returns whether one of a queue's policies has a setting.
+    pub(super) fn sets(&self, id: QueueId, setting: &str) -> bool {
+        let selection = self.queues.get(&id);
+        selection.is_some_and(|policies| policies.sets(setting))
+    }
+
     fn serials_of(&self, id: QueueId) -> [Option<u64>; 2] {
         self.queues
             .get(&id)

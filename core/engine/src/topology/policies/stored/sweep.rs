@@ -165,7 +165,7 @@ impl Topology {
         }
     }
 
-    fn is_sweeping(&self) -> bool {
+    pub(in crate::topology) fn is_sweeping(&self) -> bool {
         self.policies.stored.sweeps.running.is_some() || self.policies.stored.sweeps.next.is_some()
     }
 
@@ -186,6 +186,7 @@ impl Topology {
         if self.is_sweeping() {
             schedule_slice(cx);
         }
+        self.follow_currency(cx);
     }
 
     fn continue_sweep(&mut self, cx: &mut Context) {
