@@ -233,6 +233,23 @@ impl ExchangeEditor<'_> {
             .is_some()
     }
 
+    /// Checks the right for a declaration or deletion that may turn out to change nothing.
+    ///
+    /// A user with regular expressions needs `right` even then, as in RabbitMQ. For other users any
+    /// right is enough, because their producers and consumers may declare what an operator has created.
+    pub fn authorize_repeat(
+        &self,
+        user: &Principal,
+        right: Right,
+        name: &str,
+    ) -> Result<(), Error> {
+        if self.cx.access.has_regex_permissions(user) {
+            self.cx.authorize(user, right, name)
+        } else {
+            self.authorize_any(user, name)
+        }
+    }
+
     /// Fails unless the user has at least one right on `name`. Any right is enough to learn whether
     /// the name exists.
     pub fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
@@ -252,7 +269,7 @@ impl ExchangeEditor<'_> {
     }
 
     fn declare(&self, user: &Principal, name: &str, new: &Exchange) -> Result<RouteChange, Error> {
-        self.cx.authorize(user, Right::Create, name)?;
+        self.authorize_repeat(user, Right::Create, name)?;
         if let Ok(old) = self.find(name) {
             check_redeclaration(name, new, old)?;
             return Ok(RouteChange::Unchanged(Key::new(Kind::Exchange, name)));
@@ -260,6 +277,7 @@ impl ExchangeEditor<'_> {
 
         check_not_reserved(name)?;
         QueueName::new(name)?;
+        self.cx.authorize(user, Right::Create, name)?;
         self.topology.hosts.limits_for(self.cx, name)?;
 
         if let Some(alternate) = &new.alternate {

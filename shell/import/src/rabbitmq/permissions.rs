@@ -52,8 +52,15 @@ impl Grants {
     }
 
     /// Makes sure that the grants, which are all in `host`, let their user connect to it.
+    ///
+    /// A user who cannot create every name gets at least one expression. Only with one does it need
+    /// `create` for declaring what exists, as in RabbitMQ.
     pub fn admit_to(&mut self, host: &str) {
-        if self.patterns.is_empty() && self.regexes.is_empty() {
+        let creates_all = self
+            .patterns
+            .iter()
+            .any(|grant| grant["rights"][0] == "create");
+        if !creates_all && self.regexes.is_empty() {
             self.add_regex(host, NO_NAME, &["browse"]);
         }
     }

@@ -1,18 +1,32 @@
-//! A method of AMQP 0-9-1 needs its right whatever the state of the queue or exchange, as in RabbitMQ.
+//! The rights for methods of AMQP 0-9-1 that find nothing to change.
 
 use super::users;
 use crate::amqp091::client::Rabbit;
 use crate::world::each;
+use packhorse_access::Regex;
+use packhorse_model::Host;
 
 #[test]
-fn the_right_is_checked_before_the_state() {
+fn a_right_by_regular_expression_is_checked_before_the_state() {
     each(|world| {
-        world.set_users(users(&[
+        let mut all = users(&[
             ("root", "admin"),
-            ("creator", "#=create"),
-            ("sender", "#=send"),
-            ("receiver", "#=receive"),
-        ]));
+            ("creator", "other=create"),
+            ("sender", "other=send"),
+            ("receiver", "other=receive"),
+        ]);
+        for (name, right) in [
+            ("creator", "create"),
+            ("sender", "send"),
+            ("receiver", "receive"),
+        ] {
+            let user = all.get_mut(name).unwrap();
+            let regex = Regex::new(".*").unwrap();
+            user.grant_regex(Host::DEFAULT, regex, right.parse().unwrap())
+                .unwrap();
+        }
+        world.set_users(all);
+
         let mut root = Rabbit::connect_as(world, "root");
         root.expect(
             world,
@@ -39,6 +53,20 @@ fn the_right_is_checked_before_the_state() {
             for (client, reply) in clients.iter_mut().zip(replies) {
                 client.expect(world, command, reply);
             }
+        }
+    });
+}
+
+#[test]
+fn any_right_by_pattern_allows_a_request_that_changes_nothing() {
+    each(|world| {
+        world.set_users(users(&[("root", "admin"), ("sender", "#=send")]));
+        Rabbit::connect_as(world, "root").expect(world, "queue q; exchange e direct", "");
+
+        let mut sender = Rabbit::connect_as(world, "sender");
+        sender.expect(world, "queue q; exchange e direct; delete missing", "");
+        for command in ["queue new", "exchange new direct", "delete q"] {
+            sender.expect(world, command, "403");
         }
     });
 }

@@ -6,6 +6,7 @@ use super::request::Request;
 use super::step::{Purpose, Step, propose};
 use super::{find, is_clustered};
 use crate::links::Broker;
+use packhorse_access::Right;
 use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::topology::{check_current, command_in_host, new_declaration};
@@ -22,6 +23,7 @@ pub(super) fn is_plain_quorum(new: &DeclaredQueue) -> bool {
 /// Records the type of a queue that has no declaration. The queue keeps its settings.
 pub(super) fn begin(request: &Request, broker: &mut Broker<'_>) -> Result<Step, Error> {
     let name = request.name.as_str();
+    broker.cx.authorize(&request.user, Right::Create, name)?;
 
     // Without the prefix `x-`, the queue's other clients need not repeat the argument.
     let declared = DeclaredQueue {

@@ -6,13 +6,14 @@ use super::request::Request;
 use super::step::{Purpose, Step, Wait, propose};
 use crate::links::Broker;
 use crate::services::DECLARATION_LINK;
+use packhorse_access::Right;
 use packhorse_catalog::{Command, DeclaredQueue, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::Receipt;
 use packhorse_engine::topology::{Waiter, check_current, new_declaration};
 use packhorse_model::PolicyPatch;
 
-/// Checks the rights for the dead-letter route, and begins to create the queue with the settings `own`.
+/// Checks the user's rights, and begins to create the declared queue with the settings `own`.
 pub(super) fn begin(
     request: &Request,
     broker: &mut Broker<'_>,
@@ -22,6 +23,7 @@ pub(super) fn begin(
 ) -> Result<Step, Error> {
     let user = &request.user;
     let name = request.name.as_str();
+    broker.cx.authorize(user, Right::Create, name)?;
     if broker.topology.directory().by_name(name).is_some() {
         let text = format!("the name '{name}' is reserved for a queue of the broker");
         return Err(Error::new(ErrorKind::Unauthorized, text));

@@ -96,15 +96,18 @@ impl Request {
     pub(super) fn authorize(&self, broker: &mut Broker<'_>) -> Result<(), Error> {
         let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
         match self.action {
-            QueueAction::Declare(..) => authorize(Right::Create)?,
+            QueueAction::Declare(..) => {
+                editor(broker).authorize_repeat(&self.user, Right::Create, self.name.as_str())?
+            }
             QueueAction::Consume(_) | QueueAction::Get => authorize(Right::Receive)?,
             // The right to receive is enough to purge, since a consumer could take all messages
             // too.
             QueueAction::Purge => {
                 authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?
             }
-            QueueAction::Delete { .. } => {
-                authorize(Right::Create).or_else(|_| authorize(Right::Delete))?
+            // A creator may delete its own queue.
+            QueueAction::Delete { .. } if authorize(Right::Create).is_err() => {
+                editor(broker).authorize_repeat(&self.user, Right::Delete, self.name.as_str())?
             }
             _ => editor(broker).authorize_any(&self.user, self.name.as_str())?,
         }
