@@ -255,3 +255,21 @@ fn an_invalid_policy_is_refused_by_name() {
         assert_eq!(world.refused(deletion("p")), "policy-not-found");
     });
 }
+
+#[test]
+fn correcting_a_policy_releases_the_letters_that_wait_for_a_route() {
+    const POLICY: &str = "p q dead-letter-strategy=at-least-once overflow=reject-publish";
+
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        c.expect(world, &format!("{DLX}; queue q x-queue-type=quorum"), "");
+        set(world, &format!("{POLICY} dead-letter-exchange=typo"));
+        reject(world, &mut c, "q", "a");
+        world.pass(2_000);
+        assert_eq!(world.counts("dead").0, 0);
+
+        set(world, &format!("{POLICY} {TO_DLX}"));
+        world.pass(3_000);
+        assert_eq!(world.counts("dead").0, 1);
+    });
+}

@@ -368,6 +368,9 @@ impl Topology {
         if old.is_some_and(|old| old != policy) {
             cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
             cx.outbox.post(Body::Links(LinksMail::QueueChanged(id)));
+        } else if self.policies.is_provisional && cx.owns(id) {
+            // Which of the settings the queue acts on depends on where they come from.
+            cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
         }
 
         self.policies.recent = policy.clone();

@@ -79,17 +79,20 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
     // client expects a dead letter, even if the queue would discard the message.
     let is_given_up = letter.reason == Reason::Rejected && !letter.detail.is_empty();
 
-    let route = match mark.map(|mark| mark.route) {
+    let queue = letter.address.as_str();
+    let present_route = || broker.topology.dead_letter_route(&broker.cx.access, queue);
+    let mut route = match mark.map(|mark| mark.route) {
         _ if is_for_operators => DeadLetterRoute::Unknown,
-        Some(DeadLetterRoute::Discard) if is_given_up => DeadLetterRoute::Unknown,
         // Earlier releases stored no route with the letter.
-        None | Some(DeadLetterRoute::Unknown) => broker
-            .topology
-            .dead_letter_route(&broker.cx.access, letter.address.as_str()),
+        None | Some(DeadLetterRoute::Unknown) => present_route(),
+        Some(DeadLetterRoute::Exchange { .. }) if follows_policy(broker, queue) => present_route(),
         Some(route) => route,
     };
+    if is_given_up && matches!(route, DeadLetterRoute::Discard) {
+        route = DeadLetterRoute::Unknown;
+    }
 
-    let source = FullName::parse(letter.address.as_str());
+    let source = FullName::parse(queue);
     Origin {
         host: source.host(),
         queue: source.local(),
@@ -216,7 +219,9 @@ fn choose_queues(
     };
 
     if is_allowed {
-        if is_at_least_once(broker, origin) && !has_route(broker, origin.host, to, letter) {
+        if is_at_least_once(broker, &origin.host.qualify(origin.queue))
+            && !has_route(broker, origin.host, to, letter)
+        {
             let text = format!(
                 "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
                 origin.host.prefix(),
@@ -264,15 +269,25 @@ fn fallback_queue(broker: &Broker<'_>, origin: &Origin<'_>) -> Result<QueueName,
 
 /// Returns whether the source queue dead-letters at least once, so that an unroutable letter must
 /// wait for a route. This turns false when that queue is deleted.
-fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
-    let name = origin.host.qualify(origin.queue);
-    let Some(declared) = broker.topology.queue_in_force(&name) else {
+fn is_at_least_once(broker: &Broker<'_>, queue: &str) -> bool {
+    let Some(declared) = broker.topology.queue_in_force(queue) else {
         return false;
     };
 
     declared.effective(DEAD_LETTER_STRATEGY) == Some("at-least-once")
         && declared.effective("x-queue-type") == Some("quorum")
         && declared.effective("x-overflow") == Some("reject-publish")
+}
+
+/// Returns whether a queue's waiting letters take the present route of its policy. Correcting that
+/// policy then releases the letters that must be delivered at least once.
+fn follows_policy(broker: &Broker<'_>, queue: &str) -> bool {
+    let own = broker.topology.exchanges().queues().get(queue);
+    let in_force = broker.topology.queue_in_force(queue);
+
+    is_at_least_once(broker, queue)
+        && own.is_some_and(|declared| declared.dead_letter_route().is_none())
+        && in_force.is_some_and(|declared| declared.dead_letter_route().is_some())
 }
 
 /// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
