@@ -300,6 +300,20 @@ impl Rules {
             .map(|key| (&key.name, &self.by_name[&key.name]))
     }
 
+    /// Returns the address of the queue `name`, if rules take all messages that are sent there. Such
+    /// an address works without a queue.
+    pub fn redirected_queue(&self, name: &str) -> Option<Address> {
+        if self.is_empty() {
+            return None;
+        }
+
+        let address = Address::Queue(QueueName::new(name).ok()?);
+        let is_redirected = self
+            .of(&address)
+            .any(|(_, rule)| rule.redirects && (rule.is_anycast || rule.selector.is_none()));
+        is_redirected.then_some(address)
+    }
+
     /// Fails if adding `rule` would create a loop or exceed the limit on rules. An existing rule
     /// called `name` is ignored, because `rule` replaces it.
     pub fn check(&self, name: &str, rule: &Rule) -> Result<(), String> {

@@ -1,6 +1,7 @@
 //! Anycast queues that have another address than their name, a filter or wildcards.
 
 use super::client::*;
+use crate::amqp091::client::Rabbit;
 use crate::any_node::xa::clusters;
 use crate::discards::discards;
 use crate::permissions::{run_as, users};
@@ -435,4 +436,25 @@ fn a_temporary_queue_takes_no_name_on_which_its_user_lacks_rights() {
         assert_eq!(guest.events(world), "");
         assert!(world.logged("cannot send to the temporary queue"));
     });
+}
+
+#[test]
+fn the_default_exchange_reaches_an_address_without_a_queue_of_its_name() {
+    for rule in ["job > jobs", "anycast"] {
+        each(|world| {
+            world.ask(match rule {
+                "anycast" => put_rule("jobs", "job", "job::jobs"),
+                _ => crate::forwarding::rule(rule),
+            });
+            world.declare("other");
+
+            let mut rabbit = Rabbit::connect(world);
+            rabbit.expect(world, "send - job a +mandatory; send - other b CC=job", "");
+            rabbit.expect(world, "send - absent c +mandatory", "returned:c");
+
+            rabbit.drain(world, "jobs", "a b");
+            rabbit.drain(world, "other", "b");
+            assert!(!world.exists("job"));
+        });
+    }
 }

@@ -234,10 +234,17 @@ impl Relay {
         };
 
         routes.clear();
+        let mut redirected = Vec::new();
         let mut add = |queue: &str| {
             let name = FullName::parse(queue);
-            if name.is_in(prefix) && !avoided.contains(&name.local()) {
-                routes.extend(addresses.route_to(queue));
+            if !name.is_in(prefix) || avoided.contains(&name.local()) {
+                return;
+            }
+
+            if let Some(route) = addresses.route_to(queue) {
+                routes.push(route);
+            } else if to.exchange.is_empty() {
+                redirected.extend(addresses.topology.forwarding().redirected_queue(queue));
             }
         };
 
@@ -257,7 +264,14 @@ impl Relay {
                 authorized_queues.check(access, user, queue, authorize)?;
                 add(queue);
             }
-            return Ok(take_routes(routes));
+            if redirected.is_empty() {
+                return Ok(take_routes(routes));
+            }
+
+            for route in routes.iter() {
+                redirected.extend(addresses.topology.address_of(route.queue));
+            }
+            return Ok(Addressee::Several(redirected));
         }
 
         let mut delaying_exchanges = Vec::new();
