@@ -108,8 +108,10 @@ impl Executor<'_> {
         }
 
         // An anycast queue holds the messages of its address.
-        if matches!(right, Right::Receive | Right::Browse | Right::Manage)
-            && let Some(queue) = self.topology.forwarding().anycast_queue(name)
+        if matches!(
+            right,
+            Right::Send | Right::Receive | Right::Browse | Right::Manage
+        ) && let Some(queue) = self.topology.forwarding().anycast_queue(name)
         {
             self.cx
                 .access

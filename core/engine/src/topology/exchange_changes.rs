@@ -324,6 +324,15 @@ impl ExchangeEditor<'_> {
         check_not_default(&binding.destination)?;
         check_same_host(&binding.source, &binding.destination)?;
         self.cx.authorize(user, Right::Receive, &binding.source)?;
+
+        if !binding.to_exchange
+            && let Some(address) = self
+                .topology
+                .forwarding
+                .address_of_queue(&binding.destination)
+        {
+            self.cx.authorize_route(user, address.as_str())?;
+        }
         self.cx.authorize_route(user, &binding.destination)
     }
 

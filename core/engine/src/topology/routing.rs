@@ -9,8 +9,9 @@ use super::forwarding::{Rule, Rules};
 use crate::command::GlobalParameter;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AgentMail, Body, ReplayMail, TopologyMail};
+use crate::mail::{AgentMail, Body, Principal, ReplayMail, TopologyMail};
 use bytes::Bytes;
+use packhorse_access::Right;
 use packhorse_catalog::{Command, Disposal, Kind, Mode};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
@@ -52,6 +53,21 @@ impl Topology {
             && self
                 .address_of(id)
                 .is_some_and(|address| self.forwarding.of(&address).next().is_some())
+    }
+
+    /// Checks the right to send to a queue, and to its address if it is an anycast queue.
+    #[inline]
+    pub fn authorize_send_to_queue(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        queue: &str,
+    ) -> Result<(), Error> {
+        cx.authorize(user, Right::Send, queue)?;
+        if let Some(address) = self.forwarding.address_of_queue(queue) {
+            cx.authorize(user, Right::Send, address.as_str())?;
+        }
+        Ok(())
     }
 
     /// Returns the exchanges and their bindings.

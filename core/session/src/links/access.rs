@@ -88,13 +88,13 @@ impl Addresses<'_> {
                     .by_address(&Address::Topic(queue.clone()))
                     .is_some()
             };
-            return self
-                .cx
+            self.cx
                 .access
-                .authorize_send(user, queue.as_str(), is_topic);
+                .authorize_send(user, queue.as_str(), is_topic)?;
+        } else {
+            self.cx.access.authorize(user, right, queue.as_str())?;
         }
 
-        self.cx.access.authorize(user, right, queue.as_str())?;
         self.check_right_on_address(user, right, queue)
     }
 }

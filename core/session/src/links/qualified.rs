@@ -65,7 +65,7 @@ impl<'a> Addresses<'a> {
         self.topology.forwarding().anycast_queue(name)
     }
 
-    /// Checks that a user who reads an anycast queue has that right on its address too. The queue
+    /// Checks that a user who uses an anycast queue has that right on its address too. The queue
     /// would otherwise keep a revoked right alive.
     pub(super) fn check_right_on_address(
         &self,
@@ -73,13 +73,10 @@ impl<'a> Addresses<'a> {
         right: Right,
         queue: &QueueName,
     ) -> Result<(), packhorse_access::Error> {
-        if matches!(right, Right::Receive | Right::Browse)
-            && let Some(queue) = self.anycast_queue(queue.as_str())
+        if matches!(right, Right::Send | Right::Receive | Right::Browse)
+            && let Some(address) = self.topology.forwarding().address_of_queue(queue.as_str())
         {
-            return self
-                .cx
-                .access
-                .authorize(user, right, queue.address.as_str());
+            return self.cx.access.authorize(user, right, address.as_str());
         }
         Ok(())
     }

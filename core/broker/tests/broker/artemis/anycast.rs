@@ -458,3 +458,37 @@ fn the_default_exchange_reaches_an_address_without_a_queue_of_its_name() {
         });
     }
 }
+
+#[test]
+fn sending_to_a_queue_needs_the_right_on_its_address() {
+    each(|world| {
+        Core::connect(world).create_queue(world, JOBS).ok();
+        world.set_users(users(&[
+            ("outsider", "jobs=all mine=all"),
+            ("app", "job=send jobs=send"),
+        ]));
+
+        for address in ["jobs", "job::jobs"] {
+            Core::connect_as(world, "outsider")
+                .send(world, &message(address, 1))
+                .fails(DENIED, "\"job\"");
+            Core::connect_as(world, "app").fill(world, address, [2]);
+        }
+        for commands in [
+            "send - jobs x",
+            "exchange mine fanout; bind mine jobs -",
+            "queue mine x-dead-letter-exchange= x-dead-letter-routing-key=jobs",
+        ] {
+            Rabbit::connect_as(world, "outsider").expect(world, commands, "403");
+        }
+
+        world.declare("mine");
+        let command = Command::QueueMove {
+            from: "mine".into(),
+            to: "jobs".into(),
+            limit: 1,
+        };
+        assert_eq!(run_as(world, "outsider", command), "forbidden");
+        assert_eq!(world.queue("jobs").counters.ready, 2);
+    });
+}

@@ -61,6 +61,17 @@ impl Rules {
         self.get(name)?.as_anycast()
     }
 
+    /// Returns the address that a rule has put a queue on, unless that is the queue's own name.
+    #[inline]
+    pub fn address_of_queue(&self, queue: &str) -> Option<&QueueName> {
+        if self.is_empty() {
+            return None;
+        }
+
+        let address = self.anycast_queue(queue)?.address;
+        (address.as_str() != queue).then_some(address)
+    }
+
     /// Returns the queues that rules have put on exactly this address, ordered by name.
     pub fn anycast_queues<'a>(
         &'a self,

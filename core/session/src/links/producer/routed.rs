@@ -7,7 +7,6 @@ pub(crate) use delayed::{delay_queue, mark_start};
 use super::{Producer, Publish};
 use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
 use crate::links::{Addresses, Broker, LARGE_FROM_BYTES};
-use packhorse_access::Right;
 use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
 use packhorse_content::is_standard;
 use packhorse_content::table::Properties;
@@ -260,7 +259,11 @@ impl Relay {
         if to.exchange.is_empty() {
             for key in keys {
                 let queue = qualify(prefix, key, full_name);
-                let authorize = || addresses.cx.authorize(user, Right::Send, queue);
+                let authorize = || {
+                    addresses
+                        .topology
+                        .authorize_send_to_queue(addresses.cx, user, queue)
+                };
                 authorized_queues.check(access, user, queue, authorize)?;
                 add(queue);
             }

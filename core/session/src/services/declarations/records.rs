@@ -104,7 +104,9 @@ pub(super) fn authorize_route(
     broker.cx.authorize(user, Right::Receive, name)?;
     if exchange.is_empty() {
         let target = source.host().qualify(key.unwrap_or(source.local()));
-        broker.cx.authorize(user, Right::Send, &target)?;
+        broker
+            .topology
+            .authorize_send_to_queue(broker.cx, user, &target)?;
     } else {
         let exchange = source.host().qualify(exchange);
         broker.cx.authorize_route(user, &exchange)?;
