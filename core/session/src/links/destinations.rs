@@ -92,15 +92,7 @@ impl Broker<'_> {
         }
 
         match self.topology.resolve(&address)? {
-            Some(route) if self.cx.must_propagate(route.queue) => {
-                self.cx
-                    .when_propagated(route.queue, None, Due::Settled(receipt));
-            }
-            Some(_) => {
-                self.cx
-                    .outbox
-                    .answer(receipt.link, Answer::Settled { tag: receipt.tag });
-            }
+            Some(route) => self.confirm_existing(receipt, route.queue),
             None => {
                 self.addresses().check_auto_create(user, &address)?;
                 self.topology
@@ -108,6 +100,17 @@ impl Broker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Answers a request to create a destination that exists.
+    pub(crate) fn confirm_existing(&mut self, receipt: Receipt, queue: QueueId) {
+        if self.cx.must_propagate(queue) {
+            self.cx.when_propagated(queue, None, Due::Settled(receipt));
+        } else {
+            self.cx
+                .outbox
+                .answer(receipt.link, Answer::Settled { tag: receipt.tag });
+        }
     }
 
     /// Asks the agent to create a queue on an address.

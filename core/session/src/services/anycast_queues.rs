@@ -23,8 +23,15 @@ pub(super) fn create(broker: &mut Broker<'_>, request: Box<NewAnycastQueue>) {
                 .send(link.shard, OpenStep::Resolve.of(link));
         };
 
+        // The queue may have stood for its address before, or another request has created it.
+        let receipt = Receipt { link, tag };
         let address = Address::Queue(request.queue);
-        let waiter = Waiter::Receipt(Receipt { link, tag });
+        if let Some(queue) = broker.topology.directory().by_address(&address) {
+            let id = queue.id;
+            return broker.confirm_existing(receipt, id);
+        }
+
+        let waiter = Waiter::Receipt(receipt);
         return broker
             .topology
             .require_address(broker.cx, &request.user, address, waiter);

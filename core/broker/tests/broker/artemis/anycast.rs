@@ -492,3 +492,16 @@ fn sending_to_a_queue_needs_the_right_on_its_address() {
         assert_eq!(world.queue("jobs").counters.ready, 2);
     });
 }
+
+#[test]
+fn a_queue_that_has_only_stood_for_its_address_can_be_created() {
+    each(|world| {
+        let mut core = Core::connect(world);
+        core.create_queue(world, JOBS).ok();
+        world.declare("job");
+
+        core.create_queue(world, on("job", "job")).ok();
+        core.fill(world, "job", 1..=2);
+        assert_eq!([peek(world, "job"), peek(world, "jobs")], ["1", "2"]);
+    });
+}
