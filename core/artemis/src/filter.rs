@@ -172,6 +172,16 @@ impl Filter {
         }
     }
 
+    /// Returns the filter with divisions that keep the fraction, as those of Artemis do. In a JMS
+    /// selector, `7 / 2` is 3.
+    pub fn with_exact_division(&self) -> Filter {
+        let exact = words(&self.selector).map(|word| if word == "/" { "* 1.0 /" } else { word });
+        Filter {
+            selector: exact.collect(),
+            no_local: self.no_local.clone(),
+        }
+    }
+
     /// Returns the first identifier in the selector that has a meaning only in Artemis.
     pub fn unsupported(&self) -> Option<&str> {
         words(&self.selector).find(|word| UNSUPPORTED.contains(word))

@@ -54,7 +54,8 @@ pub(super) fn create_queue(
         return Ok(Reply::After(1));
     }
 
-    let selector = parse_selector(&new.filter)?;
+    // What the filter leaves out is discarded, so it must divide as on Artemis.
+    let selector = parse_selector(&new.filter.with_exact_division())?;
     broker.create_anycast_queue(NewAnycastQueue {
         link: replies.receipt().link,
         tag: Some(replies.receipt().tag),

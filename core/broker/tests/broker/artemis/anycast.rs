@@ -505,3 +505,15 @@ fn a_queue_that_has_only_stood_for_its_address_can_be_created() {
         assert_eq!([peek(world, "job"), peek(world, "jobs")], ["1", "2"]);
     });
 }
+
+#[test]
+fn the_filter_of_a_queue_divides_without_rounding() {
+    each(|world| {
+        let mut core = Core::connect(world);
+        core.create_queue(world, JOBS.filter("20/8 > 2 AND kind = 'a/b'"))
+            .ok();
+
+        send_kind(world, &mut core, 1, "a/b");
+        assert_eq!(peek(world, "jobs"), "1");
+    });
+}
