@@ -476,6 +476,8 @@ impl Topology {
                 self.apply_route(kind, &name, value.as_deref());
                 if kind == packhorse_catalog::Kind::DeclaredQueue {
                     self.on_redeclared(cx, &name);
+                } else if kind == packhorse_catalog::Kind::Forward {
+                    self.on_forwarding_changed(cx, &name);
                 }
             }
 
@@ -671,8 +673,21 @@ impl Topology {
         }
     }
 
-    /// Tells the named queue whether it is a dead-letter queue now.
+    /// Tells the named queue, and the anycast queues on that address, whether they are dead-letter
+    /// queues now.
     fn update_dead_letter_role(&self, cx: &mut Context, name: &str) {
+        self.send_dead_letter_role(cx, name);
+
+        if !self.forwarding.is_empty()
+            && let Ok(address) = QueueName::new(name)
+        {
+            for queue in self.forwarding.anycast_queues(&address) {
+                self.send_dead_letter_role(cx, queue.name.as_str());
+            }
+        }
+    }
+
+    fn send_dead_letter_role(&self, cx: &mut Context, name: &str) {
         if let Some(target) = self.directory.by_name(name)
             && target.id.kind() == QueueKind::Queue
         {

@@ -144,6 +144,8 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
                 topology.apply_route(kind, &name, Some(&value[..]));
                 if kind == Kind::DeclaredQueue {
                     topology.on_redeclared(cx, &name);
+                } else if kind == Kind::Forward {
+                    topology.on_forwarding_changed(cx, &name);
                 }
             }
         }

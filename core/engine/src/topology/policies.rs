@@ -225,6 +225,11 @@ impl Topology {
     pub fn rules_for(&self, address: &str, kind: QueueKind) -> Vec<&AddressRule> {
         let mut rules = AddressRule::matching(self.rules(), address);
         if kind == QueueKind::Queue {
+            // An anycast queue has the rules of its address, and then those for exactly its name.
+            if let Some(shared) = self.forwarding.address_of_queue(address) {
+                rules.retain(|rule| !rule.pattern.has_wildcards());
+                rules = [AddressRule::matching(self.rules(), shared.as_str()), rules].concat();
+            }
             rules.retain(|rule| !rule.topics_only);
         }
         rules
@@ -384,6 +389,13 @@ impl Topology {
         }
     }
 
+    /// Updates the queue with the name of a changed forwarding rule, which may have put it on an
+    /// address or taken it off.
+    pub fn on_forwarding_changed(&mut self, cx: &mut Context, name: &str) {
+        self.on_redeclared(cx, name);
+        self.update_dead_letter_role(cx, name);
+    }
+
     /// Derives the policy of a queue again, after a change of its arguments or stored policies.
     pub(super) fn on_policies_changed(&mut self, cx: &mut Context, id: QueueId) {
         self.refresh_policy(cx, id);
@@ -539,7 +551,7 @@ impl Topology {
             target = self.target_after_deletion(cx, source, target);
         }
         if !self.is_taken_by_application(&cx.config, &target) {
-            return target;
+            return self.letter_queue_on(&target).map_or(target, Cow::Owned);
         }
 
         match reason {

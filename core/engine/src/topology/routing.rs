@@ -162,6 +162,9 @@ impl Topology {
         }
 
         self.apply_route(kind, name, value.as_deref());
+        if kind == Kind::Forward {
+            self.on_forwarding_changed(cx, name);
+        }
         if kind == Kind::DeclaredQueue
             && let Ok(name) = QueueName::new(name)
         {

@@ -1,6 +1,8 @@
 //! Anycast queues that have another address than their name, a filter or wildcards.
 
 use super::client::*;
+use super::letter_topics::fail;
+use crate::address_settings::set_rules;
 use crate::amqp091::client::Rabbit;
 use crate::any_node::xa::clusters;
 use crate::discards::discards;
@@ -515,5 +517,48 @@ fn the_filter_of_a_queue_divides_without_rounding() {
 
         send_kind(world, &mut core, 1, "a/b");
         assert_eq!(peek(world, "jobs"), "1");
+    });
+}
+
+#[test]
+fn a_queue_has_the_settings_of_its_address_unless_a_rule_names_it() {
+    const RULES: &[(&str, &str)] = &[
+        ("#", "max_deliveries=1"),
+        ("job.#", "max_deliveries=0"),
+        ("strict", "max_deliveries=1"),
+    ];
+
+    each(|world| {
+        set_rules(world, RULES);
+        let mut core = Core::connect(world);
+        core.create_queue(world, on("job.a", "created")).ok();
+        core.create_queue(world, on("job.b", "strict")).ok();
+        world.declare("older");
+        world.ask(put_rule("older", "job.c", "job.c::older"));
+
+        for (queue, kept) in [("created", "1"), ("older", "1"), ("strict", "")] {
+            core.fill(world, queue, [1]);
+            fail(world, queue, 1);
+            assert_eq!(peek(world, queue), kept, "{queue}");
+        }
+    });
+}
+
+#[test]
+fn an_anycast_queue_gets_and_keeps_the_dead_letters_for_its_address() {
+    each(|world| {
+        let mut core = Core::connect(world);
+        core.create_queue(world, on("dead", "filtered").filter("kind='a'"))
+            .ok();
+        core.create_queue(world, on("dead", "letters")).ok();
+        set_rules(
+            world,
+            &[("#", "max_deliveries=1"), ("work", "dead_letter=dead")],
+        );
+
+        core.fill(world, "work", [1]);
+        fail(world, "work", 1);
+        fail(world, "letters", 1);
+        assert_eq!([peek(world, "filtered"), peek(world, "letters")], ["", "1"]);
     });
 }

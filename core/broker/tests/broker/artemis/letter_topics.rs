@@ -11,7 +11,7 @@ const RULES: &[(&str, &str)] = &[(
 )];
 
 /// Receives the next message of a queue, and rolls back.
-fn fail(world: &mut World, queue: &str, number: u64) {
+pub(super) fn fail(world: &mut World, queue: &str, number: u64) {
     let mut worker = Core::connect_in(world, Mode::ClientAcknowledge);
     worker.consume(world, queue);
     worker.acknowledge(world, number).ok();

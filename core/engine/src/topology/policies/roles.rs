@@ -40,7 +40,38 @@ impl Topology {
     /// Returns whether any setting names this queue as a dead-letter or expiry queue. Having the
     /// default name is not enough if the queue's declaration makes it unsafe for dead letters.
     pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
-        self.is_named_as_target(config, name) || !self.sources_by_template(name.as_str()).is_empty()
+        let is_target = |name: &QueueName| {
+            self.is_named_as_target(config, name)
+                || !self.sources_by_template(name.as_str()).is_empty()
+        };
+        is_target(name) || self.letter_address_of(name).is_some_and(is_target)
+    }
+
+    /// Returns the address of an anycast queue, if the queue can keep all dead letters for it.
+    pub(in crate::topology) fn letter_address_of(&self, name: &QueueName) -> Option<&QueueName> {
+        let queue = self.forwarding.anycast_queue(name.as_str())?;
+        let address = queue.address.as_str();
+
+        let is_private = holds_private_letters(address) || self.exchanges.is_exclusive(address);
+        if is_private || queue.selector.is_some() || self.is_unfit_for_letters(name.as_str()) {
+            return None;
+        }
+        Some(queue.address)
+    }
+
+    /// Returns the anycast queue that takes the dead letters for `address`, if consumers cannot
+    /// reach the queue with the address's own name.
+    pub(super) fn letter_queue_on(&self, address: &str) -> Option<String> {
+        if self.forwarding.is_empty() {
+            return None;
+        }
+
+        let address = QueueName::new(address).ok()?;
+        self.forwarding.stand_in(&address)?;
+
+        let mut queues = self.forwarding.anycast_queues(&address);
+        let first = queues.find(|queue| self.letter_address_of(queue.name).is_some())?;
+        Some(first.name.to_string())
     }
 
     /// Like [`Topology::is_dead_letter_queue`], but the target of a template counts only while its
@@ -87,8 +118,14 @@ impl Topology {
         let mut sources = Vec::from_iter(self.policies.stored.sources_of(name));
         for rule in self.rules() {
             for template in rule.settings.targets().filter_map(Template::parse) {
-                if let Some(source) = template.source_of(name)
-                    && (rule.pattern.as_str() == "#" || rule.pattern.matches(&source))
+                let Some(source) = template.source_of(name) else {
+                    continue;
+                };
+
+                let address = self.forwarding.address_of_queue(&source);
+                if rule.pattern.as_str() == "#"
+                    || rule.pattern.matches(&source)
+                    || address.is_some_and(|address| rule.pattern.matches(address.as_str()))
                 {
                     sources.push(source);
                 }
