@@ -5,6 +5,22 @@ const ESCAPES: &[u8] = b"AbBdDnrsStwWxzZ";
 /// What may follow `(?`.
 const GROUPS: [&str; 7] = [":", "=", "!", "<", "P<", "i)", "i:"];
 
+/// The letters beyond ASCII. Erlang's PCRE classifies a byte as a character of Latin-1.
+const LATIN_LETTERS: &str = r"\xAA\xB5\xBA\xC0-\xD6\xD8-\xF6\xF8-\xFF";
+/// Each named class, after its opening bracket, with its members beyond ASCII.
+const NAMED_CLASSES: [(&str, &str); 10] = [
+    (":alnum:]", LATIN_LETTERS),
+    (":alpha:]", LATIN_LETTERS),
+    (":blank:]", ""),
+    (":digit:]", ""),
+    (":lower:]", r"\xAA\xB5\xBA\xDF-\xF6\xF8-\xFF"),
+    (":punct:]", r"\xA0-\xA9\xAB-\xB4\xB6-\xB9\xBB-\xBF\xD7\xF7"),
+    (":space:]", ""),
+    (":upper:]", r"\xC0-\xD6\xD8-\xDE"),
+    (":word:]", LATIN_LETTERS),
+    (":xdigit:]", ""),
+];
+
 /// Returns an expression in ASCII that `fancy_regex` reads as PCRE reads `text`, or else the
 /// construct that is not supported.
 pub(crate) fn translate(text: &str) -> Result<String, String> {
@@ -77,8 +93,41 @@ impl Translator<'_> {
             return unsupported(&format!("{escape} with braces"));
         }
 
-        self.output += &escape;
+        self.output += &match byte {
+            b'w' => format!(r"[\w{LATIN_LETTERS}]"),
+            b'W' => format!(r"[^\w{LATIN_LETTERS}]"),
+            _ => escape,
+        };
         Ok(())
+    }
+
+    /// Translates what follows a backslash in a class. A hyphen after a set such as `\w` stands for
+    /// itself.
+    fn escape_in_class(&mut self) -> Result<(), String> {
+        let is_set = self
+            .rest
+            .first()
+            .is_some_and(|byte| b"dDsSwW".contains(byte));
+        if is_set {
+            self.check_no_open_range()?;
+        }
+        self.escape()?;
+
+        if is_set && self.is_at("-") && !self.is_at("--") {
+            self.next_byte();
+            self.literal(b'-');
+        }
+        Ok(())
+    }
+
+    /// Fails if the next item of a class, which is a set, could be read as the end of a range.
+    fn check_no_open_range(&self) -> Result<(), String> {
+        match self.output.strip_suffix('-') {
+            Some(before) if !before.ends_with('[') && !before.ends_with("[^") => {
+                unsupported("a range that ends with a set of characters")
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks what follows an opening parenthesis.
@@ -113,7 +162,7 @@ impl Translator<'_> {
             let byte = self.next_byte().ok_or("a class must end with ]")?;
             match byte {
                 b']' => break,
-                b'\\' => self.escape()?,
+                b'\\' => self.escape_in_class()?,
                 b'[' if self.is_at(":") => self.named_class()?,
                 b'-' if self.is_at("-") => unsupported("-- in a class")?,
                 b'[' | b'&' | b'~' => self.literal(byte),
@@ -127,25 +176,14 @@ impl Translator<'_> {
 
     /// Copies a class such as `[:digit:]`, after its opening bracket.
     fn named_class(&mut self) -> Result<(), String> {
-        const NAMES: [&str; 10] = [
-            ":alnum:]",
-            ":alpha:]",
-            ":blank:]",
-            ":digit:]",
-            ":lower:]",
-            ":punct:]",
-            ":space:]",
-            ":upper:]",
-            ":word:]",
-            ":xdigit:]",
-        ];
-
-        let Some(name) = NAMES.into_iter().find(|name| self.is_at(name)) else {
+        let found = NAMED_CLASSES.into_iter().find(|(name, _)| self.is_at(name));
+        let Some((name, latin)) = found else {
             return unsupported("this named class");
         };
+        self.check_no_open_range()?;
+
         self.rest = &self.rest[name.len()..];
-        self.output.push('[');
-        self.output += name;
+        self.output += &format!("{latin}[{name}");
         Ok(())
     }
 }

@@ -19,6 +19,12 @@ fn an_expression_matches_as_in_pcre() {
         ("^[a&&b]$", "&", "c"),
         ("^[a[]b]$", "[b]", "b"),
         ("^[^]a]$", "b", "]"),
+        (r"^[\w-.]+$", "a-b.c", "a,b"),
+        // A byte has the class that it has in Latin-1.
+        (r"^\W", "&", "ä"),
+        (r"^[^-\w]", "&", "ä"),
+        (r"^\w+$", "ú", "ä"),
+        ("^[^[:alpha:]]", "1", "ä"),
         // A character of two bytes counts as two.
         ("^..$", "é", "éé"),
         ("^caf(é)?$", "café", "cafè"),
@@ -44,6 +50,7 @@ fn a_refusal_names_the_construct_or_the_limit() {
         ("(?x)a b", "(?x is not supported"),
         ("a{,2}", "without a minimum"),
         ("[+--]", "-- in a class"),
+        (r"[.-\w]", "ends with a set"),
         ("a*+", "possessive"),
         ("a(*FAIL)", "verb"),
         ("(?=a(?!b))", "within another"),
