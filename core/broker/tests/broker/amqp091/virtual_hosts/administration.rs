@@ -1,10 +1,11 @@
-//! What RabbitMQ's tools set for a user: the channel limit, and an administrator's hosts.
+//! What RabbitMQ's tools set: the channel limit, an administrator's hosts, and metadata.
 
 use super::{Rabbit, put_host};
 use crate::permissions::users;
 use crate::world::each;
-use packhorse_broker::Lost;
-use packhorse_model::Host;
+use packhorse_broker::{Command, GlobalParameter, Lost, RoutingCommand, TopicCommand, VirtualHost};
+use packhorse_model::{Host, ShardId};
+use packhorse_store::{Recovered, Store};
 
 #[test]
 fn the_channel_limit_counts_the_open_channels_of_all_connections() {
@@ -47,5 +48,58 @@ fn an_excluded_administrator_cannot_use_the_host() {
         client.expect(world, "get q", "403");
         Rabbit::enter(world, "root", "a", "530");
         Rabbit::connect_as(world, "root").expect(world, "queue q; get q", "empty");
+    });
+}
+
+#[test]
+fn parameters_and_the_metadata_of_hosts_keep_their_stored_bytes() {
+    const CATALOG_RECORD: u8 = 60;
+    // A record begins with its kind, its name and its value.
+    const PARAMETER: &[u8] = b"\x12\0\0\0\x01p\0\0\0\x03[1]";
+    // The lines of the value: limits, generation, queue type, merged generations, description, tags.
+    const HOST: &[u8] = b"\x0c\0\0\0\x01/\0\0\0\x22\
+        \0\x01\0\0\0\x07\
+        \0\0\0\0\0\0\0\0\
+        \x01\
+        \0\0\0\0\
+        \0\0\0\x01d\
+        \0\0\0\x01\0\0\0\x02eu";
+
+    each(|world| {
+        let mut host = VirtualHost::default();
+        host.name = "/".into();
+        host.max_queues = Some(7);
+        host.default_queue_type = Some("quorum".into());
+        host.metadata.description = "d".into();
+        host.metadata.tags = vec!["eu".into()];
+        let parameter = GlobalParameter {
+            name: "p".into(),
+            json: "[1]".into(),
+        };
+        for command in [
+            RoutingCommand::HostPut(host),
+            RoutingCommand::ParameterPut(parameter),
+        ] {
+            world.ask(Command::Topics(TopicCommand::Routing(command)));
+        }
+
+        let mut store = world.memory.crash(1, 0).handle(ShardId(0));
+        let mut items = Vec::new();
+        while store.recover(100, &mut items) {}
+
+        let mut records = Vec::new();
+        for item in items {
+            if let Recovered::Meta(meta) = item
+                && meta.kind == CATALOG_RECORD
+            {
+                records.extend(meta.value.clone());
+            }
+        }
+        for expected in [PARAMETER, HOST] {
+            assert!(
+                records.iter().any(|record| record.starts_with(expected)),
+                "{records:?}"
+            );
+        }
     });
 }
