@@ -82,6 +82,8 @@ pub use packhorse_engine::options::{
 };
 #[doc(hidden)]
 pub use packhorse_engine::queues::check_retention_formats;
+#[doc(hidden)]
+pub use packhorse_engine::topology::check_new_name;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
 pub use packhorse_queue::{

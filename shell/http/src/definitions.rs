@@ -25,7 +25,7 @@ use packhorse_broker::{
     BindingDefinition, Bridge, Command, ExchangeDefinition, ForwardingRule, GlobalParameter,
     PolicyDefinition, QueueDeclaration, Reply, SubscriptionDefinition, VirtualHost,
 };
-use packhorse_model::{PolicyPatch, ShardId};
+use packhorse_model::{PolicyPatch, QueueName, ShardId};
 
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 /// Commands in flight. They share flushes.
@@ -78,6 +78,16 @@ impl QueueState {
 }
 
 impl Definition {
+    /// Fails if the broker would not create a queue or topic with this name.
+    fn check_new_name(&self) -> Result<(), String> {
+        let (Definition::Queue(name, _) | Definition::Topic(name)) = self else {
+            return Ok(());
+        };
+
+        let name = QueueName::new(name).map_err(|error| error.to_string())?;
+        packhorse_broker::check_new_name(&name).map_err(|error| error.text)
+    }
+
     /// Returns the kind and the name, which are unique together.
     fn identity(&self) -> String {
         match self {

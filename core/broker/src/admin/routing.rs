@@ -113,7 +113,10 @@ impl Executor<'_> {
     }
 
     fn run_policy_command(&mut self, id: u64, user: &Principal, command: PolicyCommand) -> Step {
-        let is_change = matches!(command, PolicyCommand::Put(_) | PolicyCommand::Delete(_));
+        let is_change = matches!(
+            command,
+            PolicyCommand::Put(_) | PolicyCommand::PutAll(_) | PolicyCommand::Delete(_)
+        );
         let retry = retry_mail(id, user, RoutingCommand::Policies(command.clone()));
         if is_change && self.cx.may_await_currency() {
             self.cx.when_current(Due::mail(REGISTRY, retry));

@@ -114,6 +114,9 @@ pub enum PolicyCommand {
     Get(PolicyId),
     /// Creates or replaces a policy. Answered by [`PolicyReply::Policy`].
     Put(Box<PolicyDefinition>),
+    /// Creates or replaces several policies, which take effect together or not at all. Answered by
+    /// [`PolicyReply::List`], with those policies.
+    PutAll(Vec<PolicyDefinition>),
     /// Answered by [`PolicyReply::Policy`].
     Delete(PolicyId),
     /// Looks up the policies of these queues. Answered by [`PolicyReply::Applied`].

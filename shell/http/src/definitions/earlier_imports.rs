@@ -23,6 +23,15 @@ fn stable_part(declaration: &QueueDeclaration) -> QueueDeclaration {
     stable
 }
 
+/// A client declares a queue's type as `x-queue-type`, and an import as `queue-type`.
+fn adopt_spelling_of_type(new: &mut QueueDeclaration, old: &QueueDeclaration) {
+    if old.arguments.contains_key("x-queue-type")
+        && let Some(kind) = new.arguments.remove("queue-type")
+    {
+        new.arguments.insert("x-queue-type".into(), kind);
+    }
+}
+
 /// Gives a queue its existing declaration, if only such arguments differ. Returns a warning then.
 pub(super) fn keep_declaration(
     wanted: &mut Definition,
@@ -33,6 +42,7 @@ pub(super) fn keep_declaration(
     };
     let new = new.declaration.as_mut()?;
     let old = old.declaration.as_ref()?;
+    adopt_spelling_of_type(new, old);
     if new == old || stable_part(new) != stable_part(old) {
         return None;
     }

@@ -11,12 +11,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_access::{Access, Role};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{
-    Command, ForwardingRule, MessageCommand, NetworkCommand, PolicyCommand, Reply, RoutingCommand,
-    SettingsCommand, TopicCommand, TopicReply,
+    Command, ForwardingRule, MessageCommand, NetworkCommand, PolicyCommand, PolicyDefinition,
+    Reply, RoutingCommand, SettingsCommand, TopicCommand, TopicReply,
 };
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
-use std::cmp::Reverse;
+
+const INCOMPLETE: &str = "other definitions may have been imported, and importing again is safe";
 
 /// Returns the settings of a definition that an import can change.
 fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> {
@@ -128,6 +129,13 @@ pub(super) fn plan(
         if let Some(problem) = existing.and_then(|existing| conflict(existing, &definition)) {
             let detail = format!("line {line}: {identity} {problem}; nothing was imported");
             return Err(Problem::conflict("definition-conflict", detail));
+        }
+
+        if existing.is_none()
+            && let Err(why) = definition.check_new_name()
+        {
+            let detail = format!("line {line}: {why}; nothing was imported");
+            return Err(Problem::bad("invalid-definitions", detail));
         }
 
         match existing {
@@ -297,8 +305,8 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 
 /// Applies the changes in phases.
 ///
-/// Policies come one at a time, by falling priority, so that none applies for a moment where a later
-/// one outranks it.
+/// Policies follow the new queues and the bindings, so that their dead letters have a route. They
+/// precede the updates of existing queues, whose new limits may rely on that route too.
 ///
 /// Bridges and rules follow the queues, because they would create those with default settings. A
 /// bridge would also empty those that are to be paused. Users come last, because the first one ends
@@ -310,36 +318,35 @@ pub(super) async fn apply(
     progress: &Progress,
 ) -> Result<(), Problem> {
     let mut hosts = Vec::new();
-    let mut policies = SortedMap::new();
+    let mut policies: SortedMap<String, Vec<PolicyDefinition>> = SortedMap::new();
     let mut destinations = Vec::new();
+    let mut bindings = Vec::new();
+    let mut updates = Vec::new();
     let mut routes = Vec::new();
     let mut users = Vec::new();
     for change in changes {
         match change.definition {
             Definition::User(name, user) => users.push((name, *user)),
             Definition::Vhost(_) => hosts.push(change),
-            Definition::Policy(ref policy) => {
-                policies.insert((Reverse(policy.priority), policy.id.key()), change);
+            Definition::Policy(policy) => {
+                let of_host = policies.entry(policy.id.vhost.clone()).or_default();
+                of_host.push(*policy);
             }
-            Definition::Bridge(_) | Definition::Forward(_) | Definition::Binding(_) => {
-                routes.push(change)
-            }
-            _ => destinations.push(change),
+            Definition::Binding(_) => bindings.push(change),
+            Definition::Bridge(_) | Definition::Forward(_) => routes.push(change),
+            _ if change.is_new => destinations.push(change),
+            _ => updates.push(change),
         }
     }
 
-    let phases = [
-        (hosts, CONCURRENT),
-        (policies.into_values().collect(), 1),
-        (destinations, CONCURRENT),
-        (routes, CONCURRENT),
-    ];
-    for (changes, concurrency) in phases {
-        let run = |change: Change| change.apply_and_count(app, progress);
-        stream::iter(changes)
-            .map(Ok)
-            .try_for_each_concurrent(concurrency, run)
-            .await?;
+    for phase in [hosts, destinations, bindings] {
+        apply_phase(app, phase, progress).await?;
+    }
+    for of_host in policies.into_values() {
+        put_policies(app, of_host, progress).await?;
+    }
+    for phase in [updates, routes] {
+        apply_phase(app, phase, progress).await?;
     }
 
     if users.is_empty() || !progress.may_continue() {
@@ -356,6 +363,38 @@ pub(super) async fn apply(
     .await
 }
 
+async fn apply_phase(app: &App, changes: Vec<Change>, progress: &Progress) -> Result<(), Problem> {
+    let run = |change: Change| change.apply_and_count(app, progress);
+    stream::iter(changes)
+        .map(Ok)
+        .try_for_each_concurrent(CONCURRENT, run)
+        .await
+}
+
+/// Puts the policies of one virtual host in force together. One at a time, a limit could apply for a
+/// moment to a queue that is exempt from it both before and after the import.
+async fn put_policies(
+    app: &App,
+    of_host: Vec<PolicyDefinition>,
+    progress: &Progress,
+) -> Result<(), Problem> {
+    if !progress.may_continue() {
+        return Ok(());
+    }
+
+    let count = of_host.len() as u64;
+    if let Err(problem) = policies::ask(app, None, PolicyCommand::PutAll(of_host)).await {
+        let detail = format!("{}; {INCOMPLETE}", problem.detail);
+        return Err(Problem { detail, ..problem });
+    }
+
+    progress.update(|operation| {
+        operation.scanned += count;
+        operation.messages += count;
+    });
+    Ok(())
+}
+
 impl Change {
     pub(super) fn adds_user(&self) -> bool {
         matches!(self.definition, Definition::User(..))
@@ -369,8 +408,7 @@ impl Change {
 
         let line = self.line;
         if let Err(problem) = self.apply(app).await {
-            let advice = "other definitions may have been imported, and importing again is safe";
-            let detail = format!("line {line}: {}; {advice}", problem.detail);
+            let detail = format!("line {line}: {}; {INCOMPLETE}", problem.detail);
             return Err(Problem { detail, ..problem });
         }
 
@@ -390,9 +428,7 @@ impl Change {
             Definition::Parameter(parameter) => {
                 forwards::ask(app, RoutingCommand::ParameterPut(parameter)).await?;
             }
-            Definition::Policy(policy) => {
-                policies::ask(app, None, PolicyCommand::Put(policy)).await?;
-            }
+            Definition::Policy(_) => unreachable!("policies are put together"),
             Definition::Exchange(exchange) => {
                 forwards::ask(app, RoutingCommand::ExchangePut(exchange)).await?;
             }

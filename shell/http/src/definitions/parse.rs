@@ -66,9 +66,10 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
 /// # Errors
 /// The first mistake, without its line.
 pub fn check_definitions(document: &str) -> Result<(), String> {
-    tables(document.as_bytes(), &mut Vec::new())
-        .map(drop)
-        .map_err(|(_, why)| why)
+    let tables = tables(document.as_bytes(), &mut Vec::new()).map_err(|(_, why)| why)?;
+    tables
+        .iter()
+        .try_for_each(|(_, definition)| definition.check_new_name())
 }
 
 /// Returns each definition with its offset in the document.

@@ -12,12 +12,15 @@ use crate::mail::Principal;
 use crate::topology::{RouteChange, StoredUser, Topology, command_in_host};
 use packhorse_access::Role;
 use packhorse_catalog::{Command, Disposal, Key, Kind};
-use packhorse_model::host_prefix;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{SortedMap, host_prefix};
 
 /// A new queue is matched against every policy of its virtual host.
 const MAX_POLICIES_PER_HOST: usize = 2_000;
 /// Every shard has a copy of all policies.
 const MAX_POLICIES: usize = 20_000;
+/// Policies that change together are one entry of the catalog's log.
+const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// The change that must be in force before a command is answered, if any, and the reply.
 type Prepared = Result<(Option<RouteChange>, PolicyReply), Refusal>;
@@ -57,6 +60,7 @@ impl PolicyEditor<'_> {
     fn prepare(&self, command: &PolicyCommand) -> Prepared {
         let reply = match command {
             PolicyCommand::Put(definition) => return self.put(definition),
+            PolicyCommand::PutAll(definitions) => return self.put_all(definitions),
             PolicyCommand::Delete(id) => return self.delete(id),
             PolicyCommand::List(vhost) => self.list(vhost.as_deref())?,
             PolicyCommand::Get(id) => {
@@ -139,7 +143,7 @@ impl PolicyEditor<'_> {
         let old = self.recorded(&key);
         match &old {
             Some(old) => rights::authorize_removal(self.cx, self.user, old)?,
-            None => self.check_capacity(id)?,
+            None => self.check_capacity(id, 0)?,
         }
 
         let reply = reply_with(&new, old.is_none());
@@ -155,16 +159,52 @@ impl PolicyEditor<'_> {
         Ok((Some(RouteChange::Command(command)), reply))
     }
 
+    /// Joins the changes of several policies into one command.
+    fn put_all(&self, definitions: &[PolicyDefinition]) -> Prepared {
+        let mut joined = Command::new();
+        let mut by_key = SortedMap::new();
+        let mut additions = 0;
+
+        for definition in definitions {
+            let key = definition.id.key();
+            let (change, _) = self.put(definition)?;
+            if self.cx.catalog.get(Kind::Policy, &key).is_none() {
+                self.check_capacity(&definition.id, additions)?;
+                additions += 1;
+            }
+
+            if let Some(RouteChange::Command(command)) = change {
+                joined.conditions.extend(command.conditions);
+                joined.operations.extend(command.operations);
+            } else {
+                joined = joined.require(self.cx.catalog.unchanged(Kind::Policy, &key));
+            }
+            by_key.insert(key, definition.clone());
+        }
+
+        let bytes = joined.encode().len();
+        if bytes > MAX_COMMAND_BYTES {
+            let detail = format!(
+                "policies that change together must have at most {MAX_COMMAND_BYTES} bytes, got {bytes}"
+            );
+            return Err(conflict("policy-limit", detail));
+        }
+
+        let reply = PolicyReply::List(by_key.into_values().collect());
+        Ok((Some(RouteChange::Command(joined)), reply))
+    }
+
     /// Returns the policy that a change would replace. The catalog can be ahead of the table.
     fn recorded(&self, key: &str) -> Option<StoredPolicy> {
         StoredPolicy::decode(key, self.cx.catalog.value(Kind::Policy, key)?)
     }
 
-    fn check_capacity(&self, id: &PolicyId) -> Result<(), Refusal> {
+    /// Checks that a new policy fits in after `additions` others, which count as those of its host.
+    fn check_capacity(&self, id: &PolicyId, additions: usize) -> Result<(), Refusal> {
         let table = &self.topology.policies.stored.table;
-        let limit = if table.in_host_of(&id.key()).count() >= MAX_POLICIES_PER_HOST {
+        let limit = if table.in_host_of(&id.key()).count() + additions >= MAX_POLICIES_PER_HOST {
             format!("a virtual host can have at most {MAX_POLICIES_PER_HOST} policies")
-        } else if table.iter().count() >= MAX_POLICIES {
+        } else if table.iter().count() + additions >= MAX_POLICIES {
             format!("there can be at most {MAX_POLICIES} policies")
         } else if self.cx.storage.pressure().low_space {
             return Err(Error::disk_full().into());
