@@ -326,6 +326,14 @@ impl Translator<'_> {
             self.report_quorum_arguments(&what, &queue["arguments"]);
         }
 
+        if let Some(max @ 11..) = queue["arguments"]["x-max-priority"].as_u64() {
+            let why = format!(
+                "x-max-priority is {max}, but the priorities from 8 on share three ranks; to keep \
+                 all apart, use at most 10"
+            );
+            self.omit(&what, &why);
+        }
+
         let mut arguments = object(&queue["arguments"]);
         arguments.retain(|name, value| name.starts_with("x-") && !value.is_null());
         // The host's default type shows as an argument, which its clients do not give.

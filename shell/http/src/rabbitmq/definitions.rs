@@ -1,5 +1,8 @@
 //! `/api/definitions`: RabbitMQ's format for all that operators define.
 
+mod unchanged;
+mod user_updates;
+
 use super::{Call, exchanges, global_parameters, hosts, permissions, policies, queues, users};
 use crate::erased::blocking;
 use crate::problem::Problem;
@@ -12,6 +15,7 @@ use packhorse_broker::RABBITMQ_VERSION;
 use packhorse_import::rabbitmq::{Translation, single_host, translate};
 use packhorse_model::{SortedSet, Temporary};
 use serde_json::{Value, json};
+use user_updates::UserUpdates;
 
 /// The routes that take a document, which may be large.
 pub(crate) const ROUTES: [&str; 3] = [
@@ -25,6 +29,10 @@ const LISTS: [&str; 5] = ["queues", "exchanges", "bindings", "policies", "parame
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+fn host_of(item: &Value) -> &str {
+    item["vhost"].as_str().unwrap_or("/")
 }
 
 /// Returns an object with only these fields of `item`.
@@ -167,78 +175,19 @@ async fn keep_host_settings(call: &Call, root: &mut Value) -> Result<(), Problem
     Ok(())
 }
 
-/// The entries of a file about users who exist already. An import leaves such users alone, so these
-/// are applied as separate requests.
-struct UserUpdates {
-    users: Vec<Value>,
-    permissions: Vec<Value>,
-}
-
-impl UserUpdates {
-    /// Removes the entries from a file, and checks them.
-    fn take(call: &Call, root: &mut Value) -> Result<UserUpdates, Problem> {
-        let access = call.app().node.access();
-        let topic_permissions = items(&root["topic_permissions"]).to_vec();
-
-        // The importer reports the user `guest`, and whoever has topic permissions.
-        let is_updated = |name: &Value| {
-            name != "guest"
-                && access.user(text(name)).is_some()
-                && !topic_permissions.iter().any(|topic| topic["user"] == *name)
-        };
-        let mut take = |key: &str, field: &str| match root.get_mut(key) {
-            Some(Value::Array(list)) => list
-                .extract_if(.., |item| is_updated(&item[field]))
-                .collect(),
-            _ => Vec::new(),
-        };
-
-        let updates = UserUpdates {
-            users: take("users", "name"),
-            permissions: take("permissions", "user"),
-        };
-        for user in &updates.users {
-            users::read(user)?;
-        }
-        for permission in &updates.permissions {
-            permissions::read(Self::host_of(permission), permission)?;
-        }
-        Ok(updates)
-    }
-
-    fn host_of(permission: &Value) -> &str {
-        permission["vhost"].as_str().unwrap_or("/")
-    }
-
-    /// Returns what was refused.
-    async fn apply(&self, call: &Call) -> Result<Vec<String>, Problem> {
-        let mut refused = Vec::new();
-        let mut note = |name: &str, outcome: Result<StatusCode, Problem>| match outcome {
-            Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
-                refused.push(format!("user {name:?}: {}", problem.detail));
-                Ok(())
-            }
-            other => other.map(drop),
-        };
-
-        for user in &self.users {
-            let name = text(&user["name"]);
-            note(name, users::put(call, name, user).await)?;
-        }
-        for permission in &self.permissions {
-            let name = text(&permission["user"]);
-            let host = Self::host_of(permission);
-            note(name, permissions::put(call, host, name, permission).await)?;
-        }
-        Ok(refused)
-    }
-}
-
 fn invalid(why: String) -> Problem {
     Problem::bad(
         "invalid-definitions",
         format!("{why}; nothing was imported"),
     )
+}
+
+/// Removes the reference to a line of the translated document, which the caller never sees.
+fn without_line(message: &str) -> String {
+    match message.split_once(": ") {
+        Some((place, rest)) if place.starts_with("line ") => rest.into(),
+        _ => message.into(),
+    }
 }
 
 /// Imports the body, into `host` if that is given. The answer lists what was left out or changed.
@@ -247,16 +196,23 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     call.scope(host).await?;
 
     let mut root = call.body.clone();
-    if !["vhosts", "users", "permissions", "global_parameters"]
-        .iter()
-        .chain(&LISTS)
-        .any(|key| root[key].is_array())
+    if ![
+        "vhosts",
+        "users",
+        "permissions",
+        "topic_permissions",
+        "global_parameters",
+    ]
+    .iter()
+    .chain(&LISTS)
+    .any(|key| root[key].is_array())
     {
         return Err(invalid("the body has no list of definitions".into()));
     }
     single_host::expand(&mut root, host).map_err(invalid)?;
     keep_host_settings(call, &mut root).await?;
-    let updates = UserUpdates::take(call, &mut root)?;
+    unchanged::remove(call, &mut root, host).await?;
+    let updates = UserUpdates::take(call, &mut root).await?;
 
     let run = move || translate(root.to_string().as_bytes(), &crate::check_definitions);
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
@@ -267,7 +223,11 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
 
     let imported = call
         .get(routes::import_definitions().toml(definitions))
-        .await?;
+        .await
+        .map_err(|problem| Problem {
+            detail: without_line(&problem.detail),
+            ..problem
+        })?;
     if let Some(id) = imported.operation {
         let detail = format!(
             "the import is still running as operation {id}; repeat the request once it has ended"
@@ -275,7 +235,21 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
         return Err(Problem::unavailable("import-running", detail));
     }
 
-    warnings.extend(imported.warnings);
+    warnings.extend(
+        imported
+            .warnings
+            .iter()
+            .map(|warning| without_line(warning)),
+    );
+    for change in imported.changes {
+        // The file cannot express the settings that an operator has given a queue.
+        if change.definition.starts_with("queue ") {
+            warnings.push(format!(
+                "{}: {} is reset",
+                change.definition, change.setting
+            ));
+        }
+    }
     warnings.extend(updates.apply(call).await?);
     if warnings.is_empty() {
         return Ok(StatusCode::NO_CONTENT.into_response());

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use packhorse_access::{Regex, Role};
 use packhorse_api::users::{HostPermissions, User};
 use packhorse_import::rabbitmq::permissions::{
-    DEFAULT_EXCHANGE, FIELDS, Grants, NO_NAME, excluding,
+    DEFAULT_EXCHANGE, FIELDS, Grants, NO_NAME, excluding, split_exclusion, withhold,
 };
 use packhorse_model::{FullName, Pattern};
 use serde_json::{Value, json};
@@ -193,6 +193,30 @@ fn check_role(user: &User, body: &Value) -> Result<(), Problem> {
     }
 }
 
+/// Returns the permission in `body` without the exchanges that an import has withheld from the user.
+/// Those stand for topic permissions, which outlast a new permission in RabbitMQ.
+fn keep_exclusions(user: &User, host: &str, body: &Value) -> Value {
+    let mut narrowed = body.clone();
+    for grant in grants_in(user, host) {
+        let Some((names, _)) = split_exclusion(&grant.expression) else {
+            continue;
+        };
+
+        // `show_write` excludes the default exchange in the same way, but it has no topics.
+        let mut exchanges = Vec::from_iter(names.iter().map(String::as_str));
+        exchanges.retain(|name| *name != DEFAULT_EXCHANGE);
+
+        for (right, field) in [("send", "write"), ("route", "write"), ("receive", "read")] {
+            if grant.has(right)
+                && let Some(expression) = narrowed[field].as_str()
+            {
+                narrowed[field] = withhold(&exchanges, expression).into();
+            }
+        }
+    }
+    narrowed
+}
+
 pub(super) async fn put(
     call: &Call,
     host: &str,
@@ -211,7 +235,7 @@ pub(super) async fn put(
 
     // Compiling expressions takes time, which only an administrator may ask for.
     call.require_admin()?;
-    let permissions = read(host, body)?;
+    let permissions = read(host, &keep_exclusions(&user, host, body))?;
     check_role(&user, body)?;
 
     let request = routes::replace_permissions(name, host).json(&permissions);

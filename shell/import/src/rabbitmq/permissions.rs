@@ -1,5 +1,6 @@
 //! RabbitMQ's three regular expressions for one user and one virtual host, as grants.
 
+use super::{host, text};
 use packhorse_model::{Pattern, host_prefix};
 use packhorse_regex::{Regex, escape};
 use serde_json::{Value, json};
@@ -85,9 +86,78 @@ pub fn excluding(names: &[&str], expression: &str) -> String {
     format!("^(?!(?:{})$).*?(?:{expression})", names.join("|"))
 }
 
+/// Returns the arguments from which [`excluding`] makes `expression`, if there are such.
+pub fn split_exclusion(expression: &str) -> Option<(Vec<String>, &str)> {
+    let (listed, rest) = expression
+        .strip_prefix("^(?!(?:")?
+        .split_once(")$).*?(?:")?;
+    let inner = rest.strip_suffix(')')?;
+    Regex::new(inner).ok()?;
+
+    let mut names = vec![String::new()];
+    let mut characters = listed.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '|' => names.push(String::new()),
+            '\\' => names.last_mut()?.push(characters.next()?),
+            _ => names.last_mut()?.push(character),
+        }
+    }
+
+    let borrowed = Vec::from_iter(names.iter().map(String::as_str));
+    if excluding(&borrowed, inner) != expression {
+        return None;
+    }
+    Some((names, inner))
+}
+
+/// Takes exchanges out of the expression of a permission, beside any that it excludes already. An
+/// empty expression records them too, for the one that replaces it. An invalid one stays as it is,
+/// because it could close a group of the exclusion.
+pub fn withhold(exchanges: &[&str], expression: &str) -> String {
+    if exchanges.is_empty() || Regex::new(expression).is_err() {
+        return expression.into();
+    }
+
+    let (earlier, inner) = match split_exclusion(expression) {
+        Some(parts) => parts,
+        None if expression.is_empty() => (Vec::new(), NO_NAME),
+        None => (Vec::new(), expression),
+    };
+    let mut names = exchanges.to_vec();
+    names.extend(earlier.iter().map(String::as_str));
+    names.sort_unstable();
+    names.dedup();
+    excluding(&names, inner)
+}
+
+/// Returns the exchanges on which topic permissions allow only some routing keys for `field`, to the
+/// user of `permission` in its host.
+pub fn limited_exchanges<'a>(topics: &'a [Value], permission: &Value, field: &str) -> Vec<&'a str> {
+    let is_limited = |keys: &str| !matches!(keys, ".*" | "^.*" | ".*$" | "^.*$");
+    topics
+        .iter()
+        .filter(|topic| topic["user"] == permission["user"] && host(topic) == host(permission))
+        .filter(|topic| topic[field].as_str().is_some_and(is_limited))
+        .map(|topic| text(&topic["exchange"]))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn withheld_exchanges_add_up_and_can_be_read_back() {
+        let odd = r"b|\)$).*?(?:";
+        let expression = withhold(&["a.b", odd], &withhold(&[odd, "c"], "^x|y"));
+
+        let (names, inner) = split_exclusion(&expression).unwrap();
+        assert_eq!(names, ["a.b", odd, "c"]);
+        assert_eq!(inner, "^x|y");
+        assert_eq!(split_exclusion(&format!("{expression}|(?:c)")), None);
+        assert_eq!(split_exclusion("^(?!(?:a.*)$).*?(?:b)"), None);
+    }
 
     #[test]
     fn an_exclusion_changes_only_the_result_for_its_names() {

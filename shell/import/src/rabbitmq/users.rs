@@ -1,8 +1,7 @@
 //! Users with their tags, limits and permissions. What cannot be expressed grants less, never more.
 
-use super::permissions::{FIELDS, Grants, excluding};
+use super::permissions::{FIELDS, Grants, limited_exchanges, withhold};
 use super::{Translator, host, list, text};
-use packhorse_regex::Regex;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +13,8 @@ pub(super) const PREDEFINED: [&str; 5] = [
     "amq.match",
 ];
 const ADMINISTRATOR: &str = "administrator";
+/// The tags with which RabbitMQ admits a user to its HTTP API.
+const HTTP_TAGS: [&str; 4] = [ADMINISTRATOR, "monitoring", "policymaker", "management"];
 
 pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
     let mut names = BTreeSet::new();
@@ -21,15 +22,43 @@ pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
         names.insert(text(&user["name"]));
         translate(translator, root, user);
     }
+    report_http_access(translator, root);
 
+    let admitted: BTreeSet<_> = list(&root["permissions"])
+        .iter()
+        .map(|permission| (text(&permission["user"]), host(permission)))
+        .collect();
     for key in ["permissions", "topic_permissions"] {
         for permission in list(&root[key]) {
             let user = text(&permission["user"]);
+            let what = format!("{key} of user {user:?} in vhost {:?}", host(permission));
             if !names.contains(user) {
-                let what = format!("{key} of user {user:?} in vhost {:?}", host(permission));
                 translator.omit(&what, "the user is not in the file");
+            } else if !admitted.contains(&(user, host(permission))) {
+                translator.omit(
+                    &what,
+                    "it is left out, because the user has no permission there",
+                );
             }
         }
+    }
+}
+
+/// Reports the imported users whom RabbitMQ keeps out of its HTTP API.
+fn report_http_access(translator: &mut Translator<'_>, root: &Value) {
+    let mut names = Vec::new();
+    for user in list(&root["users"]) {
+        let name = text(&user["name"]);
+        let had_access = tags(user).iter().any(|tag| HTTP_TAGS.contains(tag));
+        if !had_access && translator.defined.contains(&("user", name.into())) {
+            names.push(format!("{name:?}"));
+        }
+    }
+
+    if !names.is_empty() {
+        let what = format!("users without a management tag ({})", names.join(", "));
+        let why = "unlike in RabbitMQ, they can use the HTTP API, within their permissions";
+        translator.omit(&what, why);
     }
 }
 
@@ -120,20 +149,19 @@ fn grants_in_host(translator: &mut Translator<'_>, root: &Value, permission: &Va
     let mut grants = Grants::default();
     for field in FIELDS {
         let what = format!("permission {field} of user {user:?} in vhost {vhost:?}");
-        let mut expression = text(&permission[field]).to_owned();
+        let given = text(&permission[field]);
 
-        // The expression is checked alone first, so that it cannot close a group of the exclusion.
-        let withheld = limited_exchanges(root, permission, field);
-        if !withheld.is_empty() && !expression.is_empty() && Regex::new(&expression).is_ok() {
+        let withheld = limited_exchanges(list(&root["topic_permissions"]), permission, field);
+        if !given.is_empty() {
             for name in &withheld {
                 let why = format!(
                     "exchange {name:?} is left out, because rights cannot depend on routing keys"
                 );
                 translator.omit(&what, &why);
             }
-            expression = excluding(&withheld, &expression);
         }
 
+        let expression = withhold(&withheld, given);
         if let Err(why) = grants.add(vhost, field, &expression) {
             translator.omit(&what, &why);
         }
@@ -141,15 +169,4 @@ fn grants_in_host(translator: &mut Translator<'_>, root: &Value, permission: &Va
 
     grants.admit_to(vhost);
     grants
-}
-
-/// Returns the exchanges on which a topic permission allows only some routing keys for `field`.
-fn limited_exchanges<'a>(root: &'a Value, permission: &Value, field: &str) -> Vec<&'a str> {
-    let is_limited = |keys: &str| !matches!(keys, ".*" | "^.*" | ".*$" | "^.*$");
-    list(&root["topic_permissions"])
-        .iter()
-        .filter(|topic| topic["user"] == permission["user"] && host(topic) == host(permission))
-        .filter(|topic| topic[field].as_str().is_some_and(is_limited))
-        .map(|topic| text(&topic["exchange"]))
-        .collect()
 }

@@ -1,5 +1,6 @@
 //! What provisioning and monitoring tools call in RabbitMQ's HTTP API.
 
+mod imports;
 mod sequences;
 
 use super::rabbitmq::declare_exclusive;
@@ -338,7 +339,7 @@ fn metadata_and_limits_are_imported_stored_and_exported() {
         json!({ "description": "The \"shop\"", "tags": ["eu"], "default_queue_type": "classic" });
     let file = json!({
         "vhosts": [{ "name": "shop", "metadata": metadata }],
-        "users": [{ "name": "ann", "tags": [], "limits": { "max-channels": 3 } }],
+        "users": [{ "name": "ann", "tags": ["management"], "limits": { "max-channels": 3 } }],
         "global_parameters": parameters,
     });
     api.change("POST definitions", file);
@@ -470,6 +471,9 @@ fn the_console_lists_policies() {
 
     let url = format!("http://{}", rig.broker.http());
     let page = crate::common::get_text(&url, "/console/policies");
-    assert!(page.contains("<bdi>short</bdi>") && page.contains("max-length = 9"), "{page}");
+    assert!(
+        page.contains("<bdi>short</bdi>") && page.contains("max-length = 9"),
+        "{page}"
+    );
     assert!(!page.contains("^<b>"), "{page}");
 }

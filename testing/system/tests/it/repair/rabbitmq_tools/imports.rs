@@ -1,0 +1,127 @@
+//! `POST /api/definitions` on a broker that is in use.
+
+use super::{Api, permission, wait_until};
+use serde_json::{Value, json};
+
+impl Api {
+    fn publish(&self, user: &str, exchange: &str, key: &str) -> u16 {
+        let message = json!({ "routing_key": key, "payload": "x", "payload_encoding": "string" });
+        let line = format!("POST exchanges/shop/{exchange}/publish");
+        self.ask(user, &line, &message).0
+    }
+
+    fn depth(&self, queue: &str) -> Value {
+        self.get(&format!("queues/shop/{queue}"))["messages"].clone()
+    }
+
+    #[track_caller]
+    fn import_with_warnings(&self, file: &Value, expected: &[&str]) {
+        let (status, answer) = self.ask("admin", "POST definitions", file);
+        assert_eq!(status, 200, "{answer}");
+        for part in expected {
+            assert!(answer.to_string().contains(part), "{part} in {answer}");
+        }
+    }
+}
+
+#[test]
+fn policies_take_effect_together_and_after_the_bindings() {
+    let policy = |name: &str, pattern: &str, priority: u32, length: u32| {
+        let definition = json!({ "max-length": length, "dead-letter-exchange": "amq.fanout" });
+        json!({ "name": name, "pattern": pattern, "priority": priority, "definition": definition })
+    };
+    let api = Api::start();
+    let before = json!({
+        "queues": [{ "name": "kept" }, { "name": "cut" }],
+        "policies": [policy("a", "kept", 9, 99), policy("low", "kept", 0, 1)],
+    });
+    api.change("POST definitions/shop", before);
+    for queue in ["kept", "cut"].repeat(3) {
+        assert_eq!(api.publish("admin", "amq.default", queue), 200);
+    }
+
+    let after = json!({
+        "queues": [{ "name": "dead" }],
+        "bindings": [{ "source": "amq.fanout", "destination": "dead" }],
+        "policies": [policy("z", "kept", 5, 99), policy("a", "cut", 9, 1)],
+    });
+    api.change("POST definitions/shop", after);
+    wait_until(|| api.depth("dead") == 2);
+    assert_eq!(api.depth("kept"), 3);
+}
+
+#[test]
+fn posting_the_export_changes_nothing() {
+    let api = Api::start();
+    api.change("PUT v1/users/default", json!({}));
+    api.change("PUT v1/users/watcher", json!({ "role": "viewer" }));
+    for right in ["send", "receive", "browse", "manage"] {
+        let user = json!({ "permissions": [{ "pattern": "a.#", "rights": [right] }] });
+        api.change(&format!("PUT v1/users/{right}"), user);
+    }
+
+    let quorum = json!({ "name": "q", "arguments": { "x-queue-type": "quorum" } });
+    api.change("PUT queues/shop/q", quorum.clone());
+    api.change("PUT v1/queues/native", json!({ "max_messages": 5 }));
+    api.change("POST bindings/%2F/e/amq.topic/q/native", json!({}));
+    api.change("PUT v1/policies/p", json!({ "match": "a.#" }));
+
+    let state = || ["v1/users", "v1/policies", "definitions"].map(|path| api.get(path));
+    let before = state();
+    api.change("POST definitions", api.get("definitions"));
+    assert_eq!(state(), before);
+    assert_eq!(api.get("v1/queues/native")["settings"]["max_messages"], 5);
+
+    // RabbitMQ's export of the same queue is not equal to ours, but is no conflict either.
+    let file = json!({ "original_vhost_name": "shop", "queues": [quorum] });
+    api.import_with_warnings(&file, &["not replicated"]);
+}
+
+#[test]
+fn a_topic_permission_outlasts_new_permissions() {
+    let api = Api::start();
+    let all = permission(".*", ".*", ".*");
+    let topics = |exchange: &str| json!([{ "user": "ann", "vhost": "shop", "exchange": exchange, "write": "^pub", "read": "" }]);
+    let statuses = || ["amq.topic", "ev", "amq.direct"].map(|name| api.publish("ann", name, "k"));
+
+    let file = json!({
+        "exchanges": [{ "vhost": "shop", "name": "ev", "type": "topic" }],
+        "users": [{ "name": "ann", "password": "hunter2" }],
+        "permissions": [all],
+        "topic_permissions": topics("amq.topic"),
+    });
+    api.import_with_warnings(&file, &["routing keys"]);
+    assert_eq!(statuses(), [403, 200, 200]);
+
+    let file = json!({ "topic_permissions": topics("ev") });
+    api.import_with_warnings(&file, &["routing keys"]);
+    assert_eq!(statuses(), [403, 403, 200]);
+
+    let narrowed = api.get("permissions/shop/ann");
+    for given in [&narrowed, &permission("", "", ""), &all] {
+        api.change("PUT permissions/shop/ann", given.clone());
+    }
+    assert_eq!(api.get("permissions/shop/ann"), narrowed);
+    assert_eq!(statuses(), [403, 403, 200]);
+
+    api.change("DELETE permissions/shop/ann", Value::Null);
+    api.change("PUT permissions/shop/ann", all);
+    assert_eq!(statuses(), [200; 3]);
+}
+
+#[test]
+fn a_refused_name_and_changes_in_behavior_are_reported() {
+    let api = Api::start();
+    let file = json!({
+        "queues": [{ "name": "a?x=1" }, { "name": "q", "arguments": { "x-max-priority": 11 } }],
+        "users": [{ "name": "ann", "tags": [] }],
+    });
+
+    let expected = [
+        "address options",
+        "x-max-priority is 11",
+        "can use the HTTP API",
+    ];
+    api.import_with_warnings(&file, &expected);
+    assert_eq!(api.get("users/ann")["name"], "ann");
+}
