@@ -236,8 +236,13 @@ impl Topology {
             && let Some(queue) = self.directory.by_id(id)
         {
             let name = queue.name.as_str();
+            let address = self
+                .letter_address_of(&queue.name)
+                .map(|address| address.as_str());
             let is_named = |policy: &Arc<StoredPolicy>| {
-                policy.has_shared_target(name) || policy.source_of(name).is_some()
+                let is_target =
+                    |name: &str| policy.has_shared_target(name) || policy.source_of(name).is_some();
+                is_target(name) || address.is_some_and(is_target)
             };
             if changes.with_targets.iter().any(is_named) {
                 self.update_dead_letter_role(cx, name);
