@@ -211,9 +211,11 @@ fn choose_queues(
         DeadLetterRoute::ByRoutingKey(declarers) => {
             routing_keys(headers).chain([to.key]).all(|key| {
                 let queue = origin.host.qualify(key);
-                declarers
-                    .iter()
-                    .any(|declarer| declarer.may_send_to(&broker.cx.access, &queue))
+                let address = broker.topology.forwarding().address_of_queue(&queue);
+                declarers.iter().any(|declarer| {
+                    let may_send = |name: &str| declarer.may_send_to(&broker.cx.access, name);
+                    may_send(&queue) && address.is_none_or(|address| may_send(address.as_str()))
+                })
             })
         }
     };
