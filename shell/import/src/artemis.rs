@@ -3,6 +3,7 @@
 mod addresses;
 mod divert_changes;
 mod diverts;
+mod filters;
 mod layout;
 mod overlaps;
 mod settings;
@@ -49,6 +50,30 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
     settings::translate(core, &layout, out);
     addresses::translate(core, &layout, out);
     diverts::translate(core, &layout, out);
+
+    for acceptor in acceptors {
+        report_addressing(acceptor, &layout);
+    }
+}
+
+/// Reports the protocols of an acceptor that read addresses as on ActiveMQ Classic.
+fn report_addressing(acceptor: Element<'_>, layout: &Layout) {
+    let Some(url) = acceptor.text() else { return };
+    let protocols = url.url().options.remove("protocols");
+    let accepts = |name: &str| {
+        protocols
+            .as_ref()
+            .is_none_or(|list| list.text.to_ascii_uppercase().contains(name))
+    };
+
+    if accepts("STOMP") && layout.has_multicast_address() {
+        let why = "a destination without a prefix is a queue, even for a multicast address; clients must use /topic/, a multicastPrefix, or MULTICAST as destination-type and subscription-type";
+        acceptor.omit_part("STOMP", why);
+    }
+    if accepts("OPENWIRE") && layout.has_segmented_anycast_address() {
+        let why = "a consumer of a wildcard queue takes the messages of the matching queues instead of copies";
+        acceptor.omit_part("OPENWIRE", why);
+    }
 }
 
 fn broker_settings(core: Element<'_>, out: &mut Output<'_>) {

@@ -1,5 +1,9 @@
 //! Forwarding rules, and the composite destinations of Classic.
 
+mod loops;
+
+pub(crate) use loops::RuleGraph;
+
 use crate::output::{Output, table};
 use crate::source::Element;
 use packhorse_model::Address;
@@ -23,19 +27,21 @@ pub(crate) fn define(element: Element<'_>, rule: Rule, out: &mut Output<'_>) {
         redirect,
     } = rule;
 
-    if let Some(why) = to
-        .iter()
-        .chain([&from])
-        .find_map(|address| Address::parse(address).err())
-    {
-        return element.omit(why.to_string());
-    }
+    let targets: Result<Vec<_>, _> = to.iter().map(|text| Address::parse(text)).collect();
+    let (targets, source) = match (targets, Address::parse(&from)) {
+        (Ok(targets), Ok(source)) => (targets, source),
+        (Err(why), _) | (_, Err(why)) => return element.omit(why.to_string()),
+    };
     if let Some(Err(why)) = selector.as_deref().map(Selector::parse) {
         return element.omit(why.to_string());
     }
     if to.contains(&from) {
         return element.omit("a forwarding rule cannot send to its own source");
     }
+    if out.rule_graph.leads_back(&source, &targets) {
+        return element.omit(format!("the rule for {from} is left out, because rules must not form a loop, whatever their filters"));
+    }
+    out.rule_graph.add(source, targets);
 
     let mut fields = table([
         ("name", name.clone().into()),

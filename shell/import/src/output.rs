@@ -1,6 +1,7 @@
 //! The two TOML documents. A value goes in only if the broker would accept it.
 
 use crate::Check;
+use crate::forwarding::RuleGraph;
 use crate::source::{Element, Item};
 use packhorse_model::{MAX_DURATION_MS, Pattern, QueueName};
 use std::collections::BTreeMap;
@@ -91,6 +92,7 @@ pub(crate) struct Output<'a> {
     pub(crate) rules: BTreeMap<String, Table>,
     /// The `[[address]]` tables that override those for topics.
     pub(crate) topic_rules: BTreeMap<String, Table>,
+    pub(crate) rule_graph: RuleGraph,
     /// By kind and identity.
     definitions: BTreeMap<&'static str, BTreeMap<String, Table>>,
 }
@@ -102,6 +104,7 @@ impl<'a> Output<'a> {
             sections: BTreeMap::new(),
             rules: BTreeMap::new(),
             topic_rules: BTreeMap::new(),
+            rule_graph: RuleGraph::default(),
             definitions: BTreeMap::new(),
         }
     }

@@ -1,13 +1,13 @@
 //! Translates `<addresses>` into queues, topics, subscriptions and anycast rules.
 
-use super::layout::Layout;
+use super::filters::{rule_selector, subscription_selector};
+use super::layout::{Layout, OWN_SYNTAX};
 use super::overlaps::has_wildcards;
 use super::settings::{LAST_VALUE_KEY, has_limit, in_force, size_limit};
 use crate::output::{Output, flag, table, text};
 use crate::source::{Element, Item};
-use packhorse_artemis::{Filter, SubscriptionName};
+use packhorse_artemis::SubscriptionName;
 use packhorse_model::QueueName;
-use packhorse_selector::Selector;
 use toml::{Table, Value};
 
 pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
@@ -15,6 +15,10 @@ pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>
         let Some(name) = address.require("name") else {
             continue;
         };
+        if layout.is_misread(&name.text) {
+            address.omit(OWN_SYNTAX);
+            continue;
+        }
 
         for queue in address.all("anycast/queue") {
             anycast_queue(queue, &name, layout, out);
@@ -33,32 +37,6 @@ pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>
             name.omit("its size limit applies to each of its queues, not to their sum");
         }
     }
-}
-
-/// The `<filter>` of a queue or a divert is unusable, and its parent has been reported.
-pub(super) struct Unusable;
-
-/// Returns the `<filter>` of a queue or a divert as a JMS selector, if there is one.
-pub(super) fn selector(parent: Element<'_>) -> Result<Option<String>, Unusable> {
-    let Some(element) = parent.all("filter").pop() else {
-        return Ok(None);
-    };
-
-    if let Some(item) = element.get("string") {
-        let filter = Filter::parse(&item.text);
-        if item.text.is_empty() {
-            return Ok(None);
-        }
-        if filter.unsupported().is_none()
-            && filter.no_local.is_none()
-            && Selector::parse(&filter.selector).is_ok()
-        {
-            return Ok(Some(filter.selector));
-        }
-    }
-
-    parent.omit("its filter is not a JMS selector");
-    Err(Unusable)
 }
 
 /// Translates the attributes of a `<queue>` into the settings of a queue or subscription.
@@ -159,7 +137,7 @@ fn anycast_queue(queue: Element<'_>, address: &Item<'_>, layout: &Layout, out: &
         return out.destination("queue", &name, fields);
     }
 
-    let Ok(selector) = selector(queue) else {
+    let Ok(selector) = rule_selector(queue) else {
         return;
     };
     for item in [address, &name] {
@@ -203,7 +181,7 @@ fn subscription(queue: Element<'_>, address: &Item<'_>, out: &mut Output<'_>) {
         return;
     };
     let mut fields = queue_settings(queue, &address.text, out);
-    let Ok(selector) = selector(queue) else {
+    let Ok(selector) = subscription_selector(queue) else {
         return;
     };
 

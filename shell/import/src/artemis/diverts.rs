@@ -3,9 +3,9 @@
 //! A divert names addresses, and a rule names queues and topics. Clients can use an address that
 //! the file does not define as either, so it stands for both.
 
-use super::addresses::selector;
 use super::divert_changes::{self, Divert};
-use super::layout::Layout;
+use super::filters::rule_selector;
+use super::layout::{Layout, OWN_SYNTAX};
 use crate::forwarding::{Rule, define};
 use crate::output::Output;
 use crate::source::{Element, Item};
@@ -63,13 +63,19 @@ fn translate_divert<'a>(
     let name = divert.require("name")?.text;
     let from = divert.require("address")?.text;
     let to = divert.require("forwarding-address")?;
-    let selector = selector(divert).ok()?;
+    if layout.is_misread(&from) {
+        divert.omit(OWN_SYNTAX);
+        return None;
+    }
+
+    let selector = rule_selector(divert).ok()?;
     let routing = divert.get("routing-type").map(|item| item.text);
 
     let kinds = match kinds_of(&from, layout) {
         Some(kinds) if !typed_targets.contains(&from) => kinds,
         _ => &[QUEUE, TOPIC],
     };
+    let mut has_rule = false;
     for &kind in kinds {
         let target_kind = match routing.as_deref() {
             Some("ANYCAST") => Some(QUEUE),
@@ -87,13 +93,17 @@ fn translate_divert<'a>(
             name = format!("{name}-{kind}");
         }
         let rule = Rule {
-            name,
+            name: name.clone(),
             from: format!("{kind}://{from}"),
             to: targets,
             selector: selector.clone(),
             redirect: divert.is("exclusive", "true"),
         };
         define(divert, rule, out);
+        has_rule |= out.defines("forward", &name);
+    }
+    if !has_rule {
+        return None;
     }
 
     Some(Divert {

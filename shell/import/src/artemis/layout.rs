@@ -2,8 +2,11 @@
 //!
 //! An address of Artemis can be a queue, a topic or both. Settings and diverts only name it.
 
+use super::overlaps::has_wildcards;
 use crate::source::{Element, Item};
 use std::collections::BTreeMap;
+
+pub(super) const OWN_SYNTAX: &str = "patterns must use the default syntax of <wildcard-addresses>";
 
 #[derive(Default)]
 pub(super) struct Address {
@@ -20,6 +23,23 @@ struct AnycastQueue {
 
 pub(super) struct Layout {
     addresses: BTreeMap<String, Address>,
+    /// The two wildcards of the file, unless it has the default syntax.
+    own_wildcards: Option<[String; 2]>,
+}
+
+fn own_wildcards(core: Element<'_>) -> Option<[String; 2]> {
+    let syntax = core.all("wildcard-addresses").pop()?;
+    let read = |name, default: &str| {
+        syntax
+            .get(name)
+            .map_or(default.to_owned(), |item| item.text)
+    };
+
+    let wildcards = [read("any-words", "#"), read("single-word", "*")];
+    if read("delimiter", ".") == "." && wildcards == ["#", "*"] {
+        return None;
+    }
+    Some(wildcards)
 }
 
 impl Layout {
@@ -45,7 +65,36 @@ impl Layout {
         }
 
         addresses.retain(|_, address| address.is_anycast || address.is_multicast);
-        Layout { addresses }
+        Layout {
+            addresses,
+            own_wildcards: own_wildcards(core),
+        }
+    }
+
+    pub(super) fn has_own_syntax(&self) -> bool {
+        self.own_wildcards.is_some()
+    }
+
+    /// Returns whether the file has its own syntax, and a name is a pattern in that or in ours.
+    pub(super) fn is_misread(&self, name: &str) -> bool {
+        let Some(wildcards) = &self.own_wildcards else {
+            return false;
+        };
+        has_wildcards(name)
+            || wildcards
+                .iter()
+                .any(|wildcard| name.contains(wildcard.as_str()))
+    }
+
+    /// Returns whether an anycast address has a name such as `orders.eu`, which invites wildcards.
+    pub(super) fn has_segmented_anycast_address(&self) -> bool {
+        self.addresses
+            .iter()
+            .any(|(name, address)| address.is_anycast && name.contains('.'))
+    }
+
+    pub(super) fn has_multicast_address(&self) -> bool {
+        self.addresses.values().any(|address| address.is_multicast)
     }
 
     pub(super) fn address(&self, name: &str) -> Option<&Address> {

@@ -3,7 +3,7 @@
 //! Each table has the pattern's own values, and any that this broker would otherwise inherit from
 //! another pattern than Artemis does.
 
-use super::layout::Layout;
+use super::layout::{Layout, OWN_SYNTAX};
 use super::overlaps::{self, covers, has_wildcards};
 use crate::output::{
     Convert, OWN_NAME, Output, count, duration, factor, flag, integer, millis, size, table, text,
@@ -122,7 +122,7 @@ struct Translator<'a, 'l> {
 }
 
 pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
-    let mut settings = usable_settings(core);
+    let mut settings = usable_settings(core, layout);
     settings.sort_by_cached_key(AddressSetting::rank);
     let translator = Translator {
         settings,
@@ -136,26 +136,55 @@ pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>
     for (address, queue) in layout.renamed_queues() {
         translator.add_table_of_queue(address, queue, out);
     }
+    for setting in &translator.settings {
+        report_letter_queues(setting, out);
+    }
 }
 
-fn usable_settings(core: Element<'_>) -> Vec<AddressSetting<'_>> {
-    let syntax = core.all("wildcard-addresses").pop();
-    let differs = |(name, ours)| {
-        syntax
-            .and_then(|syntax| syntax.get(name))
-            .is_some_and(|item| item.text != ours)
-    };
-    let has_own_syntax = [("delimiter", "."), ("any-words", "#"), ("single-word", "*")]
-        .map(differs)
-        .contains(&true);
+/// Reports the settings that a queue loses by being the dead-letter or expiry queue of `setting`.
+fn report_letter_queues(setting: &AddressSetting<'_>, out: &Output<'_>) {
+    let source = in_force(&setting.pattern, out);
 
+    for names in [DEAD_LETTERS, EXPIRED] {
+        let Some(item) = setting.element.get(names.address) else {
+            continue;
+        };
+        let Some(queue) = source.get(names.key).and_then(Value::as_str) else {
+            continue;
+        };
+        if queue.is_empty() {
+            continue;
+        }
+
+        let target = in_force(queue.trim_start_matches("topic://"), out);
+        if target.get("ttl_ms").is_some_and(|ttl| *ttl != duration(0)) {
+            item.omit(format!(
+                "these messages never expire in {queue:?}, despite its expiry-delay"
+            ));
+        }
+
+        // Without the element, Artemis stops after its default number of attempts.
+        let has_delivery_limit = match target.get("max_deliveries") {
+            Some(limit) => limit.as_integer() != Some(0),
+            None if queue.contains(OWN_NAME) => false,
+            None => target
+                .get(DEAD_LETTERS.key)
+                .is_some_and(|next| next.as_str() != Some(queue)),
+        };
+        if has_delivery_limit && !queue.starts_with("topic://") {
+            item.omit(format!("{queue:?} becomes a dead-letter queue, which redelivers without a limit, despite its max-delivery-attempts"));
+        }
+    }
+}
+
+fn usable_settings<'a>(core: Element<'a>, layout: &Layout) -> Vec<AddressSetting<'a>> {
     let mut settings: Vec<AddressSetting<'_>> = Vec::new();
     for element in core.all("address-settings/address-setting") {
         let Some(Item { text: pattern, .. }) = element.require("match") else {
             continue;
         };
-        if has_own_syntax {
-            element.omit("patterns must use the default syntax of <wildcard-addresses>");
+        if layout.has_own_syntax() {
+            element.omit(OWN_SYNTAX);
         } else if pattern.starts_with("activemq.") {
             element.omit(reasons::of("management"));
         } else if settings.iter().any(|earlier| earlier.pattern == pattern) {

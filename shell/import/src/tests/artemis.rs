@@ -310,3 +310,93 @@ fn a_limit_on_a_subscription_with_a_filter_is_reported() {
     ));
     assert_reports_only(&translation.unwrap(), "its filter leaves out");
 }
+
+#[test]
+fn a_division_keeps_its_fraction_or_is_reported() {
+    let filter = "<filter string='w/8>2'/>";
+    let queue = format!("<queue name='x'>{filter}</queue>");
+    for translation in [
+        run_address("", &queue, ""),
+        run_address("", "", &divert_to_b(filter)),
+    ] {
+        let rule = &parse(&translation.definitions)["forward"][0];
+        assert_eq!(rule["selector"].as_str(), Some("w* 1.0 /8>2"));
+        assert_eq!(omitted(&translation), []);
+    }
+
+    let multicast = run(format!(
+        "<core><addresses><address name='t'><multicast>{queue}</multicast></address></addresses></core>"
+    ));
+    assert_reports_only(&multicast.unwrap(), "drops the fraction");
+}
+
+#[test]
+fn a_filter_that_can_leave_out_more_messages_is_reported() {
+    for (filter, phrase) in [
+        ("hyphenated_props:a-b=1", "confirmed and discarded"),
+        ("a &lt;> 1", "different types"),
+    ] {
+        let queue = format!("<queue name='x'><filter string='{filter}'/></queue>");
+        assert_reports_only(&run_address("", &queue, ""), phrase);
+    }
+}
+
+#[test]
+fn the_settings_that_a_dead_letter_queue_loses_are_reported() {
+    for (settings, phrase) in [
+        ("<expiry-delay>500</expiry-delay>", "never expire"),
+        (
+            "<max-delivery-attempts>2</max-delivery-attempts>",
+            "without a limit",
+        ),
+        (
+            "<dead-letter-address>DLQ</dead-letter-address>",
+            "without a limit",
+        ),
+    ] {
+        let translation = run(format!(
+            "<core><address-settings><address-setting match='park'>{settings}</address-setting>
+            <address-setting match='work'><expiry-address>park</expiry-address></address-setting></address-settings></core>"
+        ));
+        assert_reports_only(&translation.unwrap(), phrase);
+    }
+}
+
+#[test]
+fn a_divert_that_closes_a_loop_is_left_out() {
+    let back = "<divert name='back'><address>b</address><forwarding-address>a</forwarding-address></divert>";
+    let translation = run_address("", "", &[&divert_to_b(""), back].concat());
+
+    assert_reports_only(&translation, "loop");
+    assert!(!translation.definitions.contains("back"));
+}
+
+#[test]
+fn patterns_in_another_syntax_are_left_out() {
+    let translation = run("<core><wildcard-addresses><delimiter>/</delimiter></wildcard-addresses><addresses>
+        <address name='ev/#'><multicast><queue name='all'/></multicast></address>
+        <address name='o/a'><anycast><queue name='o/a'/></anycast></address></addresses><diverts>
+        <divert name='d'><address>in/*</address><forwarding-address>o/a</forwarding-address></divert></diverts></core>")
+    .unwrap();
+
+    assert_eq!(omitted(&translation), [(2, "<address>"), (4, "<divert>")]);
+    assert_eq!(
+        parse(&translation.definitions),
+        toml! { queue = [{ name = "o/a" }] }
+    );
+}
+
+#[test]
+fn protocols_that_read_addresses_differently_are_reported() {
+    let run = |protocol: &str| {
+        run(format!(
+            "<core><acceptors><acceptor>tcp://127.0.0.1:1?protocols={protocol}</acceptor></acceptors>
+            <addresses><address name='a.b'><anycast/><multicast/></address></addresses></core>"
+        ))
+        .unwrap()
+    };
+
+    assert_reports_only(&run("STOMP"), "without a prefix is a queue");
+    assert_reports_only(&run("OPENWIRE"), "instead of copies");
+    assert_eq!(omitted(&run("CORE")), []);
+}

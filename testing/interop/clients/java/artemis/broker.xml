@@ -3,7 +3,7 @@
 <configuration xmlns="urn:activemq">
   <core xmlns="urn:activemq:core">
     <acceptors>
-      <acceptor name="all">tcp://127.0.0.1:0?anycastPrefix=jms.queue.;multicastPrefix=jms.topic.</acceptor>
+      <acceptor name="all">tcp://127.0.0.1:0?protocols=CORE,AMQP,OPENWIRE;anycastPrefix=jms.queue.;multicastPrefix=jms.topic.</acceptor>
     </acceptors>
     <diverts>
       <divert name="to-audit">

@@ -1,0 +1,54 @@
+//! Translates the `<filter>` of a queue or a divert into a JMS selector.
+
+use crate::source::Element;
+use packhorse_artemis::Filter;
+use packhorse_selector::Selector;
+
+/// The filter is unusable, and its parent has been reported.
+pub(super) struct Unusable;
+
+/// Returns the selector for the rule of an anycast queue or a divert, if it needs one.
+pub(super) fn rule_selector(parent: Element<'_>) -> Result<Option<String>, Unusable> {
+    Ok(read(parent)?.map(|filter| filter.with_exact_division().selector))
+}
+
+/// Returns the selector of a multicast queue. A division stays as it is written, because a
+/// subscriber whose selector has another text would replace the subscription.
+pub(super) fn subscription_selector(queue: Element<'_>) -> Result<Option<String>, Unusable> {
+    let Some(filter) = read(queue)? else {
+        return Ok(None);
+    };
+
+    if filter.with_exact_division() != filter {
+        let why = "a division of integers drops the fraction, so the queue can miss messages; write `a * 1.0 / b`";
+        queue.omit_part("filter", why);
+    }
+    Ok(Some(filter.selector))
+}
+
+fn read(parent: Element<'_>) -> Result<Option<Filter>, Unusable> {
+    let Some(element) = parent.all("filter").pop() else {
+        return Ok(None);
+    };
+
+    if let Some(item) = element.get("string") {
+        if item.text.is_empty() {
+            return Ok(None);
+        }
+
+        let filter = Filter::parse(&item.text);
+        if filter.unsupported().is_none()
+            && filter.no_local.is_none()
+            && Selector::parse(&filter.selector).is_ok()
+        {
+            if filter.selector.contains("<>") {
+                let why = "<> leaves out a message if the two values have different types, or the second is missing";
+                parent.omit_part("filter", why);
+            }
+            return Ok(Some(filter));
+        }
+    }
+
+    parent.omit("its filter is not a JMS selector; without it, messages that match no other queue of the address can be confirmed and discarded");
+    Err(Unusable)
+}
