@@ -115,6 +115,9 @@ pub(crate) fn of_address(report: &SettingsReport) -> api::AppliedPolicies {
         };
         shown.sources.insert((*setting).into(), source.into());
     }
+    for setting in &report.ignored {
+        shown.sources.insert((*setting).into(), "ignored".into());
+    }
     shown
 }
 

@@ -70,6 +70,7 @@ fn list(answer: Answer<AddressPatterns>) {
 /// Returns the policy that gives a setting its value.
 fn policy_of(policies: &AppliedPolicies, setting: &str) -> Option<String> {
     match policies.sources.get(setting)?.as_str() {
+        "ignored" => Some("ignored in a dead-letter or expiry queue".into()),
         "operator_policy" => Some(format!(
             "operator policy {}",
             policies.operator_policy.as_ref()?

@@ -32,7 +32,7 @@ impl Executor<'_> {
                 need(Right::Create, name)?;
                 if let Some(target) = &patch.dead_letter {
                     // Choosing where a queue's messages end up is a way to read them.
-                    need_target(target)?;
+                    self.need_letter_target(user, target)?;
                     need(Right::Manage, name).or(need(Right::Receive, name))?;
                 }
                 Ok(())
@@ -145,6 +145,14 @@ impl Executor<'_> {
         } else {
             self.need(user, Right::Create, address)
         }
+    }
+
+    /// Checks the rights for naming a queue as a dead-letter or expiry queue.
+    pub(super) fn need_letter_target(&self, user: &Principal, address: &str) -> Result<(), Error> {
+        self.need_target(user, address)?;
+        let name = self.topology.queue_name(address)?;
+        self.topology
+            .authorize_dead_letter_role(self.cx, user, &name)
     }
 
     /// Returns whether a user may see a queue's statistics, which any right allows.

@@ -32,7 +32,7 @@ impl Executor<'_> {
                     need(Right::Manage, name).or(need(Right::Receive, name))?;
                 }
                 own.targets()
-                    .try_for_each(|target| self.need_target(user, target))
+                    .try_for_each(|target| self.need_letter_target(user, target))
             }
 
             SettingsCommand::Update { name, set, .. } => {
@@ -41,7 +41,7 @@ impl Executor<'_> {
                     need(Right::Delete, name)?;
                 }
                 set.targets()
-                    .try_for_each(|target| self.need_target(user, target))
+                    .try_for_each(|target| self.need_letter_target(user, target))
             }
 
             SettingsCommand::Show { name }
@@ -136,6 +136,10 @@ impl Executor<'_> {
         let mut report = SettingsReport::new(name.to_string(), policy, own, rules, home_node);
         report.applied = self.topology.applied_policies(queue, address);
         report.from_policies = self.topology.settings_from_policies(config, queue, address);
+        if kind == QueueKind::Queue {
+            let name = queue.map_or(&name, |queue| &queue.name);
+            report.ignored = self.topology.ignored_settings(config, name, &report.policy);
+        }
         Ok(Some(Reply::Settings(Box::new(report))))
     }
 

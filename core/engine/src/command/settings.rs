@@ -54,6 +54,8 @@ pub struct SettingsReport {
     pub applied: AppliedPolicies,
     /// The settings and RabbitMQ keys whose value comes from a stored policy, each with that policy.
     pub from_policies: Vec<(&'static str, PolicyId)>,
+    /// The settings and keys that have no effect, because this is a dead-letter or expiry queue.
+    pub ignored: Vec<&'static str>,
 }
 
 impl SettingsReport {
@@ -73,6 +75,7 @@ impl SettingsReport {
             home_node,
             applied: AppliedPolicies::default(),
             from_policies: Vec::new(),
+            ignored: Vec::new(),
         }
     }
 }

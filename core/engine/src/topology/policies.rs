@@ -604,15 +604,16 @@ impl Topology {
         } else {
             cx.config.dead_letter_queue.as_str()
         };
+        let private = if is_expired {
+            PRIVATE_EXPIRY_QUEUE
+        } else {
+            PRIVATE_DEAD_LETTER_QUEUE
+        };
 
         // Private messages must not go to a target that was configured for all addresses, where
         // other users could read them.
         if self.has_private_letters(cx, source) {
-            default = if is_expired {
-                PRIVATE_EXPIRY_QUEUE
-            } else {
-                PRIVATE_DEAD_LETTER_QUEUE
-            };
+            default = private;
             if !self.has_particular_target(cx, source, setting) {
                 named = None;
             }
@@ -639,6 +640,10 @@ impl Topology {
         if !self.policies.targets.contains(&(named.clone(), source))
             && !self.may_policy_send(&cx.access, source, setting, &target)
         {
+            let queue = self.directory.by_id(source);
+            if queue.is_some_and(|queue| self.exchanges.is_exclusive(queue.name.as_str())) {
+                return private.into();
+            }
             return within_host(host, default);
         }
         target

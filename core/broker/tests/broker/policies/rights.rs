@@ -1,12 +1,13 @@
 //! Who may set policies, and what a policymaker's policy may do.
 
-use super::{DLX, TO_DLX, command, deletion, put, reject, set};
+use super::{DLX, TO_DLX, command, deletion, put, reject, set, show};
+use crate::address_settings::{change, declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
 use crate::permissions::{run_as, users};
 use crate::world::{World, each};
 use packhorse_access::Regex;
-use packhorse_broker::PolicyCommand;
+use packhorse_broker::{Command, ForwardingRule, PolicyCommand, RoutingCommand, TopicCommand};
 use packhorse_model::Host;
 
 /// Sets the users. The policymaker `ann` has `permissions`, and `rex` has regular expressions.
@@ -133,5 +134,98 @@ fn a_publisher_cannot_choose_any_queue_through_a_policy_with_the_default_exchang
         admin.drain(world, "secret", "");
         admin.drain(world, "app.own", "b");
         admin.drain(world, "DLQ", "a");
+    });
+}
+
+#[test]
+fn a_policymaker_gets_no_messages_of_a_foreign_address_or_exclusive_queue() {
+    for route in [TO_DLX, "dead_letter=dead"] {
+        each(|world| {
+            set_users(world, "app.#=all dlx=all dead=all");
+            let mut c = Rabbit::connect_as(world, "admin");
+            c.expect(
+                world,
+                &format!("{DLX}; queue app.any; queue app.private +exclusive"),
+                "",
+            );
+            assert_eq!(
+                run_as(world, "ann", put(&format!("p app.# {route}"))),
+                "done"
+            );
+
+            let rule = ForwardingRule::anycast("secret", "app.any", None);
+            world.ask(Command::Topics(TopicCommand::Routing(
+                RoutingCommand::RulePut(rule),
+            )));
+            assert_eq!(
+                run_as(world, "ann", put("p app.# max-length=0")),
+                "forbidden"
+            );
+
+            let mut ann = Rabbit::connect_as(world, "ann");
+            ann.expect(world, "queue app.own +exclusive", "");
+            reject(world, &mut ann, "app.own", "own");
+            reject(world, &mut c, "app.any", "secret");
+            reject(world, &mut c, "app.private", "private");
+            c.drain(world, "dead", "own");
+            c.drain(world, "DLQ", "secret");
+            assert_eq!(world.queue("amq.packhorse.private.DLQ").counters.depth, 1);
+        });
+    }
+}
+
+#[test]
+fn the_right_to_send_does_not_switch_off_the_settings_of_a_queue() {
+    for setting in ["max_messages=2", "ttl_ms=500", "max_deliveries=2"] {
+        each(|world| {
+            declare(world, "victim", setting);
+            declare(world, "app.old", "");
+
+            for (rights, outcome) in [
+                ("send,create", "forbidden"),
+                ("send,create,receive", "done"),
+            ] {
+                set_users(world, &format!("app.#=all #={rights}"));
+                for command in [
+                    declaration("app.new", "dead_letter=victim"),
+                    change("app.old", "expiry=victim"),
+                    put("p app.# dead_letter=victim"),
+                    put("p app.# dead_letter=victim.{queue}"),
+                ] {
+                    assert_eq!(run_as(world, "ann", command), outcome, "{setting}");
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn only_an_administrator_exempts_a_dead_letter_queue_from_an_operator_policy() {
+    each(|world| {
+        set_users(world, "#=all");
+        set(world, "cap # operator=true max-length=1 message-ttl=500");
+        for command in [
+            declaration("q", "dead_letter=dead"),
+            declaration("q", "expiry=q"),
+            put("p q dead_letter=dead"),
+            put("p q dead_letter=dead.{queue}"),
+        ] {
+            assert_eq!(run_as(world, "ann", command), "forbidden");
+        }
+        assert!(show(world, "dead").ignored.is_empty());
+
+        // Once it is a dead-letter queue, others may name it too.
+        for user in ["admin", "ann"] {
+            assert_eq!(
+                run_as(world, user, declaration(user, "dead_letter=dead")),
+                "done"
+            );
+        }
+        let mut c = Rabbit::connect_as(world, "ann");
+        reject(world, &mut c, "ann", "a");
+        reject(world, &mut c, "ann", "b");
+        world.pass(1_000);
+        c.drain(world, "dead", "a b");
+        assert!(show(world, "dead").ignored.contains(&"max_messages"));
     });
 }

@@ -139,6 +139,8 @@ impl PolicyEditor<'_> {
             .map_err(|why| invalid("invalid-policy", format!("{id}: {why}")))?;
         let new = StoredPolicy::decode(&key, &value).expect("a checked policy decodes");
         rights::authorize_effects(self.cx, self.user, &new)?;
+        self.topology
+            .authorize_side_effects(self.cx, self.user, &new)?;
 
         let old = self.recorded(&key);
         match &old {

@@ -11,9 +11,10 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::Principal;
 use crate::topology::Topology;
+use crate::topology::dead_letter_routes::StoredUser;
 use crate::topology::policies::templates::Template;
 use packhorse_access::{Access, Right, Role};
-use packhorse_model::{Host, Pattern, QueueId, host_prefix};
+use packhorse_model::{Host, Pattern, QueueId, QueueName, QueueType, host_prefix};
 
 const POLICYMAKER: &str = "policymaker";
 
@@ -190,6 +191,41 @@ pub(super) fn authorize_removal(
     authorize_matches(cx, user, Right::Receive, policy)
 }
 
+/// Returns the name or pattern of the queues that one of a policy's targets stands for.
+fn names_of_target(policy: &StoredPolicy, target: &str) -> String {
+    let host = Host::of(&policy.prefix);
+    let scope = scope_of(policy);
+    match Template::parse(target).map(|template| template.target_of(&scope)) {
+        None => host.qualify(target),
+        Some(pattern) if Pattern::new(&pattern).is_ok() => pattern,
+        // The template has put a wildcard inside a segment.
+        Some(_) => host.qualify("#"),
+    }
+}
+
+/// Fails if `policy` is an operator policy with a limit that dead-letter queues ignore.
+fn check_no_operator_limit(policy: &StoredPolicy, target: &str) -> Result<(), Error> {
+    if !policy.id.is_operator {
+        return Ok(());
+    }
+
+    for limit in [
+        "max_messages",
+        "max_ttl_ms",
+        "max_deliveries",
+        keys::EXPIRES,
+    ] {
+        if policy.setting(limit).is_some() || policy.argument(limit).is_some() {
+            let text = format!(
+                "as a dead-letter or expiry queue, {target:?} would ignore {limit} of {}; naming it needs the role admin",
+                policy.id
+            );
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the rights for all that a new policy does.
 pub(super) fn authorize_effects(
     cx: &Context,
@@ -197,7 +233,6 @@ pub(super) fn authorize_effects(
     policy: &StoredPolicy,
 ) -> Result<(), Error> {
     let host = Host::of(&policy.prefix);
-    let scope = scope_of(policy);
     let need = |right, names: &str| authorize_all(cx, user, right, names, policy);
     authorize_matches(cx, user, Right::Receive, policy)?;
 
@@ -206,12 +241,7 @@ pub(super) fn authorize_effects(
     }
 
     for target in &policy.targets {
-        let names = match Template::parse(target).map(|template| template.target_of(&scope)) {
-            None => host.qualify(target),
-            Some(pattern) if Pattern::new(&pattern).is_ok() => pattern,
-            // The template has put a wildcard inside a segment.
-            Some(_) => host.qualify("#"),
-        };
+        let names = names_of_target(policy, target);
         need(Right::Send, &names)?;
         need(Right::Create, &names)?;
     }
@@ -234,10 +264,96 @@ pub(super) fn authorize_effects(
 }
 
 impl Topology {
-    /// Returns a queue's ordinary policy with the policymaker who has set it, if that user exists.
-    fn author_of(&self, access: &Access, queue: QueueId) -> Option<(&StoredPolicy, Principal)> {
+    /// Checks the rights that a new policy needs because of other definitions: for the addresses
+    /// of the anycast queues that it matches, and for the settings that its targets lose.
+    pub(super) fn authorize_side_effects(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        policy: &StoredPolicy,
+    ) -> Result<(), Error> {
+        if cx.access.role(user) == Some(Role::Admin) {
+            return Ok(());
+        }
+
+        for queue in self.directory.queues() {
+            if let Some(anycast) = self.forwarding().anycast_queue(queue.name.as_str())
+                && policy.is_for(self.subject_of(queue))
+                && policy.try_match(queue.name.as_str()) == Some(true)
+            {
+                authorize_all(cx, user, Right::Receive, anycast.address.as_str(), policy)?;
+            }
+        }
+
+        for target in &policy.targets {
+            if Template::parse(target).is_some() {
+                // A template also names queues that do not exist yet.
+                for other in self.policies.stored.table.in_host_of(&policy.prefix) {
+                    check_no_operator_limit(other, target)?;
+                }
+                authorize_all(
+                    cx,
+                    user,
+                    Right::Receive,
+                    &names_of_target(policy, target),
+                    policy,
+                )?;
+            } else if let Ok(name) = QueueName::new(&names_of_target(policy, target)) {
+                self.authorize_dead_letter_role(cx, user, &name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a queue would escape an operator policy by becoming a dead-letter queue.
+    pub(in crate::topology) fn check_operator_limits(&self, name: &str) -> Result<(), Error> {
+        // The queue may be declared later, or again with another type.
+        for queue_type in [QueueType::Classic, QueueType::Quorum] {
+            let (selection, _) =
+                self.policies
+                    .stored
+                    .select(name, Subject::Queue(queue_type), None);
+            if let Some(policy) = selection.operator() {
+                check_no_operator_limit(policy, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a queue's ordinary policy with its author, if a policymaker has set it.
+    fn author_of(&self, queue: QueueId) -> Option<(&StoredPolicy, &StoredUser)> {
         let policy = self.policies.stored.queues.get(&queue)?.ordinary()?;
-        Some((policy, policy.author.as_ref()?.principal(access)?))
+        Some((policy, policy.author.as_ref()?))
+    }
+
+    /// Returns whether the author of a queue's policy could receive the queue's messages itself.
+    fn may_author_receive(&self, access: &Access, source: QueueId) -> bool {
+        let Some((policy, author)) = self.author_of(source) else {
+            return true;
+        };
+        let Some(queue) = self.directory.by_id(source) else {
+            return false;
+        };
+        let author = author.principal(access);
+
+        if self.exchanges.is_exclusive(queue.name.as_str()) {
+            let may_use = author.as_ref().is_some_and(|user| {
+                access.role(user) == Some(Role::Admin) || self.creators.of(source) == user.user()
+            });
+            if !may_use {
+                return false;
+            }
+        }
+
+        let may_receive = |name: &str| match &author {
+            Some(user) => access.rights(user, name).contains(Right::Receive),
+            // A removed author had the right on all that the pattern matches.
+            None => policy.try_match(name) == Some(true),
+        };
+        // An anycast queue holds the messages of its address.
+        let anycast = self.forwarding().anycast_queue(queue.name.as_str());
+        may_receive(queue.address())
+            && anycast.is_none_or(|queue| may_receive(queue.address.as_str()))
     }
 
     /// Returns whether the policymaker behind a queue's dead-letter route still has the rights for
@@ -249,9 +365,15 @@ impl Topology {
         exchange: &str,
         key: Option<&str>,
     ) -> bool {
-        let source = self.directory.by_name(queue);
-        let Some((_, author)) = source.and_then(|source| self.author_of(access, source.id)) else {
+        let Some(source) = self.directory.by_name(queue) else {
             return true;
+        };
+        let may_receive = self.may_author_receive(access, source.id);
+        let Some(author) = self
+            .author_of(source.id)
+            .and_then(|(_, author)| author.principal(access))
+        else {
+            return may_receive;
         };
 
         let host = Host::of(queue);
@@ -262,7 +384,7 @@ impl Topology {
             let exchange = host.qualify(exchange);
             access.authorize_route(&author, &exchange).is_ok()
         };
-        may_send && access.rights(&author, queue).contains(Right::Receive)
+        may_send && may_receive
     }
 
     /// As [`Topology::may_policy_route`], for the queue that the setting `dead_letter` or `expiry`
@@ -274,18 +396,17 @@ impl Topology {
         setting: &str,
         target: &str,
     ) -> bool {
-        let Some((policy, author)) = self.author_of(access, source) else {
+        let Some((policy, author)) = self.author_of(source) else {
             return true;
         };
         if policy.settings.get(setting).is_none() {
             return true;
         }
 
-        let may_read = self.directory.by_id(source).is_some_and(|queue| {
-            let rights = access.rights(&author, queue.address());
-            rights.contains(Right::Receive)
-        });
-        may_read && access.rights(&author, target).contains(Right::Send)
+        let may_send = author
+            .principal(access)
+            .is_none_or(|user| access.rights(&user, target).contains(Right::Send));
+        may_send && self.may_author_receive(access, source)
     }
 }
 

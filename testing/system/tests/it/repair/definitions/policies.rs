@@ -44,6 +44,10 @@ fn policies_are_set_shown_exported_and_deleted() {
     ] {
         assert_eq!(origin(&rig, "orders.eu", setting), shown);
     }
+    assert_eq!(
+        origin(&rig, "DLQ.orders.eu", "max_deliveries"),
+        "10 ignored in a dead-letter or expiry queue"
+    );
     assert_eq!(rig.json("policy show p")["definition"]["ttl_ms"], 60_000);
     assert_eq!(rig.run("policy list").lines().count(), 4);
 
