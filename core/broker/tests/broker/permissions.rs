@@ -218,6 +218,58 @@ fn revoking_a_right_ends_only_its_links_and_returns_their_messages() {
 }
 
 #[test]
+fn a_revocation_uses_no_delivery_attempt() {
+    for remaining in [("ann", "q=send"), ("bob", "")] {
+        each(|world| {
+            crate::address_settings::declare(world, "q", "max_deliveries=1");
+            world.fill("q", [1]);
+            world.set_users(users(&[("ann", "")]));
+            let (ann, _) = connect(world, "ann");
+            let r = world[ann].receiver("q", 1);
+            world.run();
+            assert_eq!(world[ann].numbers(r), [1]);
+
+            world.set_users(users(&[remaining]));
+            world.pass(100);
+            assert_eq!(world.counts("q").0, 1);
+            assert!(!world.exists("DLQ"));
+        });
+    }
+}
+
+#[test]
+fn revoking_the_right_on_an_exchange_ends_a_stomp_subscription_to_it() {
+    for headers in ["", " durable:true auto-delete:false"] {
+        each(|world| {
+            let allow = |world: &mut World, expression| {
+                let mut all = users(&[("ann", "")]);
+                let regex = packhorse_access::Regex::new(expression).unwrap();
+                let ann = all.get_mut("ann").unwrap();
+                ann.grant_regex(
+                    packhorse_model::Host::DEFAULT,
+                    regex,
+                    "all".parse().unwrap(),
+                )
+                .unwrap();
+                world.set_users(all);
+            };
+            allow(world, ".*");
+            let c = world.stomp("login:ann passcode:secret");
+            c.expect(
+                world,
+                &format!("SUBSCRIBE id:0 destination:/exchange/amq.topic/k{headers}"),
+                "",
+            );
+
+            allow(world, "^(stomp|amq)");
+            c.expect(world, "SEND destination:/exchange/amq.topic/k|x", "x");
+            allow(world, "^stomp");
+            c.expect(world, "", "ERROR");
+        });
+    }
+}
+
+#[test]
 fn revoking_a_right_fails_the_open_transactions_that_used_it() {
     each(|world| {
         world.set_users(users(&[("ann", "")]));

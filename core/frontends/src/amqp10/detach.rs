@@ -350,19 +350,34 @@ impl Connection {
             _ if error.kind == ErrorKind::Lapsed => {
                 self.detach(broker, token, CloseReason::Clean, &error.into())
             }
+
+            // No message is to blame for a revoked right, so none uses a delivery attempt.
+            Kind::Consumer(_) if error.kind == ErrorKind::Unauthorized => {
+                self.fail_link_as(broker, token, CloseReason::Stolen, &error.into())
+            }
             _ => self.fail_link(broker, token, &error.into()),
         }
     }
 
     /// Detaches a link with an error.
     pub(super) fn fail_link(&mut self, broker: &mut Broker<'_>, token: u64, why: &Refused) {
+        self.fail_link_as(broker, token, CloseReason::Failed, why);
+    }
+
+    fn fail_link_as(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        reason: CloseReason,
+        why: &Refused,
+    ) {
         let Some(Link { wire, .. }) = self.links.get(token) else {
             return;
         };
         let text = format!("link \"{}\" ended: {why}", clip(&wire.name));
         broker.log(Level::Warn, self.id, text);
         self.note_link_failure(broker, token, &why.to_string());
-        self.detach(broker, token, CloseReason::Failed, why);
+        self.detach(broker, token, reason, why);
     }
 
     /// Closes a link in the broker, and tells the peer why.

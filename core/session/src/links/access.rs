@@ -6,6 +6,7 @@ use packhorse_access::{Access, Permit, Resource, Right};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef, Principal};
 use packhorse_model::{Address, ConnectionId, QueueName};
+use packhorse_txn::Cause;
 use std::sync::Arc;
 
 /// The right that a user's link depends on.
@@ -15,10 +16,26 @@ pub(super) struct Grant {
     right: Right,
     /// `None` for a producer without an address, whose messages are checked one by one.
     queue: Option<QueueName>,
+    /// See [`Broker::tie_to_exchange`].
+    exchange: Option<String>,
     _permit: Permit,
 }
 
 impl TxnWork {
+    /// Marks the connection's local transactions rollback-only if they have used a right that its
+    /// `renewed` login lacks.
+    pub(crate) fn reauthorize(&self, broker: &mut Broker<'_>, renewed: &Principal) {
+        for handle in self.active() {
+            if let Some((txn, _)) = self.get(handle)
+                && broker
+                    .branches()
+                    .has_used_lost_right(txn, &self.user, renewed)
+            {
+                self.fail_txn(broker, handle, Cause::OperationFailed);
+            }
+        }
+    }
+
     /// Checks the login, binds the connection to its user, and counts it against the user's limit
     /// until it is closed.
     pub(crate) fn admit(
@@ -124,6 +141,7 @@ impl Broker<'_> {
         user: Principal,
         right: Right,
         queue: Option<QueueName>,
+        exchange: Option<String>,
     ) -> Result<(), Error> {
         if user.user().is_none() || self.links.grants.contains_key(&link) {
             return Ok(());
@@ -132,11 +150,16 @@ impl Broker<'_> {
         if let Some(queue) = &queue {
             self.addresses().authorize(&user, right, queue)?;
         }
+        if let Some(exchange) = &exchange {
+            self.cx.authorize(&user, Right::Receive, exchange)?;
+        }
+
         let _permit = self.cx.access.acquire(&user, Resource::Link)?;
         let grant = Grant {
             user,
             right,
             queue,
+            exchange,
             _permit,
         };
         self.links.grants.insert(link, grant);
@@ -189,6 +212,13 @@ impl Broker<'_> {
                 && let Err(error) =
                     self.addresses()
                         .check_known_right(&grant.user, grant.right, queue)
+            {
+                revoked.push((*link, error.into()));
+            } else if let Some(exchange) = &grant.exchange
+                && let Err(error) = self
+                    .cx
+                    .access
+                    .authorize(&grant.user, Right::Receive, exchange)
             {
                 revoked.push((*link, error.into()));
             }

@@ -103,6 +103,8 @@ pub(super) struct Opening {
     peer: Arc<str>,
     /// The destination was missing when the link asked for it.
     has_created: bool,
+    /// See [`Broker::tie_to_exchange`].
+    source_exchange: Option<String>,
 }
 
 fn is_service(address: &Address) -> bool {
@@ -303,6 +305,7 @@ impl Broker<'_> {
             name,
             peer,
             has_created: false,
+            source_exchange: None,
         };
         self.links.opening.insert(link, opening);
 
@@ -313,6 +316,14 @@ impl Broker<'_> {
             self.claim_name(link);
         }
         Ok(())
+    }
+
+    /// Makes a consumer that has just begun to open depend on the right to receive from the
+    /// exchange to which its client has subscribed, besides that on its queue.
+    pub fn tie_to_exchange(&mut self, link: LinkRef, exchange: String) {
+        if let Some(opening) = self.links.opening.get_mut(&link) {
+            opening.source_exchange = Some(exchange);
+        }
     }
 
     /// Checks that a link of this user and role may attach to an address.
@@ -489,6 +500,7 @@ impl Broker<'_> {
             user,
             address,
             spec,
+            source_exchange,
             ..
         }) = self.links.opening.get(&link)
         else {
@@ -511,6 +523,7 @@ impl Broker<'_> {
             user.clone(),
             spec.right(),
             address.as_ref().map(Address::name).cloned(),
+            source_exchange.clone(),
         )?;
         if located.is_some()
             && let Some(opening) = self.links.opening.get_mut(&link)

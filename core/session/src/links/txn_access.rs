@@ -7,7 +7,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer,
 };
-use packhorse_model::{ConnectionId, QueueId, Xid};
+use packhorse_model::{ConnectionId, QueueId, TxnId, Xid};
 use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 
 /// Branches read from the home at a time.
@@ -128,6 +128,21 @@ impl Branches<'_> {
     fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {
         let queue = self.topology.directory().by_id(queue);
         queue.is_some_and(|queue| access.rights(user, queue.address()).contains(right))
+    }
+
+    /// Returns whether a transaction has used a right that the `old` login has and the `new` lacks.
+    pub(super) fn has_used_lost_right(&self, txn: TxnId, old: &Principal, new: &Principal) -> bool {
+        let Some(view) = self.transactions.home().view(txn, self.cx.broker_ms()) else {
+            return false;
+        };
+
+        let access = &self.cx.access;
+        let is_lost = |right, queue| {
+            self.has_right(access, old, right, queue) && !self.has_right(access, new, right, queue)
+        };
+        view.parts
+            .iter()
+            .any(|(queue, part)| rights_for(part).any(|right| is_lost(right, *queue)))
     }
 
     /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared

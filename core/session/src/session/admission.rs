@@ -265,6 +265,7 @@ impl Session {
             .access()
             .authorize_host(user, &self.peer.host_prefix)?;
 
+        self.txns.reauthorize(broker, user);
         self.peer.user = user.clone();
         self.admit(broker, XaMode::Explicit)?;
         broker.reauthorize_links(self.peer.origin, user);

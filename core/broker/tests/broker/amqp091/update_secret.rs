@@ -91,3 +91,19 @@ fn a_login_with_a_password_stays_as_it_is() {
         client.expect(world, "queue other; count other", "0/0");
     });
 }
+
+#[test]
+fn a_transaction_commits_only_if_the_new_token_has_the_rights_that_it_has_used() {
+    for (group, answer, depth) in [("a", "", 1), ("b", "406", 0)] {
+        each(|world| {
+            set_up(world);
+            let mut client = connect(world);
+            client.expect(world, "queue a; transacted; send - a x", "");
+
+            let renewed = token(world, "app", group, 5_000);
+            client.expect(world, &format!("update-secret {renewed}"), "updated");
+            client.expect(world, "commit", answer);
+            assert_eq!(world.queue("a").counters.depth, depth);
+        });
+    }
+}
