@@ -106,6 +106,11 @@ impl Envelope {
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
+        if addresses.is_in_host() && view.message_annotation("x-cc").is_some() {
+            let text = "the annotation x-cc is not supported; send a message for each routing key";
+            return Err(Refused::new("amqp:not-implemented", text));
+        }
+
         let to = if producer.producer_state().is_relay {
             let address = view.properties().to.ok_or_else(no_destination)?;
             let bare_is_topic = content::is_for_topic(view);

@@ -52,6 +52,8 @@ pub(crate) enum Command<'a> {
     },
     /// Opens the producer that carries all of the channel's messages.
     OpenRelay,
+    /// Declares the queue that the command names.
+    Declare(Box<Declaration>),
     /// Appends to the large message that is arriving.
     Upload(Bytes),
     /// Publishes a message. The channel overwrites its `confirm` and `pacing`.
@@ -119,8 +121,8 @@ enum Wait {
     Declaration,
     /// The removal of a durable subscription.
     Removal(LinkRef),
-    /// The deletion of the queue of a durable subscription to an exchange.
-    QueueDeletion,
+    /// The declaration or deletion of a queue.
+    QueueChange,
     /// The message has not reached its queue: that is being created, or the message's file is being
     /// synced.
     Backlog,
@@ -242,6 +244,10 @@ impl Channel {
                 let link = self.next_link()?;
                 self.open(broker, link, None, LinkSpec::PRODUCER)?;
             }
+            Command::Declare(declaration) => {
+                self.wait = Some(Wait::QueueChange);
+                self.declare(broker, *declaration);
+            }
             Command::Upload(bytes) => {
                 self.session
                     .upload(broker, self.producers.relay(), Upload::Append(bytes))?
@@ -320,14 +326,13 @@ impl Channel {
         }
 
         let link = self.next_link()?;
-        let durable = terms.durable.clone();
-        self.subscriptions.expect(terms, receipt);
+        self.subscriptions.expect(terms.clone(), receipt);
         let address = &sources.members[0].address;
         let Some((exchange, key)) = packhorse_session::links::exchange_address(address) else {
             return self.open(broker, link, Some(address), LinkSpec::Consumer(spec));
         };
 
-        self.unbound = Some(Unbound::new(broker, link, exchange, key, durable, spec)?.into());
+        self.unbound = Some(Unbound::new(broker, link, exchange, key, &terms, spec)?.into());
         self.check_link_limit(broker)?;
         self.continue_binding(broker)
     }
@@ -343,8 +348,8 @@ impl Channel {
                 };
                 broker.remove_subscription(receipt, &self.session.peer.user, key);
             }
-            Durable::Queue(queue) => {
-                self.wait = Some(Wait::QueueDeletion);
+            Durable::Queue { queue, .. } => {
+                self.wait = Some(Wait::QueueChange);
                 let action = QueueAction::Delete {
                     if_unused: false,
                     if_empty: false,
@@ -552,7 +557,7 @@ impl Channel {
             Event::Declared(result) if self.wait == Some(Wait::Declaration) => {
                 return result.and_then(|_| self.continue_binding(broker));
             }
-            Event::Declared(result) if self.wait == Some(Wait::QueueDeletion) => {
+            Event::Declared(result) if self.wait == Some(Wait::QueueChange) => {
                 (*result)?;
                 self.wait = None;
             }

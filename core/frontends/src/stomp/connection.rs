@@ -6,6 +6,7 @@
 
 use super::channel::{self, Channel, Failure};
 use super::destinations::is_remote;
+use super::implicit::LatestQueue;
 use super::input::Input;
 use super::login::Handshake;
 use super::send::Sender;
@@ -39,6 +40,7 @@ pub struct Connection {
     /// The frame that is arriving or running.
     pub(super) frame: Frame,
     pub(super) sender: Sender,
+    pub(super) latest_queue: LatestQueue,
 }
 
 impl Connection {
@@ -56,6 +58,7 @@ impl Connection {
             input: Input::new(broker.env().config),
             frame: Frame::default(),
             sender: Sender::default(),
+            latest_queue: LatestQueue::default(),
         }
     }
 

@@ -11,12 +11,12 @@ use packhorse_session::links::Broker;
 use packhorse_session::session::Peer;
 use packhorse_stomp::{Frame, is_composite};
 
-const TEMP_QUEUE: &str = "/temp-queue/";
+pub(super) const TEMP_QUEUE: &str = "/temp-queue/";
 const TEMP_TOPIC: &str = "/temp-topic/";
 const REMOTE: &str = "/remote-temp-";
 
 /// Returns the part of a header that could be the client's name for a temporary destination.
-fn alias_in(text: &str) -> &str {
+pub(super) fn alias_in(text: &str) -> &str {
     split_options(text.trim()).0
 }
 
@@ -116,8 +116,13 @@ pub(super) fn destination<'a>(
         Target { name, .. } if name == plain => "",
         _ => "queue://",
     };
+    let name = if rabbitmq::maps_topics(broker, peer) && plain.starts_with("/queue/") {
+        rabbitmq::unescape_slashes(target.name)
+    } else {
+        target.name.into()
+    };
     address.clear();
-    address.extend([prefix, target.name, options]);
+    address.extend([prefix, &*name, options]);
 
     // If the broker does not read the suffix as options, it is part of the name.
     let is_literal = !options.is_empty() && {

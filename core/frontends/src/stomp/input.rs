@@ -176,6 +176,11 @@ impl Connection {
             {
                 self.prepare_with(broker, create)
             }
+            (Command::Send | Command::Subscribe, _)
+                if let Some(step) = self.implicit_step(broker)? =>
+            {
+                self.prepare_with(broker, step)
+            }
             (Command::Send, _) => self.begin_send(broker),
             _ => Ok(()),
         }

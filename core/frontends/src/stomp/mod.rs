@@ -5,6 +5,7 @@ mod channel;
 mod connection;
 mod deliver;
 mod destinations;
+mod implicit;
 mod input;
 mod login;
 mod rabbitmq;

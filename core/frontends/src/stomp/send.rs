@@ -132,7 +132,14 @@ impl Connection {
         };
 
         message_id.clear();
-        let _ = write!(message_id, "{}:{number}", self.handshake.session);
+        if rabbitmq::maps_topics(broker, &channel.session.peer)
+            && let Some(id) = self.frame.identifier("amqp-message-id")?
+        {
+            message_id.push_str(id);
+        } else {
+            let _ = write!(message_id, "{}:{number}", self.handshake.session);
+        }
+
         let user = match channel.session.peer.user.user() {
             Some(name) if env.populates_user_id => Some(&**name),
             _ => None,

@@ -3,7 +3,7 @@
 use super::channel::{
     AckId, AckMode, AckTarget, Command, Durable, Found, Member, Sources, SubscriberTarget, Terms,
 };
-use super::destinations::{destination, members};
+use super::destinations::{TEMP_QUEUE, destination, members};
 use super::{Connection, invalid, rabbitmq};
 use packhorse_content::stomp::TRANSFORMATION;
 use packhorse_content::view::Target;
@@ -42,7 +42,7 @@ fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
 
 /// Returns whether a destination is a pattern. Wildcards in the queue of a virtual topic, or in an
 /// exchange's address, are part of the name.
-fn has_wildcards(target: Target<'_>) -> bool {
+pub(super) fn has_wildcards(target: Target<'_>) -> bool {
     let mut segments = target.name.split('.');
     if !segments.any(|segment| matches!(segment, "*" | ">" | "#")) {
         return false;
@@ -94,6 +94,51 @@ fn requested_prefetch(frame: &Frame, options: &str) -> Result<Option<u32>, Error
     match in_header.or(in_address) {
         None => prefetch_count(frame),
         given => Ok(given),
+    }
+}
+
+/// Returns RabbitMQ's implicit subscription to a temporary queue. Its id is `alias`, the client's name
+/// for that queue.
+pub(super) fn subscribe_to_replies(alias: &str, queue: &QueueName) -> Command<'static> {
+    let member = Member {
+        address: format!("queue://{queue}"),
+        destination: alias.into(),
+        has_wildcards: false,
+    };
+    let sources = Sources {
+        host_prefix: Box::default(),
+        members: vec![member],
+        patterns: Vec::new(),
+        options: String::new(),
+    };
+
+    let spec = ConsumerSpec {
+        subscription: Subscription {
+            pre_settled: false,
+            browses: false,
+            bridges: false,
+        },
+        options: ConsumerOptions::default(),
+        topic: Box::default(),
+        default_outcome: Outcome::Acknowledge,
+    };
+
+    let terms = Box::new(Terms {
+        name: alias.into(),
+        destination: alias.into(),
+        has_wildcards: false,
+        maps_topics: true,
+        transformation: None,
+        ack: AckMode::Auto,
+        browses: false,
+        durable: None,
+        prefetch: DEFAULT_PREFETCH,
+        window_bytes: u64::MAX,
+    });
+    Command::Subscribe {
+        sources,
+        spec,
+        terms,
     }
 }
 
@@ -235,19 +280,16 @@ impl Connection {
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
         let mut terms = self.read_terms(broker, target, &sources.options)?;
+        self.check_not_reply_queue(&terms)?;
+
         let mut key = self.durable_key()?;
         let has_durable_name = key.is_some();
         if !has_durable_name && let Some(member) = sources.members.last() {
-            terms.durable = rabbitmq::durable(&self.frame, &terms.name, target, &member.address)?;
+            terms.durable =
+                rabbitmq::durable(broker, &self.frame, &terms, target, &member.address)?;
         }
         Self::check_subscription(&sources, target, &terms, has_durable_name)?;
-        rabbitmq::check_queue_arguments(
-            broker,
-            self.host(),
-            &self.frame,
-            target,
-            terms.durable.as_ref(),
-        )?;
+        rabbitmq::check_queue_arguments(broker, self.host(), &self.frame, target, &terms)?;
         if let Some(Durable::Subscription(shared_key)) = &terms.durable {
             key = Some(shared_key.clone());
         }
@@ -278,6 +320,21 @@ impl Connection {
             spec,
             terms: Box::new(terms),
         })
+    }
+
+    /// Refuses a subscription that would compete with that of [`subscribe_to_replies`].
+    fn check_not_reply_queue(&self, terms: &Terms) -> Result<(), Error> {
+        let implicit = SubscriberTarget::Name(&terms.destination);
+        if terms.maps_topics
+            && terms.destination.starts_with(TEMP_QUEUE)
+            && self.channel.find_subscriber(implicit).is_some()
+        {
+            return Err(invalid(format!(
+                "reply-to has already subscribed to \"{}\"; subscribe before the SEND, or not at all",
+                clip(&terms.destination)
+            )));
+        }
+        Ok(())
     }
 
     /// Refuses the combinations of headers and destinations that are not supported.

@@ -6,8 +6,8 @@
 use super::Peer;
 use crate::links::Broker;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::topology::{check_not_service, exchange_address};
-use packhorse_model::{Address, Host, host_prefix, split_options};
+use packhorse_engine::topology::{ServiceName, check_not_service, exchange_address, missing};
+use packhorse_model::{Address, Host, QueueId, host_prefix, split_options};
 use std::borrow::Cow;
 
 /// Rewrites the addresses of a connection's messages, most of which repeat the previous one.
@@ -33,6 +33,12 @@ impl MessageAddresses {
             address: String::new(),
             qualified: String::new(),
         })))
+    }
+
+    /// Returns whether the connection is in a virtual host other than `/`.
+    #[inline]
+    pub fn is_in_host(&self) -> bool {
+        self.0.is_some()
     }
 
     /// As [`Peer::qualify`], but does not allocate for a repeated address.
@@ -69,6 +75,7 @@ impl Latest {
         }
 
         check_not_captured(broker, &self.qualified)?;
+        check_queue_exists(broker, address, &self.qualified)?;
         Ok(&self.qualified)
     }
 }
@@ -88,6 +95,7 @@ impl Peer {
 
         let qualified = qualify(broker, Host::of(&self.host_prefix), address, bare_is_topic)?;
         check_not_captured(broker, &qualified)?;
+        check_queue_exists(broker, address, &qualified)?;
         Ok(qualified.into())
     }
 }
@@ -97,6 +105,21 @@ impl Broker<'_> {
     pub fn has_host(&self, name: &str) -> bool {
         let hosts = self.topology.hosts().by_prefix();
         hosts.contains_key(&host_prefix(name))
+    }
+
+    /// Returns whether a name belongs to a service of this broker or of another kind of broker.
+    pub fn is_service_name(name: &str) -> bool {
+        ServiceName::parse(name).is_some() || check_not_service(name).is_err()
+    }
+
+    /// Returns the id of the queue with this full name.
+    pub fn queue_id(&self, name: &str) -> Option<QueueId> {
+        Some(self.topology.directory().by_name(name)?.id)
+    }
+
+    /// Returns whether a queue still exists.
+    pub fn has_queue(&self, queue: QueueId) -> bool {
+        self.topology.route(queue).is_some()
     }
 }
 
@@ -119,6 +142,11 @@ fn qualify(
     if let Some((exchange, key)) = exchange_address(address) {
         let exchange = escape(&host.qualify(&exchange));
         return Ok(format!("/exchanges/{exchange}/{}", escape(&key)));
+    }
+
+    if address == "/queue" {
+        let text = "the address \"/queue\", with the queue's name in the subject, is not supported; use /queues/NAME";
+        return Err(Error::new(ErrorKind::NotImplemented, text));
     }
 
     let (plain, options) = split_options(address);
@@ -146,6 +174,21 @@ fn qualify(
         }
     }
     Ok(queue(name) + options)
+}
+
+/// Fails if the queue is missing, and `address` has a form with which RabbitMQ creates none.
+fn check_queue_exists(broker: &Broker<'_>, address: &str, qualified: &str) -> Result<(), Error> {
+    if !address.starts_with("/queues/") && !address.starts_with("/amq/queue/") {
+        return Ok(());
+    }
+
+    let (plain, _) = split_options(qualified);
+    match plain.strip_prefix("queue://") {
+        Some(name) if broker.queue_id(name).is_none() => {
+            Err(broker.cx.not_found(missing("queue", name).text))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Escapes a part of an exchange's address, so that [`exchange_address`] reads it back.

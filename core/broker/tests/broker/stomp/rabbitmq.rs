@@ -107,6 +107,115 @@ fn expiration_applies_only_to_a_new_message_for_a_queue_of_rabbitmq() {
 }
 
 #[test]
+fn a_mapped_client_declares_a_missing_queue_as_rabbitmq_does() {
+    each(|world| {
+        map_topics(world, true);
+        let c = world.stomp("");
+        c.write(world, "SEND destination:/queue/a%2Fb expiration:200|1");
+        c.expect(world, "SEND destination:/queue/a%2Fb|2", "");
+        world.pass(3_000);
+
+        let mut got = c.expect(world, "SUBSCRIBE id:0 destination:a/b ack:client", "2");
+        for _ in 0..12 {
+            got = c.expect(world, &format!("NACK id:{}", got[0].get("ack")), "2");
+        }
+
+        c.expect_refusal(
+            world,
+            "SUBSCRIBE id:1 destination:/amq/queue/absent",
+            "no queue",
+        );
+        assert!(!world.exists("absent"));
+    });
+}
+
+#[test]
+fn a_mapped_clients_headers_are_the_arguments_of_a_new_queue() {
+    each(|world| {
+        map_topics(world, true);
+        let c = world.stomp("");
+        let mut rabbit = Rabbit::connect(world);
+        for _ in 0..2 {
+            rabbit.expect(world, "delete q", "");
+            c.expect(
+                world,
+                &sends("destination:/queue/q x-max-length:1", "12"),
+                "",
+            );
+            rabbit.expect(world, "count q", "1/0");
+        }
+
+        let quorum = "SUBSCRIBE id:1 x-queue-type:quorum destination:";
+        c.expect_refusal(world, &format!("{quorum}/queue/q"), "x-queue-type");
+        c.expect(world, &format!("{quorum}/queue/new"), "");
+
+        let limited = format!("{DURABLE} destination:/topic/k x-max-length:1");
+        c.expect(world, &format!("{limited}; UNSUBSCRIBE id:0"), "");
+        c.expect(world, &sends("destination:/topic/k", "12"), "");
+        c.expect(world, &limited, "2");
+    });
+}
+
+#[test]
+fn reply_to_subscribes_only_a_mapped_client() {
+    for is_mapped in [false, true] {
+        each(|world| {
+            map_topics(world, is_mapped);
+            let c = world.stomp("");
+            c.expect(
+                world,
+                &sends("destination:q reply-to:/temp-queue/r", "12"),
+                "",
+            );
+            let requests = drain(world, "q", "1, 2");
+            let reply = format!("SEND destination:{}|x", requests[0].get("reply-to"));
+            world.stomp("").expect(world, &reply, "");
+
+            let subscribe = "SUBSCRIBE id:0 destination:/temp-queue/r";
+            if is_mapped {
+                assert_eq!(
+                    c.expect(world, "", "x")[0].get("subscription"),
+                    "/temp-queue/r"
+                );
+                c.expect_refusal(world, subscribe, "already subscribed");
+            } else {
+                assert_eq!(c.expect(world, subscribe, "x")[0].get("subscription"), "0");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_durable_subscription_finds_the_queue_that_rabbitmq_has_named() {
+    each(|world| {
+        map_topics(world, true);
+        let c = world.stomp("");
+        // RabbitMQ 4.2 gives this name to the subscription below.
+        let queue = "stomp-subscription-XOEsMqyGR1kUli0SswhC6A";
+        c.expect(world, &format!("SEND destination:/queue/{queue}|x"), "");
+
+        let subscribe = "SUBSCRIBE id:1 destination:/topic/k durable:true auto-delete:false";
+        c.expect(world, subscribe, "x");
+    });
+}
+
+#[test]
+fn only_a_mapped_client_sets_the_message_id() {
+    for is_mapped in [false, true] {
+        each(|world| {
+            map_topics(world, is_mapped);
+            world
+                .stomp("")
+                .expect(world, "SEND destination:q amqp-message-id:m|1", "");
+            assert_eq!(
+                drain(world, "q", "1")[0].get("message-id") == "m",
+                is_mapped
+            );
+        });
+    }
+}
+
+#[test]
 fn prefetch_count_limits_unacknowledged_messages() {
     for (count, expected) in [(2, "1, 2"), (0, "1, 2, 3")] {
         each(|world| {

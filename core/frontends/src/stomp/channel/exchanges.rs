@@ -1,8 +1,10 @@
 //! Subscriptions to exchanges. As in RabbitMQ, each has a queue, which ends with it unless it is
 //! durable.
 
-use super::Durable;
+use super::{Durable, Terms};
+use crate::stomp::rabbitmq::subscription_queue;
 use packhorse_catalog::{DeclaredQueue, ExchangeBinding};
+use packhorse_content::table::Table;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, ExchangeChange, LinkRef, QueueAction};
 use packhorse_model::{Host, QueueName};
@@ -22,13 +24,15 @@ impl Unbound {
         origin: LinkRef,
         source: String,
         key: String,
-        durable: Option<Durable>,
+        terms: &Terms,
         spec: ConsumerSpec,
     ) -> Result<Unbound, Error> {
         let mut declared = DeclaredQueue::default();
-        let queue = if let Some(Durable::Queue(queue)) = durable {
+        let mut table = Table::default();
+        let queue = if let Some(Durable::Queue { queue, arguments }) = &terms.durable {
             declared.durable = true;
-            queue
+            table = Table(arguments);
+            queue.clone()
         } else {
             declared.auto_delete = true;
             declared.owner = Some((
@@ -36,11 +40,13 @@ impl Unbound {
                 (broker.env().incarnation, origin.connection.0),
             ));
             let host = Host::of(&source);
-            let nonce = u128::from_be_bytes(broker.nonce());
-            QueueName::new(&host.qualify(&format!("stomp-subscription.{nonce:032x}")))?
+            let name = subscription_queue(terms, broker.nonce());
+            QueueName::new(&host.qualify(&name))?
         };
 
-        let (_, settings) = arguments::queue(&queue, Default::default())?;
+        let (arguments, settings) = arguments::queue(&queue, table)?;
+        declared.arguments = arguments;
+
         let declare = if declared.durable {
             Declaration::Queue
         } else {

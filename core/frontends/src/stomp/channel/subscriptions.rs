@@ -37,7 +37,11 @@ pub(crate) enum AckMode {
 pub(crate) enum Durable {
     Subscription(SubscriptionKey),
     /// A queue that is bound to an exchange.
-    Queue(QueueName),
+    Queue {
+        queue: QueueName,
+        /// The encoded table of the queue's arguments.
+        arguments: Vec<u8>,
+    },
 }
 
 /// What a client asks of a subscription.
@@ -47,7 +51,7 @@ pub(crate) struct Terms {
     /// The destination as the client wrote it, without options.
     pub(crate) destination: Box<str>,
     pub(crate) has_wildcards: bool,
-    /// `/topic/` stands for the exchange `amq.topic`.
+    /// The client follows RabbitMQ, where `/topic/` stands for the exchange `amq.topic`.
     pub(crate) maps_topics: bool,
     /// The form in which the client wants bodies.
     pub(crate) transformation: Option<Box<str>>,

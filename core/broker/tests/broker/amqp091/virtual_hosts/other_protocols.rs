@@ -5,6 +5,7 @@ use crate::amqp091::client::Rabbit;
 use crate::permissions::users;
 use crate::relay::{relay, send, to};
 use crate::world::{C, Msg, World, each};
+use packhorse_amqp10::{codec, message};
 use packhorse_broker::{Command, RoutingCommand, Security, TopicCommand};
 
 /// Creates the hosts `a` and `b/c.d`. `ann` has all rights in the first, and `bob` only in `/`.
@@ -70,6 +71,38 @@ fn three_protocols_share_the_queues_and_exchanges_of_each_host() {
             let received = stomp.expect(world, "SUBSCRIBE id:0 destination:/queue/q", "y");
             assert_eq!(received[0].get("destination"), "/queue/q");
         }
+    });
+}
+
+#[test]
+fn a_message_that_would_miss_its_queues_is_refused() {
+    each(|world| {
+        set_up(world);
+        let client = enter(world, "ann", "vhost:a");
+        let anonymous = relay(world, client);
+        for (address, outcome) in [
+            ("/queues/q", "rejected amqp:not-found"),
+            ("/amq/queue/q", "rejected amqp:not-found"),
+            ("/queue", "rejected amqp:not-implemented"),
+        ] {
+            assert_eq!(send(world, client, anonymous, to(address, 1)), outcome);
+        }
+        world[client].sender("/queues/q");
+        world.run();
+        assert!(!world.exists("vhost:a.q"));
+
+        let mut annotations = Vec::new();
+        message::write_annotations(&mut annotations, |map| {
+            codec::put_symbol(map.next(), "x-cc");
+            codec::ValueWriter::list(map.next(), |keys| codec::put_string(keys.next(), "k"));
+        });
+        let sender = world[client].sender("other");
+        world.run();
+        let copied = Msg::new(1).sections(&annotations);
+        assert_eq!(
+            send(world, client, sender, copied),
+            "rejected amqp:not-implemented"
+        );
     });
 }
 
