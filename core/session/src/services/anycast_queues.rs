@@ -91,6 +91,17 @@ fn check(broker: &Broker<'_>, request: &NewAnycastQueue) -> Result<(), Error> {
     addresses.check_not_exclusive(request.link, address.as_str())?;
     addresses.check_new_destination(user, &Address::Queue(queue.clone()))?;
 
+    // A queue without a filter shares the role of its address.
+    if request.selector.is_none()
+        && broker
+            .topology
+            .is_dead_letter_queue(&broker.cx.config, address)
+    {
+        broker
+            .topology
+            .authorize_dead_letter_role(broker.cx, user, queue)?;
+    }
+
     // The rule exists if an equal request has come first. A queue that only stands for its address
     // is not taken either.
     let rules = broker.topology.forwarding();

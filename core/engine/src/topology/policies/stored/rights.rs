@@ -379,12 +379,19 @@ impl Topology {
         let host = Host::of(queue);
         let may_send = if exchange.is_empty() {
             let targets = host.qualify(key.unwrap_or("#"));
-            access.rights(&author, &targets).contains(Right::Send)
+            self.may_send_to_queue(access, &author, &targets)
         } else {
             let exchange = host.qualify(exchange);
             access.authorize_route(&author, &exchange).is_ok()
         };
         may_send && may_receive
+    }
+
+    /// Returns whether a user may send to a queue, and to its address if it is an anycast queue.
+    fn may_send_to_queue(&self, access: &Access, user: &Principal, queue: &str) -> bool {
+        let may_send = |name: &str| access.rights(user, name).contains(Right::Send);
+        let address = self.forwarding.address_of_queue(queue);
+        may_send(queue) && address.is_none_or(|address| may_send(address.as_str()))
     }
 
     /// As [`Topology::may_policy_route`], for the queue that the setting `dead_letter` or `expiry`
@@ -405,7 +412,7 @@ impl Topology {
 
         let may_send = author
             .principal(access)
-            .is_none_or(|user| access.rights(&user, target).contains(Right::Send));
+            .is_none_or(|user| self.may_send_to_queue(access, &user, target));
         may_send && self.may_author_receive(access, source)
     }
 }
