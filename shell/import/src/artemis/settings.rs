@@ -163,6 +163,17 @@ fn report_letter_queues(setting: &AddressSetting<'_>, out: &Output<'_>) {
             ));
         }
 
+        if queue.starts_with("topic://") {
+            continue;
+        }
+
+        let last_value_key = target.get("last_value_key").and_then(Value::as_str);
+        if target.get("max_messages").is_some_and(Value::is_integer)
+            || last_value_key.is_some_and(|key| !key.is_empty())
+        {
+            item.omit(format!("{queue:?} becomes a dead-letter queue, which ignores max-size-messages and last values"));
+        }
+
         // Without the element, Artemis stops after its default number of attempts.
         let has_delivery_limit = match target.get("max_deliveries") {
             Some(limit) => limit.as_integer() != Some(0),
@@ -171,7 +182,7 @@ fn report_letter_queues(setting: &AddressSetting<'_>, out: &Output<'_>) {
                 .get(DEAD_LETTERS.key)
                 .is_some_and(|next| next.as_str() != Some(queue)),
         };
-        if has_delivery_limit && !queue.starts_with("topic://") {
+        if has_delivery_limit {
             item.omit(format!("{queue:?} becomes a dead-letter queue, which redelivers without a limit, despite its max-delivery-attempts"));
         }
     }

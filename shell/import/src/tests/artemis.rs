@@ -345,6 +345,7 @@ fn a_filter_that_can_leave_out_more_messages_is_reported() {
 fn the_settings_that_a_dead_letter_queue_loses_are_reported() {
     for (settings, phrase) in [
         ("<expiry-delay>500</expiry-delay>", "never expire"),
+        (FAIL_AT_3, "ignores max-size-messages"),
         (
             "<max-delivery-attempts>2</max-delivery-attempts>",
             "without a limit",
