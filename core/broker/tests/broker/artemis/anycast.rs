@@ -536,7 +536,7 @@ fn a_queue_has_the_settings_of_its_address_unless_a_rule_names_it() {
         world.declare("older");
         world.ask(put_rule("older", "job.c", "job.c::older"));
 
-        for (queue, kept) in [("created", "1"), ("older", "1"), ("strict", "")] {
+        for (queue, kept) in [("created", "1*"), ("older", "1*"), ("strict", "")] {
             core.fill(world, queue, [1]);
             fail(world, queue, 1);
             assert_eq!(peek(world, queue), kept, "{queue}");
@@ -559,6 +559,9 @@ fn an_anycast_queue_gets_and_keeps_the_dead_letters_for_its_address() {
         core.fill(world, "work", [1]);
         fail(world, "work", 1);
         fail(world, "letters", 1);
-        assert_eq!([peek(world, "filtered"), peek(world, "letters")], ["", "1"]);
+        assert_eq!(
+            [peek(world, "filtered"), peek(world, "letters")],
+            ["", "1*"]
+        );
     });
 }

@@ -4,6 +4,7 @@ use super::{DLX, TO_DLX, command, deletion, put, reject, set, show};
 use crate::address_settings::{change, declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
+use crate::artemis::client::{Core, DENIED, QueueSpec};
 use crate::permissions::{run_as, users};
 use crate::world::{World, each};
 use packhorse_access::Regex;
@@ -227,5 +228,47 @@ fn only_an_administrator_exempts_a_dead_letter_queue_from_an_operator_policy() {
         world.pass(1_000);
         c.drain(world, "dead", "a b");
         assert!(show(world, "dead").ignored.contains(&"max_messages"));
+    });
+}
+
+#[test]
+fn a_policymaker_sends_no_letters_to_a_queue_on_a_foreign_address() {
+    for route in [
+        "dead_letter=app.any",
+        "dead-letter-exchange= dead-letter-routing-key=app.any",
+    ] {
+        each(|world| {
+            set_users(world, "app.#=all");
+            let mut c = Rabbit::connect_as(world, "admin");
+            c.expect(world, "queue app.any; queue app.q", "");
+            assert_eq!(
+                run_as(world, "ann", put(&format!("p app.q {route}"))),
+                "done"
+            );
+
+            let rule = ForwardingRule::anycast("secret", "app.any", None);
+            world.ask(Command::Topics(TopicCommand::Routing(
+                RoutingCommand::RulePut(rule),
+            )));
+            reject(world, &mut c, "app.q", "a");
+            c.drain(world, "app.any", "");
+            c.drain(world, "DLQ", "a");
+        });
+    }
+}
+
+#[test]
+fn a_queue_on_a_dead_letter_address_does_not_escape_an_operator_policy() {
+    each(|world| {
+        set_users(world, "#=all");
+        set(world, "cap # operator=true max-length=1");
+
+        let spec = QueueSpec {
+            address: "DLQ",
+            ..QueueSpec::anycast("mine")
+        };
+        Core::connect_as(world, "ann")
+            .create_queue(world, spec)
+            .fails(DENIED, "operator");
     });
 }
