@@ -379,8 +379,11 @@ impl Channel {
 
         let address = format!("queue://{}", unbound.queue);
         let spec = LinkSpec::Consumer(unbound.spec.clone());
+        let exchange = unbound.exchange.clone();
         let link = self.next_link()?;
-        self.open(broker, link, Some(&address), spec)
+        self.open(broker, link, Some(&address), spec)?;
+        broker.tie_to_exchange(link, exchange);
+        Ok(())
     }
 
     /// Returns whether the channel has ever subscribed to an exchange, and so may own queues.

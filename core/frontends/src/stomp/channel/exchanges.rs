@@ -13,6 +13,7 @@ use packhorse_session::links::{Broker, ConsumerSpec, arguments};
 /// A subscription whose queue is not bound yet.
 pub(super) struct Unbound {
     pub(super) steps: std::array::IntoIter<Declaration, 3>,
+    pub(super) exchange: String,
     pub(super) queue: QueueName,
     pub(super) spec: ConsumerSpec,
 }
@@ -56,7 +57,7 @@ impl Unbound {
             Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
             declare(queue.clone(), QueueAction::Declare(declared, settings)),
             Declaration::Exchange(ExchangeChange::Bind(ExchangeBinding {
-                source,
+                source: source.clone(),
                 destination: queue.to_string(),
                 key,
                 ..Default::default()
@@ -64,6 +65,7 @@ impl Unbound {
         ];
         Ok(Unbound {
             steps: steps.into_iter(),
+            exchange: source,
             queue,
             spec,
         })
