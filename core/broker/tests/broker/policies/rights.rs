@@ -42,7 +42,6 @@ fn a_policy_needs_an_administrator_or_a_policymaker_with_the_rights_for_all_that
         set(world, "general # max-length=5");
 
         for (user, policy, outcome) in [
-            ("admin", "a # operator=true max-length=1", "done"),
             ("viewer", "p app.#", "forbidden"),
             ("untagged", "p app.#", "forbidden"),
             ("ann", "p app.# max-length=1", "done"),
@@ -69,6 +68,9 @@ fn a_policy_needs_an_administrator_or_a_policymaker_with_the_rights_for_all_that
             ("rex", r"r ~^(?!amq\.|secret|app) max-length=1", "done"),
             ("rex", "r ~^app", "forbidden"),
             ("rex", "r ~.*", "forbidden"),
+            ("admin", "a # operator=true max-length=1", "done"),
+            ("ann", "p app.# max-length=2", "done"),
+            ("ann", "p app.# dead_letter=app.dead.{queue}", "forbidden"),
         ] {
             assert_eq!(run_as(world, user, put(policy)), outcome, "{user} {policy}");
         }
