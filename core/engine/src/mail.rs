@@ -176,7 +176,9 @@ pub enum TopologyMail {
     Create {
         address: Address,
         from: ShardId,
-        user: Option<Arc<str>>,
+        user: Principal,
+        /// A client in a virtual host other than `/` has named the queue.
+        is_in_host: bool,
     },
     /// From the registry: who has created this queue.
     Creator { id: QueueId, user: Option<Arc<str>> },

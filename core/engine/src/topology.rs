@@ -10,6 +10,7 @@ mod dead_letter_routes;
 mod directory;
 mod exchange_changes;
 mod exchanges;
+mod first_use;
 mod forwarding;
 mod generations;
 mod hazards;
@@ -54,11 +55,10 @@ use crate::options::Options;
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
-use packhorse_catalog::{Command, Decision};
 use packhorse_lane::wire::{Advert, Wire};
 use packhorse_model::{
     Address, EntryKey, FullName, Host, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
-    Seed, Sequence, ShardId, SortedMap, SortedSet,
+    Seed, Sequence, SortedMap, SortedSet,
 };
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
@@ -185,47 +185,6 @@ impl Topology {
         }
     }
 
-    /// Creates a missing queue with default settings, and notifies `waiter` of the result.
-    pub fn require(&mut self, cx: &mut Context, name: QueueName, waiter: Waiter) {
-        self.require_address(cx, &Principal::System, Address::Queue(name), waiter);
-    }
-
-    /// Like [`Topology::require`], for a queue or a topic, and within the queue limit of `user`.
-    pub fn require_address(
-        &mut self,
-        cx: &mut Context,
-        user: &Principal,
-        address: Address,
-        waiter: Waiter,
-    ) {
-        // Check the name only for an operator's command. A name that comes from another broker or
-        // from a stored setting is already in use, and must keep working.
-        if let Waiter::Command(_) = waiter
-            && self.directory.by_address(&address).is_none()
-            && let Err(error) = check_new_name(address.name())
-        {
-            return Topology::notify(cx, vec![waiter], Err(&error));
-        }
-
-        let user = user.user().cloned();
-        let waiters = self
-            .waiters
-            .entry(address.clone())
-            .or_default()
-            .entry(user.clone())
-            .or_default();
-        waiters.push(waiter);
-        // Further waiters share the request of the first.
-        if waiters.len() == 1 {
-            let request = Body::Topology(TopologyMail::Create {
-                address,
-                from: cx.shard(),
-                user,
-            });
-            cx.outbox.send(REGISTRY, request);
-        }
-    }
-
     /// On the registry of a single broker: creates a missing queue with its own settings. Returns
     /// false if its creation had already begun.
     pub fn declare(
@@ -245,56 +204,6 @@ impl Topology {
             .or_default()
             .push(waiter);
         Ok(new)
-    }
-
-    /// Begins to create a destination that the shard `from` needs. In a cluster it is provisional,
-    /// unless the catalog has it.
-    fn create_on_first_use(
-        &mut self,
-        cx: &mut Context,
-        user: Option<&Arc<str>>,
-        address: &Address,
-        from: ShardId,
-    ) -> Result<(), Error> {
-        if cx.network.cluster.is_some() && self.id_of(address).is_none() {
-            if let Some(record) = Record::find(cx, &key_of_address(address)) {
-                self.copy_queue(cx, address, &record);
-                return Ok(());
-            }
-            if self.subscribes_to_virtual_topic(cx, address) {
-                self.check_creation(cx, user, address.kind(), address.name())?;
-                Topology::propose_virtual(cx, user.cloned(), address.clone(), from);
-                return Ok(());
-            }
-        }
-
-        self.create(cx, user, address, None)?;
-        Ok(())
-    }
-
-    /// Creates the queue of a virtual topic through the log. It cannot be provisional, because it
-    /// would miss what is published on the other nodes.
-    fn propose_virtual(cx: &mut Context, user: Option<Arc<str>>, address: Address, from: ShardId) {
-        let key = key_of_address(&address);
-        let value = Record::plain(user.as_ref()).encode();
-        let command = Command::new().put_if_absent(key.kind, &key.name, value);
-
-        // The creation of the local queue wakes the waiters.
-        cx.propose_then(command, move |cx, decision| {
-            let error = match decision {
-                Decision::Unavailable(why) => why.into(),
-                _ if cx.catalog.get(key.kind, &key.name).is_some() => return,
-                _ => Error::deleted_while_opening(),
-            };
-            cx.outbox.send(
-                from,
-                Body::Topology(TopologyMail::Refused {
-                    address,
-                    user,
-                    error,
-                }),
-            );
-        });
     }
 
     fn subscribes_to_virtual_topic(&self, cx: &Context, address: &Address) -> bool {
@@ -485,11 +394,13 @@ impl Topology {
                 address,
                 from,
                 user,
+                is_in_host,
             } => {
-                if let Err(error) = self.create_on_first_use(cx, user.as_ref(), &address, from) {
+                if let Err(error) = self.create_on_first_use(cx, &user, &address, from, is_in_host)
+                {
                     let refusal = Body::Topology(TopologyMail::Refused {
                         address,
-                        user,
+                        user: user.user().cloned(),
                         error,
                     });
                     cx.outbox.send(from, refusal);

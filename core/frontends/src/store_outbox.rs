@@ -183,6 +183,7 @@ impl StoreOutbox {
             client_id: "packhorse.outbox".into(),
             link_name: address.clone(),
             peer: "database".into(),
+            is_in_host: false,
         };
 
         if let Err(error) =

@@ -80,6 +80,7 @@ impl Peer {
             client_id,
             link_name: link_name.into(),
             peer,
+            is_in_host: !self.host_prefix.is_empty(),
         }
     }
 

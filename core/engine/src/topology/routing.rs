@@ -97,6 +97,16 @@ impl Topology {
         }
     }
 
+    /// Registry of a single broker only: stores the declaration of a queue that is being created.
+    pub fn record_declaration(&mut self, cx: &mut Context, name: &str, declaration: Vec<u8>) {
+        // Drop any bindings that a crash left behind while an earlier queue of this name was
+        // deleted.
+        self.on_queue_removed(cx, name);
+
+        let command = Command::new().put(Kind::DeclaredQueue, name, declaration);
+        self.change_routes(cx, &command);
+    }
+
     /// Registry only: drops the declaration and the bindings of a queue that has left this node.
     pub fn on_queue_removed(&mut self, cx: &mut Context, name: &str) {
         if cx.mode() == Mode::Single {

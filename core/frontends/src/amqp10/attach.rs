@@ -204,6 +204,7 @@ impl Request<'_> {
             bare_is_topic: found.bare_is_topic,
             client_id: self.peer.client_id.clone(),
             link_name: self.name.clone(),
+            is_in_host: !self.peer.host_prefix.is_empty(),
             peer: self.peer.address.clone(),
         };
         Ok(broker.open_link(self.link, &self.peer.user, destination, spec)?)

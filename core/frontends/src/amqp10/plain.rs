@@ -177,6 +177,7 @@ impl Plain {
             bare_is_topic: false,
             client_id: peer.origin.connection.to_string().into(),
             link_name: token.to_string().into(),
+            is_in_host: false,
             peer: peer.address.clone(),
         };
         let spec = match role {

@@ -35,6 +35,8 @@ pub struct Destination<'a> {
     pub link_name: Arc<str>,
     /// The peer's network address, for operators.
     pub peer: Arc<str>,
+    /// The client has entered a virtual host other than `/`.
+    pub is_in_host: bool,
 }
 
 /// How a producer is to open.
@@ -101,6 +103,7 @@ pub(super) struct Opening {
     spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
+    is_in_host: bool,
     /// The destination was missing when the link asked for it.
     has_created: bool,
     /// See [`Broker::tie_to_exchange`].
@@ -230,6 +233,7 @@ impl Broker<'_> {
             client_id,
             link_name,
             peer,
+            is_in_host,
         } = destination;
 
         let exchange = match address {
@@ -304,6 +308,7 @@ impl Broker<'_> {
             spec,
             name,
             peer,
+            is_in_host,
             has_created: false,
             source_exchange: None,
         };
@@ -406,6 +411,7 @@ impl Broker<'_> {
             is_qualified,
             spec: LinkSpec::Producer(spec),
             name,
+            is_in_host,
             ..
         } = self.links.opening.remove(&link)?
         else {
@@ -434,6 +440,7 @@ impl Broker<'_> {
             spec,
         ));
         producer.is_qualified = is_qualified;
+        producer.is_in_host = is_in_host;
         if let Some(relay) = &mut producer.relay {
             relay.fixed = service.map(Addressee::Service).or(exchange);
         }
@@ -602,7 +609,8 @@ impl Broker<'_> {
                 opening.has_created = true;
             }
             let is_relay = false;
-            TemporaryService(self).require(&user, address, link, is_relay);
+            let is_in_host = self.links.opening[&link].is_in_host;
+            TemporaryService(self).require(&user, address, link, is_relay, is_in_host);
             return Ok(());
         };
 

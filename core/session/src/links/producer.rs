@@ -166,6 +166,8 @@ pub struct Producer {
     pub(crate) route: Route,
     /// The link's address is [`Addressee::Qualified`].
     pub(super) is_qualified: bool,
+    /// The client has entered a virtual host other than `/`.
+    pub(super) is_in_host: bool,
     pub(crate) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
     /// What a duplicate does in one of the client's own transactions. All other duplicates are
@@ -196,6 +198,7 @@ impl Producer {
             link,
             route,
             is_qualified: false,
+            is_in_host: false,
             relay: (route.queue == Route::NONE.queue).then(Box::default),
             credit: CreditPolicy::new(spec.bridges),
             transacted_duplicates: OnDuplicate::Skip,
@@ -577,9 +580,11 @@ impl Broker<'_> {
             Plan::Import(_) => return self.continue_import(from, txns),
             Plan::Unrouted(_) => Poll::Pending,
             Plan::Direct(to) => self
-                .poll_recipient(from.link, &from.user, to)
+                .poll_recipient(from.link, &from.user, from.is_in_host, to)
                 .map_ok(|route| *to = Recipient::Found(route)),
-            Plan::Copies(copies) => copies.poll_missing(self, from.link, &from.user),
+            Plan::Copies(copies) => {
+                copies.poll_missing(self, from.link, &from.user, from.is_in_host)
+            }
             Plan::Request(request) => {
                 if let Some(request) = request.take() {
                     let mail = AgentMail::Request(from.link, *request);

@@ -216,6 +216,7 @@ impl Broker<'_> {
         &mut self,
         link: LinkRef,
         user: &Principal,
+        is_in_host: bool,
         to: &mut Recipient,
     ) -> Poll<Result<Route, Error>> {
         match to {
@@ -230,7 +231,7 @@ impl Broker<'_> {
                     return Poll::Ready(Ok(route));
                 }
                 let is_relay = true;
-                TemporaryService(self).require(user, address.clone(), link, is_relay);
+                TemporaryService(self).require(user, address.clone(), link, is_relay, is_in_host);
                 *to = Recipient::Creating(address.clone());
                 Poll::Pending
             }

@@ -60,6 +60,7 @@ impl Copies {
         broker: &mut Broker<'_>,
         link: LinkRef,
         user: &Principal,
+        is_in_host: bool,
     ) -> Poll<Result<(), Error>> {
         while let Some(target) = self.missing.front_mut() {
             let creator = if target.is_named {
@@ -67,7 +68,9 @@ impl Copies {
             } else {
                 &Principal::System
             };
-            let found = ready!(broker.poll_recipient(link, creator, &mut target.recipient));
+            let declares = is_in_host && target.is_named;
+            let found =
+                ready!(broker.poll_recipient(link, creator, declares, &mut target.recipient));
 
             self.routes.push(found.map_err(as_failure_of_all)?);
             self.missing.pop_front();

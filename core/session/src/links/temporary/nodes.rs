@@ -66,6 +66,7 @@ impl TemporaryService<'_, '_> {
         address: Address,
         link: LinkRef,
         is_relay: bool,
+        is_in_host: bool,
     ) {
         let (asker, waiter) = if is_relay {
             (Asker::Relay(link), Waiter::Relay(link))
@@ -96,7 +97,7 @@ impl TemporaryService<'_, '_> {
                 possible_home: None,
             });
         } else {
-            topology.require_address(cx, user, address, waiter);
+            topology.require_for_client(cx, user, address, waiter, is_in_host);
         }
     }
 

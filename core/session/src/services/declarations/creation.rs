@@ -7,7 +7,7 @@ use super::step::{Purpose, Step, Wait, propose};
 use crate::links::Broker;
 use crate::services::DECLARATION_LINK;
 use packhorse_access::Right;
-use packhorse_catalog::{Command, DeclaredQueue, Kind};
+use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::Receipt;
 use packhorse_engine::topology::{Waiter, check_current, new_declaration};
@@ -52,11 +52,9 @@ pub(super) fn begin(
             .topology
             .declare(broker.cx, user, request.name.clone(), own.clone(), waiter)?;
     if is_new {
-        // Drop any bindings that a crash left behind while an earlier queue of this name was
-        // deleted.
-        broker.topology.on_queue_removed(broker.cx, name);
-        let command = Command::new().put(Kind::DeclaredQueue, name, declaration);
-        broker.topology.change_routes(broker.cx, &command);
+        broker
+            .topology
+            .record_declaration(broker.cx, name, declaration);
     }
     Ok(Step::Wait(Wait::Creation))
 }

@@ -2,6 +2,7 @@
 
 use super::put_host;
 use crate::amqp091::client::Rabbit;
+use crate::any_node::xa::clusters;
 use crate::permissions::users;
 use crate::relay::{relay, send, to};
 use crate::world::{C, Msg, World, each};
@@ -253,5 +254,73 @@ fn connections_count_towards_the_limit_and_end_with_their_host() {
         world.ask(Command::Topics(TopicCommand::Routing(deletion)));
         stomp.expect_error(world, "", "vhost 'a' is deleted");
         assert!(world[client].closed.is_some());
+    });
+}
+
+fn delivery_limit(world: &mut World, queue: &str) -> u32 {
+    world
+        .queue(&format!("vhost:a.{queue}"))
+        .settings
+        .delivery_limit
+}
+
+#[test]
+fn the_first_use_of_a_queue_declares_it() {
+    each(|world| {
+        world.ask(put_host("a", None));
+        let client = enter(world, "guest", "vhost:a");
+        world[client].sender("/queue/sent");
+        world[client].receiver("received", 1);
+        let anonymous = relay(world, client);
+        assert_eq!(send(world, client, anonymous, to("relayed", 1)), "accepted");
+        let composite = "SEND destination:/queue/one,two receipt:r";
+        world.stomp("host:a").expect(world, composite, "RECEIPT r");
+        let full_name = "SEND destination:/queue/vhost:a.outside receipt:r";
+        world.stomp("").expect(world, full_name, "RECEIPT r");
+        world.crash(1);
+
+        for queue in ["sent", "received", "relayed", "one", "two"] {
+            assert_eq!(delivery_limit(world, queue), 0, "{queue}");
+        }
+        assert_eq!(delivery_limit(world, "outside"), 10);
+    });
+}
+
+#[test]
+fn the_first_use_on_two_nodes_declares_one_queue() {
+    clusters(2, |mesh| {
+        mesh[0].command(0, put_host("a", None));
+        mesh.pass(1_000);
+        let clients = [0, 1].map(|node| mesh[node].stomp("host:a"));
+        for (node, client) in clients.iter().enumerate() {
+            client.write(&mut mesh[node], "SEND destination:q receipt:r");
+        }
+        mesh.pass(1_000);
+
+        for (node, client) in clients.iter().enumerate() {
+            client.expect(&mut mesh[node], "", "RECEIPT r");
+            assert_eq!(delivery_limit(&mut mesh[node], "q"), 0);
+        }
+    });
+}
+
+#[test]
+fn a_repeated_address_is_refused_once_its_queue_is_deleted() {
+    each(|world| {
+        world.ask(put_host("a", None));
+        let mut rabbit = Rabbit::enter(world, "guest", "a", "");
+        rabbit.expect(world, "queue q", "");
+        let client = enter(world, "guest", "vhost:a");
+        let anonymous = relay(world, client);
+        assert_eq!(
+            send(world, client, anonymous, to("/queues/q", 1)),
+            "accepted"
+        );
+
+        rabbit.expect(world, "delete q", "");
+        for number in [2, 3] {
+            let outcome = send(world, client, anonymous, to("/queues/q", number));
+            assert_eq!(outcome, "rejected amqp:not-found");
+        }
     });
 }
