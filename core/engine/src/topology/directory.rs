@@ -19,6 +19,7 @@ pub struct Directory {
     counts: SortedMap<String, usize>,
     /// The settings of the newest queue. Most queues share them.
     recent_settings: Arc<QueueSettings>,
+    version: u64,
 }
 
 impl Directory {
@@ -30,7 +31,14 @@ impl Directory {
         }
     }
 
+    /// Returns a number that grows whenever a name is added or removed.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
+        self.version += 1;
+
         if let Some(names) = self.namespace(id) {
             // A queue and its successor have the same name, and may be announced or recovered in
             // either order. The name must go to the one that was created later.
@@ -73,6 +81,8 @@ impl Directory {
 
     /// Hides a queue from lookups by name.
     pub(super) fn free_name(&mut self, id: QueueId, name: &QueueName) {
+        self.version += 1;
+
         // The name may belong to a newer queue by now.
         if let Some(names) = self.namespace(id)
             && names.get(name) == Some(&id)

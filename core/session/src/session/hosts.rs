@@ -19,6 +19,8 @@ struct Latest {
     bare_is_topic: bool,
     address: String,
     qualified: String,
+    /// The [`Broker::names_version`] at which `qualified` was checked.
+    names_version: Option<u64>,
 }
 
 impl MessageAddresses {
@@ -32,6 +34,7 @@ impl MessageAddresses {
             bare_is_topic: false,
             address: String::new(),
             qualified: String::new(),
+            names_version: None,
         })))
     }
 
@@ -41,7 +44,7 @@ impl MessageAddresses {
         self.0.is_some()
     }
 
-    /// As [`Peer::qualify`], but does not allocate for a repeated address.
+    /// As [`Peer::qualify`], but a repeated address needs no allocation and no lookup.
     #[inline]
     pub fn qualify<'a>(
         &'a mut self,
@@ -64,18 +67,17 @@ impl Latest {
         address: &str,
         bare_is_topic: bool,
     ) -> Result<&str, Error> {
-        let is_repeated = !self.qualified.is_empty()
+        let is_repeated = self.names_version == Some(broker.names_version())
             && self.address == address
             && self.bare_is_topic == bare_is_topic;
         if !is_repeated {
             let host = Host::of(&self.host_prefix);
             self.qualified = qualify(broker, host, address, bare_is_topic)?;
+            self.names_version = Some(broker.names_version());
             self.bare_is_topic = bare_is_topic;
             address.clone_into(&mut self.address);
         }
 
-        check_not_captured(broker, &self.qualified)?;
-        check_queue_exists(broker, address, &self.qualified)?;
         Ok(&self.qualified)
     }
 }
@@ -94,8 +96,6 @@ impl Peer {
         }
 
         let qualified = qualify(broker, Host::of(&self.host_prefix), address, bare_is_topic)?;
-        check_not_captured(broker, &qualified)?;
-        check_queue_exists(broker, address, &qualified)?;
         Ok(qualified.into())
     }
 }
@@ -117,6 +117,12 @@ impl Broker<'_> {
         Some(self.topology.directory().by_name(name)?.id)
     }
 
+    /// Returns a number that changes whenever a queue, a topic or a forwarding rule comes or goes.
+    #[inline]
+    pub fn names_version(&self) -> u64 {
+        self.topology.directory().version() + self.topology.forwarding().version()
+    }
+
     /// Returns whether a queue still exists.
     pub fn has_queue(&self, queue: QueueId) -> bool {
         self.topology.route(queue).is_some()
@@ -124,6 +130,18 @@ impl Broker<'_> {
 }
 
 fn qualify(
+    broker: &Broker<'_>,
+    host: Host<'_>,
+    address: &str,
+    bare_is_topic: bool,
+) -> Result<String, Error> {
+    let qualified = rewrite(broker, host, address, bare_is_topic)?;
+    check_not_captured(broker, &qualified)?;
+    check_queue_exists(broker, address, &qualified)?;
+    Ok(qualified)
+}
+
+fn rewrite(
     broker: &Broker<'_>,
     host: Host<'_>,
     address: &str,
