@@ -113,6 +113,7 @@ impl<S: Store> Shard<S> {
         cx.javax_exceptions = options.javax_exceptions;
         cx.populates_user_id = options.populates_user_id;
         cx.stomp_rabbitmq_topics = options.stomp_rabbitmq_topics;
+        cx.stomp_bare_topics = options.stomp_bare_topics;
         cx.classic_cron = options.classic_cron;
         cx.prefixes = options.prefixes.clone();
         cx.crashed_queue = options.crashed_queue;

@@ -82,6 +82,8 @@ pub struct Context {
     pub populates_user_id: bool,
     /// See [`crate::options::Options::stomp_rabbitmq_topics`].
     pub stomp_rabbitmq_topics: bool,
+    /// See [`crate::options::Options::stomp_bare_topics`].
+    pub stomp_bare_topics: bool,
     /// See [`crate::options::Options::classic_cron`].
     pub classic_cron: bool,
     /// See [`crate::options::Options::prefixes`].

@@ -36,6 +36,8 @@ pub struct Options {
     pub populates_user_id: bool,
     /// Whether STOMP's `/topic/KEY` names a routing key of the exchange `amq.topic`.
     pub stomp_rabbitmq_topics: bool,
+    /// Whether a STOMP destination without a prefix means a topic if only a topic has that name.
+    pub stomp_bare_topics: bool,
     /// Whether the cron entries of new schedules are read as ActiveMQ Classic reads them.
     pub classic_cron: bool,
     /// The prefixes that are removed from the addresses of clients.
@@ -65,6 +67,7 @@ impl Default for Options {
             javax_exceptions: false,
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
+            stomp_bare_topics: false,
             classic_cron: false,
             prefixes: AddressPrefixes::default(),
             tracing: false,

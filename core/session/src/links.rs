@@ -270,6 +270,8 @@ pub struct Environment<'a> {
     pub populates_user_id: bool,
     /// See [`packhorse_engine::options::Options::stomp_rabbitmq_topics`].
     pub stomp_rabbitmq_topics: bool,
+    /// See [`packhorse_engine::options::Options::stomp_bare_topics`].
+    pub stomp_bare_topics: bool,
 }
 
 /// A connection's access to its shard during one call. It borrows the shard's owners and has no
@@ -386,6 +388,7 @@ impl<'a> Broker<'a> {
             javax_exceptions: cx.javax_exceptions,
             populates_user_id: cx.populates_user_id,
             stomp_rabbitmq_topics: cx.stomp_rabbitmq_topics,
+            stomp_bare_topics: cx.stomp_bare_topics,
         }
     }
 

@@ -52,12 +52,12 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
     diverts::translate(core, &layout, out);
 
     for acceptor in acceptors {
-        report_addressing(acceptor, &layout);
+        addressing(acceptor, &layout, out);
     }
 }
 
-/// Reports the protocols of an acceptor that read addresses as on ActiveMQ Classic.
-fn report_addressing(acceptor: Element<'_>, layout: &Layout) {
+/// Makes an acceptor's protocols read addresses as on Artemis, and reports where they cannot.
+fn addressing(acceptor: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
     let Some(url) = acceptor.text() else { return };
     let protocols = url.url().options.remove("protocols");
     let accepts = |name: &str| {
@@ -66,8 +66,12 @@ fn report_addressing(acceptor: Element<'_>, layout: &Layout) {
             .is_none_or(|list| list.text.to_ascii_uppercase().contains(name))
     };
 
-    if accepts("STOMP") && layout.has_multicast_address() {
-        let why = "a destination without a prefix is a queue, even for a multicast address; clients must use /topic/, a multicastPrefix, or MULTICAST as destination-type and subscription-type";
+    if accepts("STOMP") {
+        out.section("stomp")
+            .insert("bare_topics".into(), true.into());
+    }
+    if accepts("STOMP") && layout.has_address_of_both_types() {
+        let why = "a destination without a prefix is a queue if its address is both anycast and multicast; to reach the topic, clients must use /topic/, a multicastPrefix, or MULTICAST as destination-type and subscription-type";
         acceptor.omit_part("STOMP", why);
     }
     if accepts("OPENWIRE") && layout.has_segmented_anycast_address() {

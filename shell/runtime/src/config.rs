@@ -226,6 +226,7 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.prefixes.multicast = effective.list("queues.multicast_prefixes").to_vec();
     options.classic_cron = effective.flag("queues.classic_cron");
     options.stomp_rabbitmq_topics = effective.flag("stomp.rabbitmq_topics");
+    options.stomp_bare_topics = effective.flag("stomp.bare_topics");
     options.tracing = crate::monitoring::is_tracing(effective);
     options.max_queues = effective.number("limits.max_queues") as u32;
     options.expiry_queue =

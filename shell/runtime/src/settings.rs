@@ -90,7 +90,8 @@ pub const SETTINGS: &[Setting] = settings! {
     "openwire.javax_exceptions", Kind::Flag, Value::Flag(false), "Send exceptions of javax.jms instead of jakarta.jms to ActiveMQ clients 5.18.0 to 5.18.3, which do not reveal their package";
     "stomp.listen", Kind::Listeners("stomp"), Value::List(Vec::new()), "Listen addresses for STOMP, also over WebSocket; the default port is 61613";
     "stomp.listen_tls", Kind::Listeners("stomp+ssl"), Value::List(Vec::new()), "Listen addresses for STOMP with TLS, also over WebSocket; the default port is 61612";
-    "stomp.rabbitmq_topics", Kind::Flag, Value::Flag(false), "Map STOMP's /topic/KEY to the exchange amq.topic, as RabbitMQ does";
+    "stomp.rabbitmq_topics", Kind::Flag, Value::Flag(false), "Treat STOMP clients of the virtual host / as RabbitMQ does: /topic/KEY goes to amq.topic, /queue/NAME declares its queue, and reply-to subscribes to a temporary queue";
+    "stomp.bare_topics", Kind::Flag, Value::Flag(false), "Read a STOMP destination without a prefix as a topic if only a topic has that name, as Artemis does";
     "auto.listen", Kind::Listeners("auto"), Value::List(Vec::new()), "Listen addresses for all messaging protocols, also over WebSocket; the default port is 61616";
     "auto.listen_tls", Kind::Listeners("auto+ssl"), Value::List(Vec::new()), "Listen addresses for all messaging protocols with TLS; the default port is 61617";
     "proxy.trusted", Kind::List, Value::List(Vec::new()), "IP addresses or networks of load balancers that may send a PROXY protocol header on messaging ports";

@@ -70,6 +70,7 @@ impl Owners {
             javax_exceptions: false,
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
+            stomp_bare_topics: false,
             classic_cron: false,
             prefixes: Default::default(),
             spans: None,

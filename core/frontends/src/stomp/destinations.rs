@@ -81,6 +81,43 @@ pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clon
     }
 }
 
+/// Decides whether names without a prefix mean topics. Most frames repeat the previous name.
+#[derive(Default)]
+pub(super) struct BareNames {
+    latest: String,
+    is_topic: bool,
+    /// The [`Broker::names_version`] at which `latest` was looked up.
+    names_version: u64,
+}
+
+impl BareNames {
+    fn is_topic(
+        &mut self,
+        broker: &Broker<'_>,
+        peer: &Peer,
+        frame: &Frame,
+        name: &str,
+    ) -> Result<bool, Error> {
+        let follows_directory = broker.env().stomp_bare_topics
+            && peer.host_prefix.is_empty()
+            && Target::parse(name, false).name == name
+            && frame.get("destination-type").is_none()
+            && frame.get("subscription-type").is_none();
+        if !follows_directory {
+            return Ok(frame.is_multicast()?);
+        }
+
+        if self.latest != name || self.names_version != broker.names_version() {
+            let addresses = broker.addresses();
+            self.is_topic =
+                addresses.is_only_topic(name) && addresses.anycast_queues(name).is_empty();
+            self.names_version = broker.names_version();
+            name.clone_into(&mut self.latest);
+        }
+        Ok(self.is_topic)
+    }
+}
+
 /// Resolves `text`, which is one destination of a `SEND` or `SUBSCRIBE`. Returns the destination
 /// without its options, and overwrites `address` with the link layer's address, including options.
 /// That address still has the name within the peer's virtual host.
@@ -90,6 +127,7 @@ pub(super) fn destination<'a>(
     temporaries: &'a Temporaries,
     frame: &'a Frame,
     text: &'a str,
+    bare_names: &mut BareNames,
     address: &mut String,
 ) -> Result<Target<'a>, Error> {
     if rabbitmq::maps_topics(broker, peer)
@@ -103,7 +141,8 @@ pub(super) fn destination<'a>(
     }
 
     let (plain, options) = split_options(text);
-    let target = resolve(temporaries, plain, frame.is_multicast()?);
+    let bare_is_topic = bare_names.is_topic(broker, peer, frame, plain.trim())?;
+    let target = resolve(temporaries, plain, bare_is_topic);
     if plain.starts_with(REMOTE) && Temporary::parse(target.name).is_none() {
         let text = format!("the temporary destination \"{plain:.200}\" does not exist");
         return Err(Error::new(ErrorKind::NotFound, text));

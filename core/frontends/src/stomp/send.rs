@@ -2,7 +2,7 @@
 //! its length in front.
 
 use super::channel::Command;
-use super::destinations::{destination, members, resolve};
+use super::destinations::{BareNames, destination, members, resolve};
 use super::{Connection, invalid, rabbitmq};
 use bytes::Bytes;
 use packhorse_content::MAX_WHOLE_BYTES;
@@ -23,6 +23,7 @@ pub(crate) struct Sender {
     streaming: Option<Arrival>,
     /// Collects a body that does not stream into its file.
     body: Spool,
+    bare_names: BareNames,
     /// Reused buffers.
     content: Vec<u8>,
     address: String,
@@ -89,6 +90,7 @@ impl Connection {
     ) -> Result<Arrival, Error> {
         let Sender {
             content,
+            bare_names,
             address,
             message_id,
             ..
@@ -106,6 +108,7 @@ impl Connection {
             &channel.temporaries,
             &self.frame,
             members.next().unwrap_or_default(),
+            bare_names,
             address,
         )?;
         for member in members {
@@ -116,6 +119,7 @@ impl Connection {
                 &channel.temporaries,
                 &self.frame,
                 member,
+                bare_names,
                 address,
             )?;
             *address = peer.qualify(broker, address, false)?.into_owned();

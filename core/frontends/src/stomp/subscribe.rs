@@ -3,7 +3,7 @@
 use super::channel::{
     AckId, AckMode, AckTarget, Command, Durable, Found, Member, Sources, SubscriberTarget, Terms,
 };
-use super::destinations::{TEMP_QUEUE, destination, members};
+use super::destinations::{BareNames, TEMP_QUEUE, destination, members};
 use super::{Connection, invalid, rabbitmq};
 use packhorse_content::stomp::TRANSFORMATION;
 use packhorse_content::view::Target;
@@ -240,6 +240,7 @@ impl Connection {
                 &self.channel.temporaries,
                 &self.frame,
                 text,
+                &mut BareNames::default(),
                 &mut address,
             )?;
             let address = peer.qualify(broker, &address, false)?.into_owned();

@@ -93,8 +93,10 @@ impl Layout {
             .any(|(name, address)| address.is_anycast && name.contains('.'))
     }
 
-    pub(super) fn has_multicast_address(&self) -> bool {
-        self.addresses.values().any(|address| address.is_multicast)
+    pub(super) fn has_address_of_both_types(&self) -> bool {
+        self.addresses
+            .values()
+            .any(|address| address.is_anycast && address.is_multicast)
     }
 
     pub(super) fn address(&self, name: &str) -> Option<&Address> {

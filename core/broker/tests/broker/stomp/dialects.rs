@@ -124,3 +124,23 @@ fn an_escaped_client_id_means_the_same_client() {
         }
     });
 }
+
+#[test]
+fn a_bare_name_can_mean_an_existing_topic() {
+    each(|world| {
+        let mut options = packhorse_broker::Options::default();
+        options.stomp_bare_topics = true;
+        world.set_options(&options);
+
+        let [prefixed, bare, sender] = [(); 3].map(|()| world.stomp(""));
+        prefixed.expect(world, "SUBSCRIBE id:0 destination:/topic/t", "");
+        bare.expect(world, "SUBSCRIBE id:0 destination:t", "");
+        sender.expect(world, "SEND destination:t|1", "");
+        prefixed.expect(world, "", "1");
+        bare.expect(world, "", "1");
+
+        sender.expect(world, "SEND destination:t destination-type:ANYCAST|2", "");
+        sender.expect(world, "SEND destination:t|3", "");
+        assert_eq!(world.queue("t").counters.ready, 2);
+    });
+}
