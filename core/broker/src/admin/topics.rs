@@ -535,7 +535,8 @@ fn check_core_filter(binding: &Binding) -> Result<(), Refusal> {
     };
 
     let filter = Filter::parse(text);
-    let is_equivalent = filter.selector.trim() == binding.written_selector()
+    let has_selector = |filter: &Filter| filter.selector.trim() == binding.written_selector();
+    let is_equivalent = (has_selector(&filter) || has_selector(&filter.with_exact_division()))
         && filter.no_local.as_deref().map(ClientKey::of) == binding.no_local;
     if is_equivalent && text.len() <= Filter::MAX_BYTES {
         return Ok(());

@@ -302,7 +302,7 @@ impl Source {
                 let text = format!("a consumer of {key} cannot add no-local to it");
                 return refuse(ErrorKind::NotImplemented, text);
             }
-            if *filter != self.filter {
+            if *filter != self.filter && filter.with_exact_division() != self.filter {
                 consumer_selector = parse_selector(filter)?;
             }
             filter = &self.filter;

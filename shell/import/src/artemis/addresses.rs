@@ -1,6 +1,6 @@
 //! Translates `<addresses>` into queues, topics, subscriptions and anycast rules.
 
-use super::filters::{rule_selector, subscription_selector};
+use super::filters::{rule_selector, subscription_filter};
 use super::layout::{Layout, OWN_SYNTAX};
 use super::overlaps::has_wildcards;
 use super::settings::{LAST_VALUE_KEY, has_limit, in_force, size_limit};
@@ -181,11 +181,11 @@ fn subscription(queue: Element<'_>, address: &Item<'_>, out: &mut Output<'_>) {
         return;
     };
     let mut fields = queue_settings(queue, &address.text, out);
-    let Ok(selector) = subscription_selector(queue) else {
+    let Ok(filter) = subscription_filter(queue) else {
         return;
     };
 
-    if selector.is_some() && has_limit(&in_force(&address.text, out)) {
+    if !filter.is_empty() && has_limit(&in_force(&address.text, out)) {
         let why = "while this queue is full, the limit also stops the messages that its filter leaves out";
         queue.omit_part("filter", why);
     }
@@ -198,8 +198,6 @@ fn subscription(queue: Element<'_>, address: &Item<'_>, out: &mut Output<'_>) {
     if let Some(id) = subscription.client_id {
         fields.insert("client_id".into(), id.into());
     }
-    if let Some(selector) = selector {
-        fields.insert("selector".into(), selector.into());
-    }
+    fields.extend(filter);
     out.define("subscription", &name.text, fields);
 }

@@ -3,6 +3,7 @@
 use crate::source::Element;
 use packhorse_artemis::Filter;
 use packhorse_selector::Selector;
+use toml::Table;
 
 /// The filter is unusable, and its parent has been reported.
 pub(super) struct Unusable;
@@ -12,18 +13,20 @@ pub(super) fn rule_selector(parent: Element<'_>) -> Result<Option<String>, Unusa
     Ok(read(parent)?.map(|filter| filter.with_exact_division().selector))
 }
 
-/// Returns the selector of a multicast queue. A division stays as it is written, because a
-/// subscriber whose selector has another text would replace the subscription.
-pub(super) fn subscription_selector(queue: Element<'_>) -> Result<Option<String>, Unusable> {
+/// Returns the fields that give the subscription of a multicast queue its filter.
+pub(super) fn subscription_filter(queue: Element<'_>) -> Result<Table, Unusable> {
+    let mut fields = Table::new();
     let Some(filter) = read(queue)? else {
-        return Ok(None);
+        return Ok(fields);
     };
 
-    if filter.with_exact_division() != filter {
-        let why = "a division of integers drops the fraction, so the queue can miss messages; write `a * 1.0 / b`";
-        queue.omit_part("filter", why);
+    let exact = filter.with_exact_division();
+    if exact != filter {
+        // A Core client may replace a subscription whose filter has another text than its own.
+        fields.insert("core_filter".into(), filter.to_string().into());
     }
-    Ok(Some(filter.selector))
+    fields.insert("selector".into(), exact.selector.into());
+    Ok(fields)
 }
 
 fn read(parent: Element<'_>) -> Result<Option<Filter>, Unusable> {

@@ -312,7 +312,7 @@ fn a_limit_on_a_subscription_with_a_filter_is_reported() {
 }
 
 #[test]
-fn a_division_keeps_its_fraction_or_is_reported() {
+fn a_division_keeps_its_fraction() {
     let filter = "<filter string='w/8>2'/>";
     let queue = format!("<queue name='x'>{filter}</queue>");
     for translation in [
@@ -327,7 +327,9 @@ fn a_division_keeps_its_fraction_or_is_reported() {
     let multicast = run(format!(
         "<core><addresses><address name='t'><multicast>{queue}</multicast></address></addresses></core>"
     ));
-    assert_reports_only(&multicast.unwrap(), "drops the fraction");
+    let subscription = &parse(&multicast.unwrap().definitions)["subscription"][0];
+    assert_eq!(subscription["selector"].as_str(), Some("w* 1.0 /8>2"));
+    assert_eq!(subscription["core_filter"].as_str(), Some("w/8>2"));
 }
 
 #[test]
