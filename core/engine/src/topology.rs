@@ -24,6 +24,7 @@ pub mod shapes;
 mod subscriptions;
 mod transient;
 mod undo;
+mod unrouted;
 mod virtual_hosts;
 
 pub use dead_letter_routes::{

@@ -70,6 +70,8 @@ pub struct Policy {
     /// A queue that rejects a message because it is full also dead-letters it. This implies
     /// `limit_ready_only`.
     pub dead_letter_rejected: bool,
+    /// A message that no subscription or anycast queue accepts is dead-lettered, not discarded.
+    pub dead_letter_unrouted: bool,
     /// How long a persistent message is kept after it has left the queue; 0 for not at all.
     pub retain_ms: u64,
     /// Upper bound of the total size of those messages on one node.
@@ -103,6 +105,7 @@ impl Default for Policy {
             max_priority: 0,
             limit_ready_only: false,
             dead_letter_rejected: false,
+            dead_letter_unrouted: false,
             retain_ms: 0,
             retain_bytes: None,
             undo_ms: 3_600_000,

@@ -1080,6 +1080,28 @@ impl Queue {
         self.entries.remove_passed_on(level, sequence, turn);
     }
 
+    /// Dead-letters the entry that [`Queue::next_to_pass_on`] returned, because it has no copies.
+    #[cold]
+    pub fn dead_letter_unrouted(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let cx = &mut Context::new(&mut self.entries, turn, out);
+        let place = cx
+            .entries
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
+
+        let cause = Cause::DeadLetter {
+            reason: Reason::Rejected,
+            detail: "no subscription matches the message".into(),
+        };
+        self.relocations.divert(cx, level, place, cause);
+    }
+
     /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They
     /// count against this queue's limits.
     #[inline]

@@ -63,7 +63,7 @@ const REASONS: &[(&str, &str)] = &[
     ),
     (
         "sendtodlaonnoroute",
-        "a message that no queue accepts is discarded and counted as unrouted; to keep it, add a queue whose filter matches it",
+        "dead_letter_unrouted keeps these messages, but only where a divert ends, and in DLQ if there is no dead-letter address; those of an anycast address lack _AMQ_ORIG_ properties, and go to DLQ instead of a multicast address",
     ),
     (
         "defaultringsize",

@@ -20,3 +20,4 @@ mod refusals;
 mod refused_credit;
 mod temporary;
 mod transactions;
+mod unrouted;

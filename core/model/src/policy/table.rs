@@ -132,6 +132,8 @@ impl PolicySetting {
             "Drop or reject by the ready messages and their bodies alone, as RabbitMQ does";
         "dead_letter_rejected", Flag, dead_letter_rejected, parse, show,
             "Also dead-letter the messages that a full queue rejects";
+        "dead_letter_unrouted", Flag, dead_letter_unrouted, parse, show,
+            "Dead-letter the messages that no subscription or anycast queue accepts";
         "retain_ms", Millis, retain_ms, millis, show,
             "How long to keep persistent messages that have left, for trace and replay; 0 for none";
         "retain_bytes", Bytes, retain_bytes, optional(parse), show_optional,

@@ -21,7 +21,7 @@ pub(super) const LAST_VALUE_KEY: &str = "_AMQ_LVQ_NAME";
 const SCAN_PERIOD_MS: i64 = 30_000;
 
 /// The elements that have a setting of the same meaning.
-const PLAIN: [(&str, &str, Convert); 7] = [
+const PLAIN: [(&str, &str, Convert); 8] = [
     ("expiry-delay", "ttl_ms", expiry_delay),
     ("max-delivery-attempts", "max_deliveries", count),
     ("redelivery-delay", "redelivery_delay_ms", millis),
@@ -33,6 +33,7 @@ const PLAIN: [(&str, &str, Convert); 7] = [
     ("max-redelivery-delay", "max_redelivery_delay_ms", millis),
     ("auto-create-queues", "auto_create", flag),
     ("default-exclusive-queue", "exclusive", flag),
+    ("send-to-dla-on-no-route", "dead_letter_unrouted", flag),
 ];
 
 /// The elements that say where dead letters or expired messages go.
@@ -426,6 +427,7 @@ fn defaults(values: &Table) -> Table {
         ("redelivery_multiplier", 1.into()),
         ("max_redelivery_delay_ms", duration(longest_ms)),
         ("exclusive", false.into()),
+        ("dead_letter_unrouted", false.into()),
         ("last_value_key", "".into()),
         ("max_bytes", "none".into()),
         ("max_messages", "none".into()),

@@ -232,7 +232,7 @@ fn queues_that_share_messages_or_a_limit_are_reported() {
 }
 
 #[test]
-fn dead_letters_for_unrouted_messages_are_reported_if_they_are_on() {
+fn dead_letters_for_unrouted_messages_are_kept() {
     let run = |switch| {
         run_address(
             &format!("<send-to-dla-on-no-route>{switch}</send-to-dla-on-no-route>"),
@@ -241,7 +241,7 @@ fn dead_letters_for_unrouted_messages_are_reported_if_they_are_on() {
         )
     };
 
-    assert_reports_only(&run(true), "discarded and counted");
+    assert_reports_only(&run(true), "keeps these messages");
     assert_eq!(omitted(&run(false)), []);
 }
 

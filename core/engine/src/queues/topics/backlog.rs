@@ -109,10 +109,14 @@ impl TopicsMut<'_> {
             sequence,
             letter: letter.as_ref(),
         };
-        self.fan_out(cx, slot, &publication, &mut SharedBody::default());
+        let is_dead_letter = self.fan_out(cx, slot, &publication, &mut SharedBody::default());
 
-        self.driver.lend(cx, slot, |queue, turn, _| {
-            queue.remove_passed_on(head.level(), sequence, turn)
+        self.driver.lend(cx, slot, |queue, turn, out| {
+            if is_dead_letter {
+                queue.dead_letter_unrouted(head.level(), sequence, turn, out);
+            } else {
+                queue.remove_passed_on(head.level(), sequence, turn);
+            }
         });
         Some(())
     }

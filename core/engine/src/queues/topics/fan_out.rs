@@ -9,7 +9,8 @@ use crate::publish::{SharedBody, TopicCopy};
 use crate::queues::copies::{enqueue_copy, remember_identity};
 use packhorse_content::{Location, MessageFields, topic_annotation};
 use packhorse_lane::wire::Audience;
-use packhorse_model::{EntryKey, Head, Overlay, Sequence};
+use packhorse_model::{EntryKey, Head, Overlay, QueueKind, Sequence};
+use packhorse_queue::Queue;
 use std::cell::LazyCell;
 
 /// Maximum pairs of a message and a target per turn. Further messages wait in their topic's queue.
@@ -35,6 +36,15 @@ impl Source {
     }
 }
 
+/// Returns whether a source dead-letters the messages that no target takes.
+#[inline]
+fn keeps_unrouted(source: &Queue) -> bool {
+    source.policy().dead_letter_unrouted
+        && source.id().kind() == QueueKind::Topic
+        && !source.id().is_transient()
+        && !source.name().as_str().starts_with("ActiveMQ.Advisory.")
+}
+
 impl TopicsMut<'_> {
     /// Publishes to a topic outside a transaction. The message is fanned out at once if possible,
     /// and otherwise waits in the topic's own queue.
@@ -56,6 +66,7 @@ impl TopicsMut<'_> {
         let id = queue.id();
         let sequence = queue.next_sequence();
         if needs_entry
+            || keeps_unrouted(queue)
             || queue.has_backlog()
             || !self.may_fan_out(cx)
             || self.topics.awaits_routes(cx, id)
@@ -113,13 +124,14 @@ impl TopicsMut<'_> {
     }
 
     /// Copies a message to the targets of a source, and retains and counts it.
+    /// Returns whether the caller must dead-letter the message, which then has an entry in the source.
     pub(super) fn fan_out(
         &mut self,
         cx: &mut Context,
         slot: usize,
         message: &Publication<'_>,
         body: &mut SharedBody,
-    ) {
+    ) -> bool {
         // Take the source out of its table, so that the driver can be borrowed for the copies.
         let mut source = self
             .driver
@@ -136,6 +148,8 @@ impl TopicsMut<'_> {
                 .add(cx, slot, self.topics.serial, message, limit);
         }
 
+        let is_dead_letter =
+            !is_routed && message.letter.is_none() && keeps_unrouted(&self.driver.slots[slot]);
         source.published += 1;
         if !is_routed {
             if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.is_topic() {
@@ -146,12 +160,15 @@ impl TopicsMut<'_> {
                 );
             }
             source.unrouted += 1;
-            source.unreported += 1;
+            if !is_dead_letter {
+                source.unreported += 1;
+            }
             self.driver.slots.wake(slot);
         }
 
         self.topics.work += 1 + source.targets.len();
         self.driver.sources.insert(slot, source);
+        is_dead_letter
     }
 
     /// Gives a copy to each target that the message matches. Returns whether there was any.

@@ -17,7 +17,11 @@ impl TopicsMut<'_> {
         let has_targets = !self.source_mut(slot).targets.is_empty();
         let topic = &mut self.driver.slots[slot];
         let id = topic.id();
-        if has_targets || id.kind() != QueueKind::Topic || topic.policy().retroactive_messages > 0 {
+        if has_targets
+            || id.kind() != QueueKind::Topic
+            || topic.policy().retroactive_messages > 0
+            || topic.policy().dead_letter_unrouted
+        {
             return;
         }
 

@@ -28,6 +28,8 @@ pub struct Expansion {
     candidates: Vec<Candidate>,
     /// The anycast queues that get the message.
     chosen: Vec<Address>,
+    /// The addresses whose anycast queues all leave the message out.
+    unmatched: Vec<Address>,
     keepers: Vec<Address>,
     depends_on_message: bool,
 }
@@ -44,6 +46,16 @@ impl Expansion {
     /// Returns the distinct addresses that store the message.
     pub fn targets(&self) -> &[Address] {
         &self.keepers
+    }
+
+    /// Adds the target that `fallback` names for each address whose anycast queues all leave the
+    /// message out.
+    pub fn add_fallbacks(&mut self, fallback: impl Fn(&Address) -> Option<Address>) {
+        for target in self.unmatched.iter().filter_map(fallback) {
+            if !self.keepers.contains(&target) {
+                self.keepers.push(target);
+            }
+        }
     }
 
     /// Returns whether the next message for the same sources could have other targets.
@@ -78,6 +90,7 @@ impl Rules {
     fn walk(&self, sources: &[Address], message: Option<Forwarded<'_>>, expansion: &mut Expansion) {
         expansion.seen.clear();
         expansion.keepers.clear();
+        expansion.unmatched.clear();
         expansion.depends_on_message = false;
         expansion.open.extend_from_slice(sources);
 
@@ -137,6 +150,8 @@ impl Rules {
 
         if !has_own_queues || message.is_none() {
             expansion.keepers.push(address.clone());
+        } else if expansion.candidates.is_empty() {
+            expansion.unmatched.push(address.clone());
         }
         self.choose_candidates(message, expansion);
         true

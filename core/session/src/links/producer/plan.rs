@@ -280,6 +280,7 @@ impl Planner<'_, '_, '_> {
             },
         };
         topology.forwarding().expand(sources, forwarded, expansion);
+        expansion.add_fallbacks(|address| topology.unrouted_target(self.broker.cx, address));
     }
 
     /// Looks up the targets of a message that all of them store, or none. `sources` are the

@@ -203,9 +203,11 @@ impl<'a> Report<'a> {
             if deviation.is_on_ours && self.says(model.address(address), "<queue> ring-size") {
                 return Some("a ring dead-letters what it drops");
             }
-            if deviation.is_on_peer && self.is_unrouted_letter(address, deviation.send) {
-                return Some("send-to-dla-on-no-route");
-            }
+        }
+        let is_dead_letter =
+            is_at("dead-letter-address", "DLQ") || deviation.queue.starts_with("DLQ");
+        if is_dead_letter && self.is_unrouted_letter(address, deviation) {
+            return Some("send-to-dla-on-no-route");
         }
 
         if !deviation.is_kept {
@@ -243,8 +245,9 @@ impl<'a> Report<'a> {
         None
     }
 
-    /// Returns whether Artemis may dead-letter a message at an address because no queue takes it, and the report says so.
-    fn is_unrouted_letter(&self, address: &'a str, send: &Json) -> bool {
+    /// Returns whether the report announces another place for a message that no queue of an address takes.
+    fn is_unrouted_letter(&self, address: &'a str, deviation: &Deviation<'_>) -> bool {
+        let send = deviation.send;
         let diverts = self.model.diverts(text(&send["address"]), send);
 
         // To Artemis, a message that an exclusive divert has taken has no route either.
@@ -255,7 +258,11 @@ impl<'a> Report<'a> {
             !queues_of(self.model.address(reached)).any(|queue| accepts(queue, send))
         });
 
-        (has_dead_end || is_unmatched) && self.lists(address, "send-to-dla-on-no-route", "")
+        let is_lost = !deviation.is_kept && diverts.is_empty() && !self.refused.contains(&send);
+
+        (has_dead_end || is_unmatched)
+            && !is_lost
+            && self.lists(address, "send-to-dla-on-no-route", "")
     }
 
     /// Returns a reported change that some message of the script meets at this address.
