@@ -29,6 +29,7 @@ pub mod artemis;
 pub mod openwire;
 pub mod stomp;
 
+mod ack_timeouts;
 mod names;
 mod store_outbox;
 mod takeovers;

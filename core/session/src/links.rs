@@ -78,6 +78,7 @@ use packhorse_engine::options::NetworkOptions;
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::storage::{Due, Pressure};
 use packhorse_engine::topology::Topology;
+use packhorse_engine::topology::arguments::CONSUMER_TIMEOUT;
 use packhorse_engine::transactions::Transactions;
 use packhorse_model::{
     BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet, is_system_queue,
@@ -428,6 +429,13 @@ impl<'a> Broker<'a> {
             .queues()
             .get(queue)?
             .effective(name)
+    }
+
+    /// Returns the `consumer-timeout` that a queue has from its arguments or policies.
+    pub fn consumer_timeout_ms(&self, queue: QueueId) -> Option<u64> {
+        let name = &self.topology.directory().by_id(queue)?.name;
+        let declared = self.topology.queue_in_force(name.as_str())?;
+        declared.effective(CONSUMER_TIMEOUT)?.parse().ok()
     }
 
     /// Returns whether an exchange has a binding to a queue.

@@ -8,6 +8,7 @@ use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
 use super::{
     ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, wire_count,
 };
+use crate::ack_timeouts::AckTimeouts;
 use packhorse_amqp091::Method;
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
 use packhorse_engine::error::ErrorKind;
@@ -26,16 +27,6 @@ use packhorse_session::session::{Link, LinkEnd, LinkPart, Part};
 const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
 const IDLE: ConsumerRole = ConsumerRole::Passive(Passive::Idle);
 
-/// Enforces a consumer's `x-consumer-timeout`, with one check per period.
-struct Timeout {
-    period_ms: u64,
-    /// The monotonic time of the next check.
-    due_ms: u64,
-    /// The channel's latest delivery tag at the previous check. The consumer must have acknowledged
-    /// its deliveries up to this tag by `due_ms`.
-    tag: u64,
-}
-
 #[derive(Default)]
 pub(super) struct Consumers {
     channel: u16,
@@ -44,7 +35,7 @@ pub(super) struct Consumers {
     by_tag: SortedMap<Box<str>, u32>,
     /// The links that `basic.get` has opened, by queue.
     fetchers: SortedMap<QueueName, u32>,
-    timeouts: SortedMap<u32, Timeout>,
+    timeouts: AckTimeouts,
     /// The admissions of the exclusive consumers.
     exclusive: SortedMap<u32, ApplicantKey>,
     ledger: Ledger,
@@ -259,12 +250,7 @@ impl Consumers {
 
         let queue_timeout_ms = shared.queue_stats.and_then(|stats| stats.timeout_ms);
         if let Some(ms) = timeout_ms.or(queue_timeout_ms) {
-            let timeout = Timeout {
-                period_ms: ms.max(1_000),
-                due_ms: 0,
-                tag: 0,
-            };
-            self.timeouts.insert(number, timeout);
+            self.timeouts.insert(number, ms);
             shared.next_timeout_check_ms = Some(broker.env().mono_ms);
         }
 
@@ -291,24 +277,17 @@ impl Consumers {
     /// Runs the timeout checks that are due, and schedules the next ones. If a consumer has
     /// exceeded its timeout, returns that timeout in milliseconds.
     pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
-        for (number, timeout) in self.timeouts.iter_mut() {
-            if timeout.due_ms <= now_ms {
-                let mut old = self
-                    .ledger
-                    .unacked
-                    .iter()
-                    .take_while(|sent| sent.tag <= timeout.tag);
-                if old.any(|sent| sent.subscriber == *number) {
-                    return Some(timeout.period_ms);
-                }
-                timeout.due_ms = now_ms + timeout.period_ms;
-                timeout.tag = self.ledger.last_tag;
-            }
-
-            let scheduled_ms = shared.next_timeout_check_ms.unwrap_or(u64::MAX);
-            shared.next_timeout_check_ms = Some(scheduled_ms.min(timeout.due_ms));
-        }
-        None
+        let ledger = &self.ledger;
+        let has_unacked = |subscriber: u32, tag: u64| {
+            let mut old = ledger.unacked.iter().take_while(|sent| sent.tag <= tag);
+            old.any(|sent| sent.subscriber == subscriber)
+        };
+        self.timeouts.find_late(
+            now_ms,
+            ledger.last_tag,
+            &mut shared.next_timeout_check_ms,
+            has_unacked,
+        )
     }
 
     /// Creates the channel's temporary queue for direct replies. Returns its name when the frame
@@ -696,7 +675,7 @@ impl Consumers {
         let Subscriber {
             mut pump, terms, ..
         } = self.all.remove(&number)?;
-        self.timeouts.remove(&number);
+        self.timeouts.remove(number);
         self.end_exclusive_use(broker, shared, number);
         self.ledger.release_claim(number);
         if let Mode::Consuming(tag) = &terms.mode {

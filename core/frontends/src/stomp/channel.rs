@@ -755,7 +755,7 @@ impl Channel {
         let turn = Turn {
             has_output,
             pause,
-            deadline_ms: None,
+            deadline_ms: self.subscriptions.next_timeout_check_ms,
             is_finished,
         };
         self.session.end_turn(broker, turn)

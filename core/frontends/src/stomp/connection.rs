@@ -174,6 +174,10 @@ impl Frontend for Connection {
         self.handle_notice(broker, notice);
     }
 
+    fn tick(&mut self, broker: &mut Broker<'_>) {
+        self.channel.check_timeouts(broker);
+    }
+
     fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         self.channel.finish_turn(broker, self.input.has_unread())
     }

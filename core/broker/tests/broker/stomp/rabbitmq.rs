@@ -247,3 +247,21 @@ fn a_queue_argument_is_refused_unless_the_queue_has_it() {
         );
     });
 }
+
+#[test]
+fn a_subscriber_that_exceeds_the_consumer_timeout_is_disconnected() {
+    each(|world| {
+        let mut rabbit = Rabbit::connect(world);
+        rabbit.expect(world, "queue q x-consumer-timeout=2000", "");
+        let c = world.stomp("");
+        c.expect(world, "SUBSCRIBE id:0 destination:/queue/q ack:client", "");
+        world.pass(5_000);
+
+        c.expect(world, "SEND destination:/queue/q|1", "1");
+        world.pass(1_900);
+        rabbit.expect(world, "count q", "0/1");
+        world.pass(2_200);
+        c.expect_error(world, "", "consumer-timeout is 2000 ms");
+        rabbit.expect(world, "count q", "1/0");
+    });
+}

@@ -8,6 +8,7 @@
 use super::receipts::Reply;
 use super::unacked::{AckId, Deferred, Sent, Unacked, all_of};
 use super::{Channel, Temporaries, Wait};
+use crate::ack_timeouts::AckTimeouts;
 use bytes::Bytes;
 use packhorse_content::stream::{Outline, Target};
 use packhorse_engine::command::ClientKind;
@@ -184,6 +185,9 @@ pub(super) struct Subscriptions {
     /// The subscriber whose large message is being sent.
     streaming: Option<u32>,
     unacked: Unacked,
+    timeouts: AckTimeouts,
+    /// The monotonic time of the next check of `timeouts`.
+    pub(super) next_timeout_check_ms: Option<u64>,
 }
 
 impl Subscriptions {
@@ -351,6 +355,11 @@ impl Channel {
         };
         self.end_group_wait();
 
+        if let Some(timeout_ms) = broker.consumer_timeout_ms(pump.consumer.state().queue) {
+            self.subscriptions.timeouts.insert(generation, timeout_ms);
+            self.subscriptions.next_timeout_check_ms = Some(broker.env().mono_ms);
+        }
+
         let prefetch = Prefetch {
             terms,
             unacked: 0,
@@ -366,6 +375,33 @@ impl Channel {
             .subscribers
             .insert(generation, subscriber);
         self.serve(broker, generation, None);
+    }
+
+    /// Closes the channel if a subscriber has exceeded its queue's `consumer-timeout`.
+    pub(crate) fn check_timeouts(&mut self, broker: &mut Broker<'_>) {
+        let Subscriptions {
+            timeouts,
+            next_timeout_check_ms,
+            unacked,
+            ..
+        } = &mut self.subscriptions;
+        let now_ms = broker.env().mono_ms;
+        if next_timeout_check_ms.is_none_or(|at_ms| now_ms < at_ms) {
+            return;
+        }
+
+        *next_timeout_check_ms = None;
+        let has_unacked = |subscriber, number| unacked.has_up_to(subscriber, number);
+        let late = timeouts.find_late(
+            now_ms,
+            unacked.last_number(),
+            next_timeout_check_ms,
+            has_unacked,
+        );
+        if let Some(ms) = late {
+            let text = format!("delivery acknowledgement timed out: consumer-timeout is {ms} ms");
+            self.fail_channel(broker, CloseReason::Failed, &text);
+        }
     }
 
     /// Runs a subscriber's pump. If the subscriber may not write afterwards, it waits for its turn.
@@ -581,6 +617,8 @@ impl Channel {
         generation: u32,
         reason: CloseReason,
     ) {
+        self.subscriptions.timeouts.remove(generation);
+
         let mut previous = None;
         while let Some(txn) = self.subscriptions.unacked.next_transaction(previous) {
             self.stage(broker, txn, Some(generation));

@@ -67,6 +67,12 @@ impl Unacked {
         self.sent.contains_key(&id)
     }
 
+    /// Returns whether a subscriber holds any delivery up to this number.
+    pub(super) fn has_up_to(&self, subscriber: u32, number: u64) -> bool {
+        let oldest = self.sent.range(all_of(Some(subscriber))).next();
+        oldest.is_some_and(|(id, _)| id.number <= number)
+    }
+
     pub(super) fn put(&mut self, id: AckId, sent: Sent) {
         self.by_message.insert((sent.message, id));
         self.sent.insert(id, sent);
