@@ -26,7 +26,8 @@ mod xa;
 
 pub use agent::{
     AGENT, AGENT_COMMANDS, Advisory, AdvisoryDelivery, AdvisoryKind, AgentMail, ConsumerKey,
-    Interest, Inventory, LetterProbe, NewAnycastQueue, Query, Row, ServiceRequest, Watcher,
+    Interest, Inventory, LetterProbe, NewAnycastQueue, PUBLICATION_LINK, Query, Row,
+    ServiceRequest, Watcher,
 };
 pub use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub use closure::Closure;

@@ -32,8 +32,8 @@ use advisories::Advisories;
 use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal,
-    ProducerSignal, REGISTRY, Service, ServiceEvent, TxnHandle,
+    AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, PUBLICATION_LINK, Pacing,
+    Payload, Principal, ProducerSignal, REGISTRY, Service, ServiceEvent, TxnHandle,
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
@@ -199,9 +199,7 @@ impl Agent {
     /// Passes an answer to the service that owns the link.
     pub fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
         match link {
-            _ if link.link == publications::LINK => {
-                self.publications.on_answer(broker, link, answer)
-            }
+            _ if link.link == PUBLICATION_LINK => self.publications.on_answer(broker, link, answer),
             SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
             REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
             DELAY_LINK => self.delayed.on_answer(broker, answer),

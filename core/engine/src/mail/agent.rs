@@ -29,6 +29,8 @@ pub struct NewAnycastQueue {
 
 /// The connection that the agent's links belong to.
 pub const AGENT: ConnectionId = ConnectionId(u64::MAX - 3);
+/// The link number of the agent's producers that publish for users of the management API.
+pub const PUBLICATION_LINK: u32 = 1;
 /// The ids of the commands that the agent runs itself.
 pub const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
 

@@ -4,7 +4,9 @@ use super::driver::Driver;
 use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AGENT, Answer, Completion, HomeInput, Message, Pacing, Payload, STORE_OUTBOX};
+use crate::mail::{
+    AGENT, Answer, Completion, HomeInput, Message, PUBLICATION_LINK, Pacing, Payload, STORE_OUTBOX,
+};
 use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use packhorse_queue::{Input, Limit, Queue};
@@ -100,10 +102,12 @@ impl Rejection {
         let Completion::Enqueue { from, .. } = message.completion else {
             return false;
         };
+        let is_retried = from.connection == STORE_OUTBOX
+            || (from.connection == AGENT && from.link != PUBLICATION_LINK);
 
         self.cause == Cause::Full
             && queue.can_dead_letter_rejected()
-            && ![AGENT, STORE_OUTBOX].contains(&from.connection)
+            && !is_retried
             && cx.storage.has_space_for(&message.head, &message.payload)
     }
 

@@ -6,11 +6,11 @@ use crate::links::{Broker, LARGE_FROM_BYTES, Publish};
 use packhorse_content::{NewMessage, stored_duplicate_id};
 use packhorse_engine::command::{MessageReply, Refusal, RefusalKind, Reply};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, CommandStep, LinkRef, Pacing, Payload, Principal};
+use packhorse_engine::mail::{
+    Answer, CommandStep, LinkRef, PUBLICATION_LINK, Pacing, Payload, Principal,
+};
 use packhorse_model::{Identity, SortedMap};
 
-/// The link number that distinguishes these producers from the agent's other links.
-pub(super) const LINK: u32 = 1;
 /// Maximum unconfirmed messages per user. They accumulate when their queue is full.
 const MAX_PENDING: usize = 256;
 
@@ -47,7 +47,7 @@ impl Publications {
 
         self.generation = self.generation.wrapping_add(1);
         let mut sender = Sender::new(LinkRef {
-            link: LINK,
+            link: PUBLICATION_LINK,
             generation: self.generation,
             ..SCHEDULER_LINK
         });

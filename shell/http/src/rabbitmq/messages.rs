@@ -141,8 +141,15 @@ async fn send_to_queue(
     access.authorize(call.caller.principal(), Right::Send, queue)?;
 
     // The send alone would create a missing queue.
-    if !is_found(call.client.execute(routes::get_queue(queue)).await)? {
-        return Ok(false);
+    let found = match call.get(routes::get_queue(queue)).await {
+        Ok(found) => found,
+        Err(problem) => return is_found(Err(problem)),
+    };
+
+    // A full queue only refuses an operator's send, whereas a publish also leaves a dead letter.
+    if found.settings.0.get("dead_letter_rejected") == Some(&Value::Bool(true)) {
+        let publish = routes::publish(&format!("queue://{queue}")).draft(message);
+        return is_found(call.client.execute(publish).await);
     }
     is_found(
         call.client

@@ -1,8 +1,9 @@
 //! `x-overflow=reject-publish-dlx`: a full queue rejects a message and dead-letters it.
 
 use super::client::Rabbit;
-use crate::world::{World, each};
+use crate::world::{Msg, World, each};
 use packhorse_amqp091::Table;
+use packhorse_broker::{Command, NewMessage, Reply};
 
 const OVERFLOW: &str =
     "x-overflow=reject-publish-dlx x-dead-letter-exchange= x-dead-letter-routing-key=dead";
@@ -114,5 +115,20 @@ fn a_failed_commit_and_a_waiting_dead_letter_leave_no_letters() {
         client.expect(world, "consume q", "first");
         world.pass(2_000);
         client.expect(world, "", "b");
+    });
+}
+
+#[test]
+fn a_publish_through_the_management_api_leaves_a_dead_letter() {
+    each(|world| {
+        let mut client = declare(world, "x-max-length=0");
+        let message = NewMessage::new(Msg::new(1).bytes(), 0).unwrap();
+        let publish = Command::Publish {
+            to: "/exchanges//q".into(),
+            message: Box::new(message),
+        };
+
+        assert!(matches!(world.ask(publish), Reply::Refused(_)));
+        client.expect(world, "count q; count dead", "0/0 1/0");
     });
 }
