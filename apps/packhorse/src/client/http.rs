@@ -128,6 +128,13 @@ pub(crate) fn fetch(
     Ok(if online.json { None } else { Some(reply) })
 }
 
+/// Reads a resource that a command can do without. Prints nothing, and returns `None` on a failure.
+pub(crate) fn probe<T: Response>(online: &Online, path: &str) -> Option<T> {
+    let (status, bytes) = exchange(online, &Method::GET, path, "", TIMEOUT).ok()?;
+    let answer = parse(status, &bytes).ok()?.decode().ok()?;
+    Some(answer.body)
+}
+
 /// Sends a request that is one step of a command. With `--json` it prints only a failure.
 pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     let (status, bytes) = exchange(online, &method, path, body, TIMEOUT)?;

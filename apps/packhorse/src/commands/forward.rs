@@ -1,12 +1,13 @@
 //! `packhorse forward`.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, request};
+use crate::client::http::{Answer, Method, body, probe, request};
 use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::url::encode;
 use crate::output::escape;
 use clap::{Args, Subcommand};
+use packhorse_api::queues::Queue;
 use packhorse_api::routing::{Forward, ForwardArguments, ForwardPage};
 
 const PATH: &str = "/api/v1/forwards";
@@ -46,7 +47,36 @@ pub(crate) struct Rule {
     online: Online,
 }
 
+/// Returns the address, if a rule with this name and these targets puts a queue on one.
+fn anycast_address<'a>(name: &str, to: &'a [String]) -> Option<&'a str> {
+    let [target] = to else { return None };
+    target.trim().strip_suffix(name)?.strip_suffix("::")
+}
+
 impl Rule {
+    /// Warns if this is an anycast rule, and the queue with its address's name has messages that
+    /// new consumers no longer reach.
+    fn warn_of_hidden_backlog(&self, to: &[String]) {
+        let Some(address) = anycast_address(&self.name, to) else {
+            return;
+        };
+        let own_rule = probe::<Forward>(&self.online, &format!("{PATH}/{}", encode(address)));
+        if own_rule.is_some_and(|rule| anycast_address(&rule.name, &rule.to).is_some()) {
+            return;
+        }
+
+        let path = format!("/api/v1/queues/{}", encode(address));
+        let depth = probe::<Queue>(&self.online, &path).map_or(0, |queue| queue.counts.depth);
+        if depth > 0 {
+            let address = escape(address);
+            errln!(
+                "packhorse: warning: new consumers no longer reach queue {address}, whose depth is \
+                 {depth}; move its messages with `packhorse queue move`, or run \
+                 `packhorse forward create {address} --from {address} --to {address}::{address}`"
+            );
+        }
+    }
+
     fn change(&self, method: Method, body: &str, done: &str) -> CommandResult {
         request(
             &self.online,
@@ -87,16 +117,17 @@ pub(crate) fn run(verb: ForwardVerb) -> CommandResult {
             to,
             selector,
             redirect,
-        } => rule.change(
-            Method::PUT,
-            &body(&ForwardArguments {
+        } => {
+            let arguments = ForwardArguments {
                 from,
                 to,
                 selector,
                 redirect: Some(redirect),
-            }),
-            "replaced",
-        ),
+            };
+            rule.change(Method::PUT, &body(&arguments), "replaced")?;
+            rule.warn_of_hidden_backlog(&arguments.to);
+            Ok(())
+        }
 
         ForwardVerb::Delete(rule) => rule.change(Method::DELETE, "", "deleted"),
     }
