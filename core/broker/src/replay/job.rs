@@ -35,8 +35,6 @@ const MAX_PAUSE_MS: u64 = 250;
 const READ_AHEAD_MS: u64 = 50;
 /// Maximum bytes of a file's copy that wait for the disk.
 const UNWRITTEN_BYTES: u64 = 4 << 20;
-/// The end of the note that a restore stores for each node that it has skipped.
-const UNANSWERED: &str = "did not answer; repeat the restore when it is back";
 
 /// What a job waits for. A number is the index of a list or a cursor in its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -375,8 +373,7 @@ impl Job {
         }
 
         self.on_lists(from, Vec::new());
-        let note = format!("node {} {UNANSWERED}", node_name(cx, from));
-        self.record.notes.push(note);
+        self.record.skipped_nodes.push(node_name(cx, from));
     }
 
     fn on_counted(&mut self, index: usize, counts: Vec<Count>, next: Option<Sequence>) {
@@ -587,12 +584,13 @@ impl Job {
         }
 
         // A restore that has skipped a node may have left messages there.
-        let notes = &mut self.record.notes;
-        if end == JobEnd::Done
-            && self.record.target.is_some()
-            && let Some(at) = notes.iter().position(|note| note.ends_with(UNANSWERED))
-        {
-            end = JobEnd::Failed(notes.remove(at));
+        for node in std::mem::take(&mut self.record.skipped_nodes) {
+            let note = format!("node {node} did not answer; repeat the restore when it is back");
+            if end == JobEnd::Done && self.record.target.is_some() {
+                end = JobEnd::Failed(note);
+            } else {
+                self.record.notes.push(note);
+            }
         }
 
         self.record.end = Some(end);

@@ -52,6 +52,7 @@ pub(crate) fn new_record(cx: &mut Context, kind: JobKind, queue: &QueueName) -> 
         total: 0,
         messages: 0,
         notes: Vec::new(),
+        skipped_nodes: Vec::new(),
         end: None,
     }
 }

@@ -206,6 +206,8 @@ wire_struct! {
         pub messages: u64,
         /// What the job has left out.
         pub notes: Vec<String>,
+        /// The names of the nodes that a restore has skipped, because they did not answer.
+        pub skipped_nodes: Vec<String>,
         pub end: Option<JobEnd>,
     }
 }
