@@ -112,14 +112,22 @@ impl Replayer<'_> {
                 is_probe,
             } => target::store(cx, queues, record, items, home, is_probe),
             ReplayMail::Forget(id) => cx.storage.set_meta(MetaKind::ReplayJob, id.encode(), None),
-            ReplayMail::Stored(result) => state
-                .jobs
-                .update(cx, result.record.id, |job, cx| job.on_stored(cx, result)),
-            ReplayMail::FileWritten { job, bytes } => state
-                .jobs
-                .update(cx, job, |job, _| job.on_file_written(bytes)),
+            ReplayMail::Stored(result) => {
+                state
+                    .jobs
+                    .update(cx, self.topology, result.record.id, |job, cx| {
+                        job.on_stored(cx, result)
+                    })
+            }
+            ReplayMail::FileWritten { job, bytes } => {
+                state
+                    .jobs
+                    .update(cx, self.topology, job, |job, _| job.on_file_written(bytes))
+            }
             ReplayMail::FileSynced { job } => {
-                state.jobs.update(cx, job, |job, _| job.on_file_synced())
+                state
+                    .jobs
+                    .update(cx, self.topology, job, |job, _| job.on_file_synced())
             }
 
             ReplayMail::Lists(ListsFor::OtherNode(caller, subject), lists) => {
@@ -164,7 +172,7 @@ impl Replayer<'_> {
                 if drain.has_called(token) {
                     drain.on_response(self.cx, jobs, token, from, response);
                 } else {
-                    jobs.update(self.cx, token, |job, cx| {
+                    jobs.update(self.cx, self.topology, token, |job, cx| {
                         job.on_response(cx, from, response)
                     });
                 }
@@ -174,7 +182,7 @@ impl Replayer<'_> {
             ServiceEvent::Timer(CATALOG_CLEANUP) => self.deleted.clean_up_catalog(self.cx),
             ServiceEvent::Timer(CLEANUP) => collect_lists(self.cx, ListsFor::Cleanup),
             ServiceEvent::Timer(DRAIN) => collect_lists(self.cx, ListsFor::Drain),
-            ServiceEvent::Timer(id) => jobs.update(self.cx, id, |job, _| job.wake()),
+            ServiceEvent::Timer(id) => jobs.update(self.cx, self.topology, id, |job, _| job.wake()),
             _ => {}
         }
     }

@@ -296,11 +296,20 @@ pub enum TransactionsMail {
     },
 }
 
+/// An exchange that a user has published to in a transaction.
+#[derive(Debug, PartialEq)]
+pub struct ExchangeUse {
+    pub user: Principal,
+    pub exchange: String,
+}
+
 /// Mail for a shard's link layer.
 #[derive(Debug)]
 pub enum LinksMail {
     /// A connection of another shard has received a dead letter.
     LetterReceived(LetterIds),
+    /// To a transaction's home: it has published to an exchange.
+    ExchangeUsed(packhorse_model::TxnId, Box<ExchangeUse>),
     Declared(LinkRef, Box<Result<crate::mail::QueueCounts, Error>>),
     /// The agent has handled a producer's request, unless there is an error.
     Served(LinkRef, Option<Box<Error>>),

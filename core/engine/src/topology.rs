@@ -388,6 +388,7 @@ impl Topology {
                     self.on_redeclared(cx, &name);
                 } else if kind == packhorse_catalog::Kind::Forward {
                     self.on_forwarding_changed(cx, &name);
+                    self.reauthorize_lanes(cx, &name);
                 }
             }
 

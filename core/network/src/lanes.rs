@@ -265,6 +265,12 @@ impl Lanes {
             }
             LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
 
+            LanesMail::Reauthorize(queue) => {
+                if self.by_queue.contains_key(&queue) {
+                    self.shared.generation += 1;
+                    self.shared.agenda.push(queue);
+                }
+            }
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
                 self.review();

@@ -107,17 +107,8 @@ impl Executor<'_> {
             self.topology.check_exclusive_user(self.cx, user, name)?;
         }
 
-        // An anycast queue holds the messages of its address.
-        if matches!(
-            right,
-            Right::Send | Right::Receive | Right::Browse | Right::Manage
-        ) && let Some(queue) = self.topology.forwarding().anycast_queue(name)
-        {
-            self.cx
-                .access
-                .authorize(user, right, queue.address.as_str())?;
-        }
-        Ok(self.cx.access.authorize(user, right, name)?)
+        let rules = self.topology.forwarding();
+        Ok(rules.authorize(&self.cx.access, user, right, name)?)
     }
 
     /// Returns whether a user may see a temporary destination, or a subscription to one. Returns

@@ -195,9 +195,7 @@ impl Executor<'_> {
         // The message claims to be a dead letter. If an operator retries it, it goes to the queue
         // that it names as its origin, so its author must be allowed to send there.
         if let Some(letter) = &message.dead_letter {
-            self.cx
-                .access
-                .authorize(user, Right::Send, letter.address.as_str())?;
+            self.need_on(user, Right::Send, letter.address.as_str())?;
         }
         Ok(self.cx.access.check_user_id(user, message.user_id())?)
     }

@@ -128,7 +128,10 @@ impl Executor<'_> {
                         format!("this node has no replay or restore {wanted}"),
                     ));
                 }
-                self.admin.replays.jobs.cancel(self.cx, wanted, id);
+                self.admin
+                    .replays
+                    .jobs
+                    .cancel(self.cx, self.topology, wanted, id);
             }
             command => collect_lists(
                 self.cx,
@@ -340,9 +343,9 @@ impl Executor<'_> {
         record.filter = filter_of(order.request)?;
         if record.filter.selector.is_some() {
             // The number of matches would reveal the properties.
-            self.cx
-                .access
-                .authorize(order.user, Right::Browse, address)
+            self.topology
+                .forwarding()
+                .authorize(&self.cx.access, order.user, Right::Browse, address)
                 .map_err(Error::from)?;
         }
 
@@ -389,7 +392,7 @@ impl Executor<'_> {
         self.admin
             .replays
             .jobs
-            .begin(self.cx, record, Some(order.id));
+            .begin(self.cx, self.topology, record, Some(order.id));
         Ok(None)
     }
 
@@ -413,7 +416,12 @@ impl Executor<'_> {
         id: QueueId,
     ) -> Result<(), Error> {
         if let Some(queue) = self.admin.deleted.get(id) {
-            self.cx.access.authorize(user, right, &queue.undo.address)?;
+            self.topology.forwarding().authorize(
+                &self.cx.access,
+                user,
+                right,
+                &queue.undo.address,
+            )?;
         }
         if self
             .admin

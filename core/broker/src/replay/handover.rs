@@ -272,6 +272,6 @@ pub(super) fn take(replayer: &mut Replayer<'_>, from: BrokerId, id: u64, offer: 
         horizon_ms: u64::MAX,
         count_from: Some(0),
     });
-    state.jobs.begin(cx, record, None);
+    state.jobs.begin(cx, topology, record, None);
     Response::Busy
 }

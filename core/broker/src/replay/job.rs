@@ -21,6 +21,7 @@ use packhorse_engine::mail::{
     Principal, ReplayMail, Service, SourceList, StoreResult,
 };
 use packhorse_engine::storage::Client;
+use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, LargeId, Sequence, SortedSet};
 use packhorse_network::lanes::node_name;
@@ -136,13 +137,13 @@ impl Job {
     }
 
     /// Takes steps until the job has to wait.
-    pub(super) fn run(&mut self, cx: &mut Context) {
+    pub(super) fn run(&mut self, cx: &mut Context, topology: &Topology) {
         while self.awaiting == Awaiting::Nothing {
-            self.step(cx);
+            self.step(cx, topology);
         }
     }
 
-    fn step(&mut self, cx: &mut Context) {
+    fn step(&mut self, cx: &mut Context, topology: &Topology) {
         if self.must_store {
             return self.store_record(cx);
         }
@@ -158,7 +159,7 @@ impl Job {
         if self.is_canceled {
             return self.end(JobEnd::Canceled);
         }
-        if let Err(error) = check_rights(cx, &self.record) {
+        if let Err(error) = check_rights(cx, topology, &self.record) {
             return self.end(JobEnd::Failed(error.text));
         }
 
@@ -701,16 +702,17 @@ fn empty_response(awaited: Awaiting) -> Response {
 }
 
 /// Fails if a job's user has lost a right that it needs. The broker cannot ask an identity provider.
-fn check_rights(cx: &Context, record: &JobRecord) -> Result<(), Error> {
+fn check_rights(cx: &Context, topology: &Topology, record: &JobRecord) -> Result<(), Error> {
     if let Some(owner) = &record.owner
         && let Some(id) = owner.account.id
         && !cx.access.is_open()
     {
         let name = owner.account.name.as_str().into();
         let user = Principal::User { name, id };
-        cx.access.authorize(&user, Right::Manage, &owner.manages)?;
+        let rules = topology.forwarding();
+        rules.authorize(&cx.access, &user, Right::Manage, &owner.manages)?;
         if let Some(target) = &owner.sends_to {
-            cx.access.authorize(&user, Right::Send, target)?;
+            rules.authorize(&cx.access, &user, Right::Send, target)?;
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     CommandStep, JobEnd, JobFilter, JobKind, JobRecord, ReplayMail, Service, SourceList,
 };
+use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueId, QueueName, SortedMap, sort_by};
 use packhorse_store::Meta;
@@ -94,7 +95,13 @@ impl Jobs {
     }
 
     /// Begins a job. `command` is answered when the job is durable.
-    pub(crate) fn begin(&mut self, cx: &mut Context, record: JobRecord, command: Option<u64>) {
+    pub(crate) fn begin(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        record: JobRecord,
+        command: Option<u64>,
+    ) {
         self.forget_oldest(cx);
 
         let id = record.id;
@@ -102,19 +109,20 @@ impl Jobs {
         if let Some(command) = command {
             self.commands.insert(command, id);
         }
-        self.update(cx, id, |job, _| job.wake());
+        self.update(cx, topology, id, |job, _| job.wake());
     }
 
     /// Ends a job that exists. `command` is answered when that is durable.
-    pub(crate) fn cancel(&mut self, cx: &mut Context, id: u64, command: u64) {
+    pub(crate) fn cancel(&mut self, cx: &mut Context, topology: &Topology, id: u64, command: u64) {
         self.commands.insert(command, id);
-        self.update(cx, id, |job, _| job.cancel());
+        self.update(cx, topology, id, |job, _| job.cancel());
     }
 
     /// Gives a job an input, and lets it continue.
     pub(super) fn update(
         &mut self,
         cx: &mut Context,
+        topology: &Topology,
         id: u64,
         input: impl FnOnce(&mut Job, &mut Context),
     ) {
@@ -123,7 +131,7 @@ impl Jobs {
         };
         let was_finished = job.is_finished();
         input(job, cx);
-        job.run(cx);
+        job.run(cx, topology);
 
         if job.is_settled() {
             for (command, _) in self.commands.extract_if(.., |_, awaited| *awaited == id) {

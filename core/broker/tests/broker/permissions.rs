@@ -1,6 +1,8 @@
 //! Rights on addresses, their revocation, and per-user limits.
 
+pub(crate) mod anycast;
 mod declarations;
+mod exchanges;
 mod exclusive;
 mod failed_replies;
 

@@ -220,6 +220,8 @@ pub enum LanesMail {
         relay: bool,
     },
     Configure(Arc<NetworkOptions>),
+    /// The rights that a queue's lanes need may have changed.
+    Reauthorize(QueueId),
     Draining(bool),
     /// The broker is shutting down. Answered by [`PeersMail::HomesReleased`].
     Stopping,

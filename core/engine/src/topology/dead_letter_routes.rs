@@ -5,6 +5,7 @@
 //! Removing a user therefore neither blocks that user's queues nor lets them route to more
 //! destinations.
 
+use super::forwarding::Rules;
 use super::{Search, Topology};
 use crate::context::Context;
 use crate::mail::{AgentMail, Principal, REGISTRY};
@@ -110,6 +111,7 @@ impl Declarers {
     fn is_revoked(
         &self,
         access: &Access,
+        rules: &Rules,
         user: &StoredUser,
         queue: &str,
         declared: &DeclaredQueue,
@@ -122,9 +124,9 @@ impl Declarers {
         // The default exchange has the empty name, and takes the routing key as a queue's name.
         match declared.dead_letter_route() {
             None | Some(("", None)) => false,
-            Some(("", Some(target))) => !access
-                .rights(&principal, &host.qualify(target))
-                .contains(Right::Send),
+            Some(("", Some(target))) => {
+                !rules.allows(access, &principal, Right::Send, &host.qualify(target))
+            }
             Some((exchange, _)) => access
                 .authorize_route(&principal, &host.qualify(exchange))
                 .is_err(),
@@ -132,7 +134,13 @@ impl Declarers {
     }
 
     /// Returns a copy with the present rights of the users who still exist.
-    fn with_rights(&self, access: &Access, queue: &str, declared: &DeclaredQueue) -> Declarers {
+    fn with_rights(
+        &self,
+        access: &Access,
+        rules: &Rules,
+        queue: &str,
+        declared: &DeclaredQueue,
+    ) -> Declarers {
         let mut all = self.all.clone();
         let mut revoked = Vec::new();
 
@@ -142,7 +150,7 @@ impl Declarers {
             {
                 declarer.targets = present.targets;
             }
-            if self.is_revoked(access, &declarer.user, queue, declared) {
+            if self.is_revoked(access, rules, &declarer.user, queue, declared) {
                 revoked.push(declarer.user.clone());
             }
         }
@@ -270,11 +278,9 @@ impl Topology {
         if is_default_exchange && key.is_none() {
             return DeadLetterRoute::ByRoutingKey(declarers.all.clone());
         }
-        if declarers
-            .all
-            .iter()
-            .all(|declarer| declarers.is_revoked(access, &declarer.user, queue, declared))
-        {
+        if declarers.all.iter().all(|declarer| {
+            declarers.is_revoked(access, &self.forwarding, &declarer.user, queue, declared)
+        }) {
             return DeadLetterRoute::Denied;
         }
         allowed
@@ -345,7 +351,8 @@ impl Topology {
         let mut command = Command::new();
         for name in self.exchanges.declarers().keys() {
             if let Some(record) = cx.catalog.state().get(Kind::DeclaredQueue, name)
-                && let Some(present) = with_present_rights(&cx.access, name, &record.value)
+                && let Some(present) =
+                    with_present_rights(&cx.access, &self.forwarding, name, &record.value)
             {
                 command = command
                     .if_value(Kind::DeclaredQueue, name, record.value.clone())
@@ -408,10 +415,15 @@ pub fn with_declarer(
 }
 
 /// Returns the value of a queue's declaration with its declarers' present rights, if they differ.
-fn with_present_rights(access: &Access, name: &str, mut value: &[u8]) -> Option<Vec<u8>> {
+fn with_present_rights(
+    access: &Access,
+    rules: &Rules,
+    name: &str,
+    mut value: &[u8],
+) -> Option<Vec<u8>> {
     let declared = DeclaredQueue::get(&mut value).ok()?;
     let stored = read_declarers(&declared, value);
-    let present = stored.with_rights(access, name, &declared);
+    let present = stored.with_rights(access, rules, name, &declared);
     if present == stored {
         return None;
     }

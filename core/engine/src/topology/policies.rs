@@ -632,8 +632,10 @@ impl Topology {
         if named.as_str() != REROUTING_QUEUE
             && self.policies.targets.contains(&(named.clone(), source))
             && let Some(chooser) = self.chooser(source, setting)
-            && let Some(user) = cx.access.user(chooser)
-            && !user.rights(&target).contains(Right::Send)
+            && let Some(user) = cx.access.principal(chooser)
+            && !self
+                .forwarding
+                .allows(&cx.access, &user, Right::Send, &target)
         {
             return within_host(host, default);
         }

@@ -9,7 +9,7 @@ use super::forwarding::{Rule, Rules};
 use crate::command::GlobalParameter;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AgentMail, Body, Principal, ReplayMail, TopologyMail};
+use crate::mail::{AgentMail, Body, LanesMail, Principal, ReplayMail, TopologyMail};
 use bytes::Bytes;
 use packhorse_access::Right;
 use packhorse_catalog::{Command, Disposal, Kind, Mode};
@@ -63,11 +63,20 @@ impl Topology {
         user: &Principal,
         queue: &str,
     ) -> Result<(), Error> {
-        cx.authorize(user, Right::Send, queue)?;
-        if let Some(address) = self.forwarding.address_of_queue(queue) {
-            cx.authorize(user, Right::Send, address.as_str())?;
+        self.forwarding
+            .authorize(&cx.access, user, Right::Send, queue)
+            .map_err(|denial| cx.denied(denial))
+    }
+
+    /// Has a queue's lanes check their peers' rights again, because its address may have changed.
+    pub(super) fn reauthorize_lanes(&self, cx: &mut Context, queue: &str) {
+        if !cx.access.is_open()
+            && let Some(queue) = self.directory.by_name(queue)
+            && cx.owns(queue.id)
+        {
+            cx.outbox
+                .post(Body::Lanes(LanesMail::Reauthorize(queue.id)));
         }
-        Ok(())
     }
 
     /// Returns the exchanges and their bindings.
@@ -174,6 +183,7 @@ impl Topology {
         self.apply_route(kind, name, value.as_deref());
         if kind == Kind::Forward {
             self.on_forwarding_changed(cx, name);
+            self.reauthorize_lanes(cx, name);
         }
         if kind == Kind::DeclaredQueue
             && let Ok(name) = QueueName::new(name)

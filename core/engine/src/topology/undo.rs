@@ -55,7 +55,7 @@ impl Topology {
         undo.record = self.record(cx, queue).encode().into();
         if !undo.is_exclusive {
             undo.routes = self.routes_to(cx, name);
-            undo.readers = readers(cx, queue.address(), &intent.user);
+            undo.readers = readers(cx, self, queue.address(), &intent.user);
         }
         Some(undo)
     }
@@ -115,12 +115,12 @@ impl Topology {
 
 /// Returns the users who can get at the messages of `address`. The `deleter` may be a user of an
 /// identity provider, which has no list of its users.
-fn readers(cx: &Context, address: &str, deleter: &Principal) -> Vec<Account> {
+fn readers(cx: &Context, topology: &Topology, address: &str, deleter: &Principal) -> Vec<Account> {
     let accounts = cx.access.users().into_iter().flat_map(|users| users.iter());
     let others = accounts.filter_map(|(name, _)| cx.access.principal(name));
     let can_read = |user: &Principal| {
-        let rights = cx.access.rights(user, address);
-        rights.contains(Right::Browse) || rights.contains(Right::Manage)
+        let has = |right| topology.forwarding.allows(&cx.access, user, right, address);
+        has(Right::Browse) || has(Right::Manage)
     };
 
     std::iter::once(deleter.clone())

@@ -274,6 +274,13 @@ impl Publisher {
             Some(error) => Err(error),
             None => relay.address_exchange(broker, (&peer.host_prefix, envelope), &properties, &[]),
         };
+        if let Some(handle) = txn
+            && routed.is_ok()
+        {
+            let txns = &mut shared.session.txns;
+            relay.note_exchange(broker, txns, handle, &peer.host_prefix, envelope.exchange);
+        }
+
         let handling = match routed {
             Ok(routing) if routing.copies > 0 => BodyHandling::Stored {
                 copies: routing.copies,

@@ -344,11 +344,8 @@ impl Lanes {
             return self.answer_missing(from, advert, LaneRefusal::NotFound);
         }
 
-        let has_right = |right| {
-            cx.access
-                .authorize(&from.principal, right, name.as_str())
-                .is_ok()
-        };
+        let rules = topology.forwarding();
+        let has_right = |right| rules.allows(&cx.access, &from.principal, right, name.as_str());
         let right_to_use = if is_pushed {
             Right::Send
         } else {

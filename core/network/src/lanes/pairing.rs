@@ -153,12 +153,8 @@ impl Pairing {
         let Session {
             terms, principal, ..
         } = &*self.session;
-        let has = |right| {
-            env.cx
-                .access
-                .authorize(principal, right, name.as_str())
-                .is_ok()
-        };
+        let rules = env.topology.forwarding();
+        let has = |right| rules.allows(&env.cx.access, principal, right, name.as_str());
 
         self.may_send = terms.sends && has(Right::Receive);
         self.may_receive = terms.receives && has(Right::Send);

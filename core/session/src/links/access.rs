@@ -26,10 +26,14 @@ impl TxnWork {
     /// `renewed` login lacks.
     pub(crate) fn reauthorize(&self, broker: &mut Broker<'_>, renewed: &Principal) {
         for handle in self.active() {
-            if let Some((txn, _)) = self.get(handle)
-                && broker
-                    .branches()
-                    .has_used_lost_right(txn, &self.user, renewed)
+            let Some((txn, _)) = self.get(handle) else {
+                continue;
+            };
+
+            broker.reauthorize_exchanges(txn, renewed);
+            if broker
+                .branches()
+                .has_used_lost_right(txn, &self.user, renewed)
             {
                 self.fail_txn(broker, handle, Cause::OperationFailed);
             }
@@ -112,7 +116,12 @@ impl Addresses<'_> {
             self.cx.access.authorize(user, right, queue.as_str())?;
         }
 
-        self.check_right_on_address(user, right, queue)
+        self.topology.forwarding().authorize_on_address(
+            &self.cx.access,
+            user,
+            right,
+            queue.as_str(),
+        )
     }
 }
 
@@ -233,5 +242,6 @@ impl Broker<'_> {
             );
         }
         self.branches().fail_revoked_work(&before);
+        self.fail_revoked_publishes();
     }
 }

@@ -472,6 +472,12 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         mut message: Publish<'_>,
     ) -> Published {
+        if let Addressee::Exchange(address) = &to
+            && let Some(handle) = message.txn
+        {
+            self.note_exchange(txns, handle, &address.0);
+        }
+
         let plan = self.plan(from, to, &mut message);
 
         let is_due =

@@ -4,10 +4,9 @@
 //! A queue or topic that has the whole text as its name always takes precedence.
 
 use super::{Addresses, Broker, ConsumerSpec};
-use packhorse_access::Right;
 use packhorse_content::artemis::SubscriptionName;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Principal, SubscriptionKey};
+use packhorse_engine::mail::SubscriptionKey;
 use packhorse_engine::options::Unprefixed;
 use packhorse_engine::topology::{AnycastQueue, Route, check_publishable};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
@@ -63,22 +62,6 @@ impl<'a> Addresses<'a> {
     /// Returns where the queue of this name is, if an anycast rule has put it on an address.
     pub fn anycast_queue(self, name: &str) -> Option<AnycastQueue<'a>> {
         self.topology.forwarding().anycast_queue(name)
-    }
-
-    /// Checks that a user who uses an anycast queue has that right on its address too. The queue
-    /// would otherwise keep a revoked right alive.
-    pub(super) fn check_right_on_address(
-        &self,
-        user: &Principal,
-        right: Right,
-        queue: &QueueName,
-    ) -> Result<(), packhorse_access::Error> {
-        if matches!(right, Right::Send | Right::Receive | Right::Browse)
-            && let Some(address) = self.topology.forwarding().address_of_queue(queue.as_str())
-        {
-            return self.cx.access.authorize(user, right, address.as_str());
-        }
-        Ok(())
     }
 
     /// Returns the names of the queues that anycast rules have put on an address.

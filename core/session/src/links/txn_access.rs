@@ -127,7 +127,8 @@ impl Branches<'_> {
 
     fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {
         let queue = self.topology.directory().by_id(queue);
-        queue.is_some_and(|queue| access.rights(user, queue.address()).contains(right))
+        let rules = self.topology.forwarding();
+        queue.is_some_and(|queue| rules.allows(access, user, right, queue.address()))
     }
 
     /// Returns whether a transaction has used a right that the `old` login has and the `new` lacks.

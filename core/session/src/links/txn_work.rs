@@ -48,6 +48,8 @@ struct Association {
     backlog: isize,
     /// Queues with limits that the transaction has sent to without credit.
     limited: SortedSet<QueueId>,
+    /// Exchanges whose use was reported to the transaction's home.
+    exchanges: SortedSet<String>,
     /// Consumers whose credit is for the transaction.
     acquirers: SortedSet<LinkRef>,
     deliveries: Vec<TransactedDelivery>,
@@ -129,6 +131,7 @@ impl TxnWork {
             has_consumed: false,
             backlog: 0,
             limited: SortedSet::new(),
+            exchanges: SortedSet::new(),
             acquirers: SortedSet::new(),
             deliveries: Vec::new(),
         };
@@ -245,6 +248,17 @@ impl TxnWork {
         if let Some(association) = handle.and_then(|handle| self.associations.get_mut(&handle)) {
             association.backlog += change;
         }
+    }
+
+    /// Notes a publish to an exchange. Returns the transaction if that is its first one there.
+    pub(super) fn add_exchange(&mut self, handle: TxnHandle, exchange: &str) -> Option<TxnId> {
+        let association = self.associations.get_mut(&handle)?;
+        if association.exchanges.contains(exchange) {
+            return None;
+        }
+
+        association.exchanges.insert(exchange.into());
+        Some(association.txn)
     }
 
     pub(super) fn note_limited(&mut self, handle: TxnHandle, queue: QueueId) {

@@ -109,8 +109,9 @@ fn visible_part(
             let exclusivity = broker
                 .topology
                 .check_exclusive_user(broker.cx, user, destination);
-            let may_read = exclusivity.is_ok()
-                && (has(Right::Browse, destination) || has(Right::Receive, destination));
+            let rules = broker.topology.forwarding();
+            let may = |right| rules.allows(&broker.cx.access, user, right, destination);
+            let may_read = exclusivity.is_ok() && (may(Right::Browse) || may(Right::Receive));
             may_read.then(|| about.clone())
         }
     }

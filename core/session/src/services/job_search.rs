@@ -330,13 +330,8 @@ fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes:
         return false;
     }
 
-    let has = |right| {
-        broker
-            .cx
-            .access
-            .rights(user, address.name().as_str())
-            .contains(right)
-    };
+    let rules = broker.topology.forwarding();
+    let has = |right| rules.allows(&broker.cx.access, user, right, address.name().as_str());
     if !super::statistics::is_visible(broker, user, address.name().as_str()) {
         return false;
     }

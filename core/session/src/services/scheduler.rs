@@ -411,10 +411,10 @@ fn examine(broker: &Broker<'_>, owner: Option<&Principal>, address: &Address) ->
         return Destination::Reachable;
     }
 
-    let rights = owner
-        .map(|user| broker.cx.access.rights(user, address.name().as_str()))
-        .unwrap_or_default();
-    match (rights.contains(Right::Send), rights.contains(Right::Create)) {
+    let rules = broker.topology.forwarding();
+    let name = address.name().as_str();
+    let has = |right| owner.is_some_and(|user| rules.allows(&broker.cx.access, user, right, name));
+    match (has(Right::Send), has(Right::Create)) {
         (true, true) => Destination::Reachable,
         (true, false) => Destination::Missing,
         (false, _) => Destination::Ended,

@@ -107,3 +107,20 @@ fn a_transaction_commits_only_if_the_new_token_has_the_rights_that_it_has_used()
         });
     }
 }
+
+#[test]
+fn a_transaction_needs_the_right_on_its_exchange_in_the_new_token() {
+    for (group, answer) in [("a", ""), ("b", "406")] {
+        each(|world| {
+            set_up(world);
+            let mut root = Rabbit::connect_as(world, "root");
+            root.expect(world, "exchange a fanout; queue q; bind a q -", "");
+            let mut client = connect(world);
+            client.expect(world, "transacted; send a k x", "");
+
+            let renewed = token(world, "app", group, 5_000);
+            client.expect(world, &format!("update-secret {renewed}"), "updated");
+            client.expect(world, "commit", answer);
+        });
+    }
+}

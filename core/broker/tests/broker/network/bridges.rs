@@ -1,6 +1,7 @@
 //! Bridges over lanes.
 
 use super::{A, B, C, fresh, limit, send};
+use crate::permissions::anycast::put_on_secret;
 use crate::permissions::users;
 use crate::world::{Mesh, Msg, address, mesh, meshes};
 use packhorse_access::{PasswordHash, Users};
@@ -511,4 +512,33 @@ fn no_bridge_takes_the_messages_of_an_exclusive_queue() {
         assert_eq!(mesh.depths("shared"), [1, 0]);
         owner.drain(&mut mesh[B], "private", "x");
     });
+}
+
+#[test]
+fn a_lane_needs_the_right_on_an_anycast_address() {
+    let mut accounts = users(&[("bridge", "q=send,create")]);
+    accounts.get_mut("bridge").unwrap().password = Some(PasswordHash {
+        argon2id: "secret".into(),
+        scram: Verifier::new("secret", [1; 16]),
+    });
+
+    mesh(
+        2,
+        2,
+        |_, _| {},
+        |mesh| {
+            mesh[B].set_users(accounts.clone());
+            mesh.bridge(A, B, |bridge| {
+                bridge.user = Some("bridge".into());
+                bridge.password = Some(Secret::new("secret"));
+            });
+            mesh[A].fill("q", 0..3);
+            assert_eq!(mesh.depths("q"), [0, 3]);
+
+            put_on_secret(&mut mesh[B], "q");
+            mesh[A].fill("q", 3..5);
+            mesh.pass(3_000);
+            assert_eq!(mesh.depths("q"), [2, 3]);
+        },
+    );
 }

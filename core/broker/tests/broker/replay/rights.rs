@@ -5,6 +5,7 @@ use super::{RETAIN, complete, consume, jobs, replay, replay_to, request};
 use crate::address_settings::{declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
+use crate::permissions::anycast::put_on_secret;
 use crate::permissions::{run_as, users};
 use crate::world::{Msg, each};
 use packhorse_broker::{
@@ -206,4 +207,21 @@ fn only_an_administrator_replays_a_queue_that_a_client_has_deleted_and_declared_
         world.pass(50);
         assert_eq!(world.queue("q").counters.depth, 2);
     });
+}
+
+#[test]
+fn a_replay_ends_with_the_right_on_an_anycast_address() {
+    for queue in ["q", "small"] {
+        each(|world| {
+            consume(world, (0..3).map(Msg::new));
+            declare(world, "small", "max_messages=1");
+            put_on_secret(world, queue);
+            world.set_users(users(&[("ops", "q=manage small=send secret=manage,send")]));
+            assert_eq!(run_as(world, "ops", replay_to("small")), "done");
+
+            world.set_users(users(&[("ops", "q=manage small=send")]));
+            world.pass(1_000);
+            assert_eq!(jobs(world)[0].state, ReplayState::Failed);
+        });
+    }
 }

@@ -5,6 +5,7 @@
 
 use super::{Rule, Rules};
 use crate::command::ForwardingRule;
+use packhorse_access::{Access, Principal, Right};
 use packhorse_model::{Address, Pattern, QueueName};
 use packhorse_selector::Selector;
 
@@ -70,6 +71,52 @@ impl Rules {
 
         let address = self.anycast_queue(queue)?.address;
         (address.as_str() != queue).then_some(address)
+    }
+
+    /// Checks a right on a queue, and [on its address](Rules::authorize_on_address).
+    #[inline]
+    pub fn authorize(
+        &self,
+        access: &Access,
+        user: &Principal,
+        right: Right,
+        queue: &str,
+    ) -> Result<(), packhorse_access::Error> {
+        access.authorize(user, right, queue)?;
+        self.authorize_on_address(access, user, right, queue)
+    }
+
+    /// Returns whether [`Rules::authorize`] succeeds.
+    pub fn allows(&self, access: &Access, user: &Principal, right: Right, queue: &str) -> bool {
+        let has = |name: &str| access.rights(user, name).contains(right);
+        has(queue) && self.address_to_check(right, queue).is_none_or(has)
+    }
+
+    /// Checks a right on the address of a queue, if that is an anycast queue.
+    #[inline]
+    pub fn authorize_on_address(
+        &self,
+        access: &Access,
+        user: &Principal,
+        right: Right,
+        queue: &str,
+    ) -> Result<(), packhorse_access::Error> {
+        match self.address_to_check(right, queue) {
+            Some(address) => access.authorize(user, right, address),
+            None => Ok(()),
+        }
+    }
+
+    /// An anycast queue holds the messages of its address, so a right that concerns messages is
+    /// needed on that address too.
+    #[inline]
+    fn address_to_check(&self, right: Right, queue: &str) -> Option<&str> {
+        match right {
+            Right::Send | Right::Receive | Right::Browse | Right::Manage => {
+                self.address_of_queue(queue).map(QueueName::as_str)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the queues that rules have put on exactly this address, ordered by name.

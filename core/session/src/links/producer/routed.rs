@@ -6,13 +6,13 @@ pub(crate) use delayed::{delay_queue, mark_start};
 
 use super::{Producer, Publish};
 use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
-use crate::links::{Addresses, Broker, LARGE_FROM_BYTES};
+use crate::links::{Addresses, Broker, LARGE_FROM_BYTES, TxnWork};
 use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
 use packhorse_content::is_standard;
 use packhorse_content::table::Properties;
 use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal};
+use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal, TxnHandle};
 use packhorse_engine::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
 use packhorse_model::{
     Address, FullName, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue,
@@ -370,6 +370,20 @@ impl Producer {
 
         self.address_next(chosen);
         Ok(Routing { copies })
+    }
+
+    /// Makes a transaction depend on the right to publish to an exchange of the virtual host with
+    /// `prefix`.
+    pub fn note_exchange(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        prefix: &str,
+        exchange: &str,
+    ) {
+        let exchange = qualify(prefix, exchange, &mut self.relay_mut().full_name);
+        broker.note_exchange(txns, handle, exchange);
     }
 
     /// Sets the destinations of a relay's next message, which has waited at delayed exchanges.
