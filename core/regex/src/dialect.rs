@@ -27,9 +27,30 @@ pub(crate) fn translate(text: &str) -> Result<String, String> {
     let mut translator = Translator {
         rest: text.as_bytes(),
         output: String::new(),
+        ignores_case: false,
+        has_latin_case: false,
     };
     translator.expression()?;
+
+    // PCRE would fold the case of Latin-1, and `fancy_regex` folds only that of ASCII.
+    if translator.ignores_case && translator.has_latin_case {
+        unsupported("(?i) together with a character beyond ASCII, [:lower:] or [:upper:]")?;
+    }
     Ok(translator.output)
+}
+
+/// Rewrites the word boundaries of a translated expression, if it has any, so that they know the
+/// letters of Latin-1.
+pub(crate) fn with_latin_boundaries(translated: &str) -> Option<String> {
+    let word = format!(r"[\w{LATIN_LETTERS}]");
+    let boundary = format!("(?:(?<={word})(?!{word})|(?<!{word})(?={word}))");
+    let no_boundary = format!("(?:(?<={word})(?={word})|(?<!{word})(?!{word}))");
+
+    // A translated expression has every literal backslash in hexadecimal.
+    let rewritten = translated
+        .replace(r"\b", &boundary)
+        .replace(r"\B", &no_boundary);
+    (rewritten != translated).then_some(rewritten)
 }
 
 fn unsupported(construct: &str) -> Result<(), String> {
@@ -39,6 +60,10 @@ fn unsupported(construct: &str) -> Result<(), String> {
 struct Translator<'a> {
     rest: &'a [u8],
     output: String,
+    /// The expression has the flag `i` somewhere.
+    ignores_case: bool,
+    /// Some part may match a letter beyond ASCII in only one of its cases.
+    has_latin_case: bool,
 }
 
 impl Translator<'_> {
@@ -60,6 +85,7 @@ impl Translator<'_> {
     }
 
     fn literal(&mut self, byte: u8) {
+        self.has_latin_case |= !byte.is_ascii();
         self.output += &format!(r"\x{byte:02X}");
     }
 
@@ -93,6 +119,10 @@ impl Translator<'_> {
             return unsupported(&format!("{escape} with braces"));
         }
 
+        if byte == b'x' && !matches!(self.rest.first(), Some(b'0'..=b'7')) {
+            self.has_latin_case = true;
+        }
+
         self.output += &match byte {
             b'w' => format!(r"[\w{LATIN_LETTERS}]"),
             b'W' => format!(r"[^\w{LATIN_LETTERS}]"),
@@ -104,6 +134,10 @@ impl Translator<'_> {
     /// Translates what follows a backslash in a class. A hyphen after a set such as `\w` stands for
     /// itself.
     fn escape_in_class(&mut self) -> Result<(), String> {
+        if self.is_at("b") || self.is_at("B") {
+            return unsupported(r"\b or \B in a class");
+        }
+
         let is_set = self
             .rest
             .first()
@@ -141,6 +175,7 @@ impl Translator<'_> {
             return unsupported(&format!("a group that begins with (?{start}"));
         }
 
+        self.ignores_case |= self.is_at("?i");
         self.output.push('(');
         Ok(())
     }
@@ -182,6 +217,7 @@ impl Translator<'_> {
         };
         self.check_no_open_range()?;
 
+        self.has_latin_case |= matches!(name, ":lower:]" | ":upper:]");
         self.rest = &self.rest[name.len()..];
         self.output += &format!("{latin}[{name}");
         Ok(())

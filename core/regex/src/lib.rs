@@ -34,6 +34,9 @@ struct Shared {
 
 struct Program {
     matcher: fancy_regex::Regex,
+    /// Replaces `matcher` for a name beyond ASCII, if the expression has word boundaries. It needs
+    /// more backtracking steps.
+    latin_matcher: Option<fancy_regex::Regex>,
     /// See [`shape::ignores_suffix`].
     ignores_suffix: bool,
 }
@@ -58,6 +61,16 @@ pub enum MatchError {
     Invalid,
 }
 
+fn build(translated: &str) -> Result<fancy_regex::Regex, String> {
+    RegexBuilder::new(translated)
+        .bytes_mode(BytesMode::Ascii)
+        .backtrack_limit(MAX_BACKTRACKS)
+        .delegate_size_limit(MAX_AUTOMATON_BYTES)
+        .delegate_dfa_size_limit(MAX_AUTOMATON_BYTES)
+        .build()
+        .map_err(|error| error.to_string())
+}
+
 impl Program {
     fn compile(text: &str) -> Result<Program, String> {
         if text.len() > MAX_BYTES {
@@ -71,15 +84,10 @@ impl Program {
         let tree = Expr::parse_tree(&translated).map_err(|error| error.to_string())?;
         shape::check(&tree.expr)?;
 
-        let matcher = RegexBuilder::new(&translated)
-            .bytes_mode(BytesMode::Ascii)
-            .backtrack_limit(MAX_BACKTRACKS)
-            .delegate_size_limit(MAX_AUTOMATON_BYTES)
-            .delegate_dfa_size_limit(MAX_AUTOMATON_BYTES)
-            .build()
-            .map_err(|error| error.to_string())?;
+        let latin = dialect::with_latin_boundaries(&translated);
         Ok(Program {
-            matcher,
+            matcher: build(&translated)?,
+            latin_matcher: latin.as_deref().map(build).transpose()?,
             ignores_suffix: shape::ignores_suffix(&tree.expr),
         })
     }
@@ -121,7 +129,12 @@ impl Regex {
     /// # Errors
     /// The result is unknown. The same expression and name always give the same error.
     pub fn is_match(&self, name: &str) -> Result<bool, MatchError> {
-        let matcher = &self.program()?.matcher;
+        let program = self.program()?;
+        let matcher = match &program.latin_matcher {
+            Some(latin) if !name.is_ascii() => latin,
+            _ => &program.matcher,
+        };
+
         matcher
             .is_match(name.as_bytes())
             .map_err(|_| MatchError::LimitExceeded)

@@ -8,6 +8,8 @@ use fancy_regex::{Assertion, Expr};
 const MAX_ELEMENTS: usize = 8192;
 /// Maximum look-arounds, counted in the same way. Each may read the whole name.
 const MAX_LOOK_AROUNDS: usize = 16;
+/// Maximum word boundaries, counted in the same way. Each compiles to four short look-arounds.
+const MAX_WORD_BOUNDARIES: usize = 64;
 
 /// Refuses an expression whose work between two backtracking steps is large or has no bound.
 pub(crate) fn check(expression: &Expr) -> Result<(), String> {
@@ -27,7 +29,21 @@ pub(crate) fn check(expression: &Expr) -> Result<(), String> {
             "it must have at most {MAX_LOOK_AROUNDS} look-arounds, got {look_arounds}"
         ));
     }
+
+    let boundaries = count(expression, is_word_boundary);
+    if boundaries > MAX_WORD_BOUNDARIES {
+        return Err(format!(
+            "it must have at most {MAX_WORD_BOUNDARIES} word boundaries, got {boundaries}"
+        ));
+    }
     Ok(())
+}
+
+fn is_word_boundary(expression: &Expr) -> bool {
+    matches!(
+        expression,
+        Expr::Assertion(Assertion::WordBoundary | Assertion::NotWordBoundary)
+    )
 }
 
 fn is_look_around(expression: &Expr) -> bool {
