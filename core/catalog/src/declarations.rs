@@ -1,5 +1,6 @@
 //! The values of the records for the exchanges, bindings and queues of AMQP 0-9-1.
 
+use crate::IgnoredArguments;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::BrokerId;
@@ -115,6 +116,8 @@ wire_struct! {
         pub alternate: Option<String>,
         /// The user who has declared the exchange.
         pub creator: Option<String>,
+        /// The arguments that have no effect.
+        pub ignored_arguments: IgnoredArguments,
     }
 }
 
@@ -146,7 +149,7 @@ wire_struct! {
         /// The owner of an exclusive queue, as `(node, (incarnation, connection))`.
         pub owner: Option<(BrokerId, (u64, u64))>,
         /// The arguments that have an effect, as text. Those without `x-` are from a policy, and
-        /// clients do not repeat them.
+        /// clients do not repeat them. One further entry may hold the [`IgnoredArguments`].
         pub arguments: Vec<(String, String)>,
         /// The user who has declared the queue, as `Principal::for_other_node` in `core/access`
         /// names it.

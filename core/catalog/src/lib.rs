@@ -17,6 +17,7 @@ mod command;
 pub mod contract;
 mod declarations;
 mod fence;
+mod ignored_arguments;
 mod kind;
 pub mod legacy;
 pub mod log;
@@ -29,6 +30,7 @@ mod state;
 
 pub use command::{Command, Condition, Disposal, Operation};
 pub use declarations::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, HashInput};
+pub use ignored_arguments::IgnoredArguments;
 pub use kind::Kind;
 pub use participant::{
     Currency, Decision, LogPhase, Participant, REQUEST_TIMEOUT_MS, RequestId, Unavailable,

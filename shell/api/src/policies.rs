@@ -66,6 +66,7 @@ pub struct AppliedPolicies {
     #[cfg_attr(feature = "schema", schema(value_type = Object))]
     pub definition: Definition,
     /// The settings and keys whose value comes from a policy, each with `policy` or `operator_policy`.
+    /// A setting that does not apply in a dead-letter or expiry queue has `ignored`.
     pub sources: BTreeMap<String, String>,
 }
 

@@ -75,6 +75,9 @@ pub struct Exchange {
     /// The property that a consistent-hash exchange hashes instead of the routing key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_property: Option<String>,
+    /// Arguments of AMQP 0-9-1 that are only stored and shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_arguments: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 /// One page of exchanges.
@@ -110,6 +113,9 @@ pub struct ExchangeArguments {
     /// The property that it hashes instead: `message_id`, `correlation_id` or `timestamp`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_property: Option<String>,
+    /// Arguments of AMQP 0-9-1 that are only stored and shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_arguments: Option<BTreeMap<String, serde_json::Value>>,
 }
 
 impl ExchangeArguments {

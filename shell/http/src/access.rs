@@ -196,6 +196,7 @@ async fn check_rule(
         return Ok(());
     }
     stale_users::check(app, &head.method, route).await?;
+    rules::check_http_access(&app.node.access(), principal)?;
 
     let Some(rule) = Rule::of(&head.method, route) else {
         if Rule::exists_for(route) {

@@ -4,6 +4,7 @@ mod earlier_imports;
 mod export;
 mod import;
 mod parse;
+mod queue_limits;
 
 pub use parse::check_definitions;
 

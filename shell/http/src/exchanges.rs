@@ -16,6 +16,7 @@ use packhorse_broker::{
     Argument, BindingDefinition, ExchangeDefinition, QueueDeclaration, RoutingCommand, RoutingReply,
 };
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 
 impl Arguments for ExchangeArguments {
     const RULES: &[(&str, &str)] = &[
@@ -30,6 +31,7 @@ impl Arguments for ExchangeArguments {
         ("alternate", "the name of an exchange"),
         ("hash_header", "the name of a header"),
         ("hash_property", "message_id, correlation_id or timestamp"),
+        ("ignored_arguments", "an object"),
     ];
 }
 
@@ -49,6 +51,7 @@ pub(crate) struct DeclarationArguments {
     pub(crate) durable: Option<bool>,
     pub(crate) auto_delete: bool,
     pub(crate) arguments: Map<String, Value>,
+    pub(crate) ignored_arguments: Map<String, Value>,
 }
 
 impl DeclarationArguments {
@@ -57,6 +60,7 @@ impl DeclarationArguments {
         queue.durable = self.durable != Some(false);
         queue.auto_delete = self.auto_delete;
         queue.arguments = read_arguments(self.arguments)?;
+        queue.ignored_arguments = read_arguments(self.ignored_arguments)?;
         Ok(queue)
     }
 }
@@ -105,6 +109,26 @@ pub(crate) fn show_arguments(all: &packhorse_broker::Arguments) -> Map<String, V
         .collect()
 }
 
+/// As [`show_arguments`], but a double reads back as the number that was given. Returns `None` if
+/// there are no arguments.
+pub(crate) fn show_ignored(all: &packhorse_broker::Arguments) -> Option<BTreeMap<String, Value>> {
+    if all.is_empty() {
+        return None;
+    }
+
+    let mut shown = BTreeMap::from_iter(show_arguments(all));
+    for (name, argument) in all {
+        if let Argument::Encoded(bytes) = argument
+            && let Some(double) = bytes.strip_prefix(b"d")
+            && let Ok(double) = <[u8; 8]>::try_from(double)
+            && let Some(number) = serde_json::Number::from_f64(f64::from_be_bytes(double))
+        {
+            shown.insert(name.clone(), number.into());
+        }
+    }
+    Some(shown)
+}
+
 pub(crate) fn shape(exchange: ExchangeDefinition) -> Exchange {
     Exchange {
         name: exchange.name,
@@ -116,10 +140,14 @@ pub(crate) fn shape(exchange: ExchangeDefinition) -> Exchange {
         alternate: exchange.alternate,
         hash_header: exchange.hash_header,
         hash_property: exchange.hash_property,
+        ignored_arguments: show_ignored(&exchange.ignored_arguments),
     }
 }
 
-pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefinition {
+pub(crate) fn definition(
+    name: String,
+    given: ExchangeArguments,
+) -> Result<ExchangeDefinition, Problem> {
     let mut exchange = ExchangeDefinition::default();
     exchange.name = name;
     exchange.kind = given.kind.unwrap_or("direct".into());
@@ -130,7 +158,8 @@ pub(crate) fn definition(name: String, given: ExchangeArguments) -> ExchangeDefi
     exchange.auto_delete = given.auto_delete.unwrap_or(false);
     exchange.internal = given.internal.unwrap_or(false);
     exchange.durable = given.durable.unwrap_or(true);
-    exchange
+    exchange.ignored_arguments = read_arguments(given.ignored_arguments.unwrap_or_default())?;
+    Ok(exchange)
 }
 
 pub(crate) fn binding_shape(binding: BindingDefinition) -> Binding {
@@ -330,7 +359,7 @@ pub(crate) async fn put_exchange(
 ) -> StatusAnswer<Exchange> {
     request.query.allow(&[])?;
     request.caller.check_unchanged(&app.node.access())?;
-    let exchange = definition(request.name()?, ExchangeArguments::parse(content)?);
+    let exchange = definition(request.name()?, ExchangeArguments::parse(content)?)?;
     ask_exchange(&app, RoutingCommand::ExchangePut(exchange)).await
 }
 

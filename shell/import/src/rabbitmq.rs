@@ -7,6 +7,8 @@ mod quorum;
 pub mod single_host;
 mod users;
 
+pub use users::{NO_HTTP_TAG, is_management_tag, stored_tags};
+
 use crate::{Check, source};
 use packhorse_model::{FullName, host_prefix};
 use policies::Policies;
@@ -78,6 +80,12 @@ fn full_name(item: &Value, field: &str) -> String {
 
 fn describe(kind: &str, item: &Value) -> String {
     format!("{kind} {:?} in vhost {:?}", text(&item["name"]), host(item))
+}
+
+/// Returns whether JSON, TOML and a field table can all hold an argument.
+pub fn is_plain_argument(name: &str, value: &Value) -> bool {
+    let is_number = value.is_i64() || value.is_f64();
+    name.len() <= 255 && (is_number || value.is_string() || value.is_boolean())
 }
 
 /// Returns whether a file is JSON rather than XML or TOML.
@@ -354,6 +362,9 @@ impl Translator<'_> {
         });
         let mut fields = json!({ "name": format!("queue://{name}"), "declaration": declaration });
 
+        let is_applied = |name: &str| name.starts_with("x-") && name != "x-queue-type";
+        self.add_ignored(&what, queue, is_applied, &mut fields["declaration"]);
+
         // A key of a policy that cannot apply must not cost the whole queue.
         if self.checked_table("queue", &fields).is_ok() {
             for (key, value) in policies.for_queue(queue, kind) {
@@ -368,6 +379,27 @@ impl Translator<'_> {
             }
         }
         self.define("queue", name, &what, &fields);
+    }
+
+    /// Adds the arguments of a queue or an exchange that are only stored and shown to `fields`.
+    fn add_ignored(
+        &mut self,
+        what: &str,
+        item: &Value,
+        is_applied: impl Fn(&str) -> bool,
+        fields: &mut Value,
+    ) {
+        for (name, value) in object(&item["arguments"]) {
+            if is_applied(&name) || value.is_null() {
+                continue;
+            }
+
+            if is_plain_argument(&name, &value) {
+                fields["ignored_arguments"][name] = value;
+            } else {
+                self.omit(what, &format!("its argument {name} is left out"));
+            }
+        }
     }
 
     /// Defines an exchange, unless it is the default one or has a reserved `amq.` name.
@@ -389,16 +421,12 @@ impl Translator<'_> {
             &exchange["type"]
         };
         let hashes = kind == "x-consistent-hash";
-        for key in object(arguments).keys() {
-            let is_kept = match key.as_str() {
-                "alternate-exchange" | "x-delayed-type" => true,
-                "hash-header" | "hash-property" => hashes,
-                _ => false,
-            };
-            if !is_kept {
-                self.omit(&what, &format!("its argument {key} is left out"));
-            }
-        }
+        let is_applied = |name: &str| match name {
+            "alternate-exchange" => true,
+            "x-delayed-type" => delayed,
+            "hash-header" | "hash-property" => hashes,
+            _ => false,
+        };
 
         let alternate = arguments["alternate-exchange"]
             .as_str()
@@ -412,6 +440,7 @@ impl Translator<'_> {
             "internal": exchange["internal"],
             "alternate": alternate,
         });
+        self.add_ignored(&what, exchange, is_applied, &mut fields);
         if hashes {
             fields["hash_header"] = arguments["hash-header"].clone();
             fields["hash_property"] = arguments["hash-property"].clone();

@@ -187,6 +187,7 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
                 alternate,
                 hash_header,
                 hash_property,
+                ignored_arguments: None,
             };
             exchange.change(Method::PUT, &body(&arguments), "exists")
         }

@@ -74,6 +74,8 @@ pub struct QueueDeclaration {
     /// The queue's arguments. One whose name lacks the prefix `x-` comes from a RabbitMQ policy. It
     /// has the same effect, but clients do not repeat it when they declare the queue.
     pub arguments: Arguments,
+    /// Arguments that are only stored and shown.
+    pub ignored_arguments: Arguments,
 }
 
 /// An exchange of AMQP 0-9-1.
@@ -99,6 +101,8 @@ pub struct ExchangeDefinition {
     pub hash_header: Option<String>,
     /// The property that it hashes instead: `message_id`, `correlation_id` or `timestamp`.
     pub hash_property: Option<String>,
+    /// Arguments that are only stored and shown.
+    pub ignored_arguments: Arguments,
 }
 
 /// Connects an exchange to a queue or to another exchange.

@@ -1,7 +1,7 @@
 //! The arguments of queues, exchanges and consumers. As in RabbitMQ, unknown ones are ignored.
 
 use crate::error::{Error, ErrorKind};
-use packhorse_catalog::{Exchange, ExchangeKind, HashInput};
+use packhorse_catalog::{Exchange, ExchangeKind, HashInput, IgnoredArguments};
 use packhorse_content::amqp091::Incoming;
 use packhorse_content::table::{Table, Value};
 use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
@@ -23,6 +23,9 @@ const UNSUPPORTED_FOR_CONSUMERS: &[&str] = &[
     "x-stream-match-unfiltered",
     "x-credit",
 ];
+
+/// Maximum encoded size of the arguments without an effect that a queue or an exchange stores.
+const MAX_IGNORED_BYTES: usize = 2048;
 
 /// The argument that limits how long a delivery may stay unacknowledged.
 pub const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
@@ -129,8 +132,36 @@ pub fn default_to_quorum(table: Table<'_>) -> Vec<u8> {
     Table::encode(entries)
 }
 
-/// Returns a queue's arguments as text, and the settings that they stand for.
+/// Returns the arguments in `table` that are not applied, as far as they fit.
+pub(super) fn ignored(table: Table<'_>, is_applied: impl Fn(&str) -> bool) -> IgnoredArguments {
+    let mut kept = Vec::new();
+    for (name, value) in table.iter() {
+        if is_applied(name) || value == Value::Void {
+            continue;
+        }
+
+        let start = kept.len();
+        value.put_entry(name, &mut kept);
+        if kept.len() > MAX_IGNORED_BYTES {
+            kept.truncate(start);
+        }
+    }
+    IgnoredArguments(kept.into())
+}
+
+/// Returns a queue's arguments as they are stored, and the settings that they stand for.
 pub fn queue(
+    name: &QueueName,
+    table: Table<'_>,
+) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
+    let (mut arguments, settings) = applied_to_queue(name, table)?;
+    let others = ignored(table, |name| arguments.iter().any(|(key, _)| key == name));
+    arguments.extend(others.to_queue_entry());
+    Ok((arguments, settings))
+}
+
+/// As [`queue`], without the arguments that have no effect.
+pub(super) fn applied_to_queue(
     name: &QueueName,
     table: Table<'_>,
 ) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
@@ -139,12 +170,12 @@ pub fn queue(
     let mut settings = default_settings(table)?;
 
     for argument in significant(&owner, table) {
-        let is_kept = apply_argument(&mut settings, argument, table)?;
-        if !is_kept {
+        let is_applied = apply_argument(&mut settings, argument, table)?;
+        if !is_applied {
             continue;
         }
 
-        // A kept value is an integer, a string or `true`.
+        // An applied value is an integer, a string or `true`.
         let value = argument.value;
         let text = match value.as_integer() {
             Some(number) => number.to_string(),
@@ -184,7 +215,7 @@ fn default_settings(table: Table<'_>) -> Result<PolicyPatch, Error> {
 
 /// Checks one of a queue's arguments, and adds the settings that it stands for.
 ///
-/// Returns whether the declaration keeps the argument. It omits those that have no effect.
+/// Returns whether the argument has an effect.
 fn apply_argument(
     settings: &mut PolicyPatch,
     argument: Argument<'_>,
@@ -276,8 +307,15 @@ pub fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
         *input = hash_input(text_of(HASH_HEADER)?, text_of(HASH_PROPERTY)?).or_else(refuse)?;
     }
 
+    let ignored_arguments = ignored(table, |name| match name {
+        "alternate-exchange" => true,
+        "x-delayed-type" => delays,
+        HASH_HEADER | HASH_PROPERTY => kind.hash_input().is_some(),
+        _ => false,
+    });
     Ok(Exchange {
         kind,
+        ignored_arguments,
         delays,
         alternate,
         ..Exchange::default()

@@ -58,6 +58,13 @@ fn decode(value: Value<'_>) -> Argument {
     }
 }
 
+fn decode_table(table: &[u8]) -> Arguments {
+    Table(table)
+        .iter()
+        .map(|(name, value)| (name.into(), decode(value)))
+        .collect()
+}
+
 impl HostMetadata {
     /// Checks the sizes.
     ///
@@ -141,6 +148,7 @@ impl ExchangeDefinition {
             hash_property: hash_input.and_then(HashInput::property).map(String::from),
             name: name.into(),
             kind: kind.name().into(),
+            ignored_arguments: decode_table(&exchange.ignored_arguments.0),
             delayed,
             durable,
             auto_delete,
@@ -199,6 +207,7 @@ impl ExchangeDefinition {
             return Err("hash_header and hash_property need the type x-consistent-hash".into());
         }
 
+        let ignored = encode(&self.ignored_arguments)?;
         Ok(Exchange {
             kind,
             delays,
@@ -207,6 +216,7 @@ impl ExchangeDefinition {
             internal,
             alternate,
             creator: None,
+            ignored_arguments: arguments::ignored(Table(&ignored), |_| false),
         })
     }
 
@@ -230,10 +240,7 @@ impl BindingDefinition {
             key,
             arguments,
         } = binding.clone();
-        let arguments = Table(&arguments)
-            .iter()
-            .map(|(name, value)| (name.into(), decode(value)))
-            .collect();
+        let arguments = decode_table(&arguments);
         BindingDefinition {
             source,
             destination,
@@ -277,14 +284,14 @@ impl QueueDeclaration {
             durable,
             auto_delete,
             owner,
-            arguments,
             ..
-        } = queue.clone();
+        } = *queue;
         QueueDeclaration {
             durable,
             auto_delete,
             exclusive: owner.is_some(),
-            arguments: arguments.into_iter().map(typed).collect(),
+            arguments: queue.applied_arguments().cloned().map(typed).collect(),
+            ignored_arguments: decode_table(&queue.ignored_arguments().0),
         }
     }
 
@@ -311,11 +318,11 @@ impl QueueDeclaration {
         let all = policy
             .into_iter()
             .map(|(name, value)| (format!("x-{name}"), value))
-            .chain(own)
+            .chain(own.clone())
             .collect();
 
         let (mut arguments, settings) =
-            arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
+            arguments::applied_to_queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
 
         // The policy's arguments are stored without the prefix.
         for (name, _) in &mut arguments {
@@ -323,6 +330,13 @@ impl QueueDeclaration {
                 name.replace_range(.."x-".len(), "");
             }
         }
+
+        let mut given = self.ignored_arguments.clone();
+        given.extend(own);
+        let is_applied =
+            |name: &str| name.starts_with("x-") && arguments.iter().any(|(key, _)| key == name);
+        let ignored = arguments::ignored(Table(&encode(&given)?), is_applied);
+        arguments.extend(ignored.to_queue_entry());
 
         let QueueDeclaration {
             durable,

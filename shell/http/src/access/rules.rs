@@ -1,8 +1,10 @@
 //! Who may call a route. Once users are configured, a route without a rule is denied to everyone.
 
+use crate::problem::Problem;
 use crate::routes::RULES;
-use axum::http::Method;
-use packhorse_access::{Access, Principal};
+use axum::http::{Method, StatusCode};
+use packhorse_access::{Access, Principal, Role};
+use packhorse_import::rabbitmq::NO_HTTP_TAG;
 use serde::Serialize;
 
 /// The tag that opens the [`MONITORING_ROUTES`] to a user.
@@ -23,6 +25,20 @@ const MONITORING_ROUTES: [&str; 9] = [
 /// Returns whether a user's tag lets it read a route that otherwise needs the role viewer.
 pub(super) fn may_monitor(access: &Access, user: &Principal, route: &str) -> bool {
     MONITORING_ROUTES.contains(&route) && access.has_tag(user, MONITORING_TAG)
+}
+
+/// Fails if a user's tag keeps it out of the API.
+pub(super) fn check_http_access(access: &Access, user: &Principal) -> Result<(), Problem> {
+    if access.role(user) != Some(Role::User) || !access.has_tag(user, NO_HTTP_TAG) {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "user {:?} has the tag {NO_HTTP_TAG}, so it cannot use the HTTP API; an administrator can \
+         run: packhorse user set NAME --tags management",
+        user.name()
+    );
+    Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
 }
 
 /// The access rule of a route, which the OpenAPI document shows as `x-access`. Administrators pass

@@ -302,6 +302,9 @@ impl QueueState {
                     "arguments": arguments,
                 }),
             );
+            if let Some(ignored) = exchanges::show_ignored(&declaration.ignored_arguments) {
+                fields["declaration"]["ignored_arguments"] = json!(ignored);
+            }
         }
         fields
     }

@@ -1,7 +1,7 @@
 //! Compares definitions with those of the broker, and applies the differences.
 
 use super::export::{address, limits_of};
-use super::{CONCURRENT, Definition, QueueState, ask, earlier_imports, fields_of};
+use super::{CONCURRENT, Definition, QueueState, ask, earlier_imports, fields_of, queue_limits};
 use crate::access::Caller;
 use crate::api::App;
 use crate::operations::Progress;
@@ -17,7 +17,9 @@ use packhorse_broker::{
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
-const INCOMPLETE: &str = "other definitions may have been imported, and importing again is safe";
+const INCOMPLETE: &str = "the import is incomplete, so bindings and policies may be missing; \
+                          importing again is safe, and must succeed before clients use the new \
+                          queues and exchanges";
 
 /// Returns the settings of a definition that an import can change.
 fn changeable_fields(definition: &Definition) -> Map<String, serde_json::Value> {
@@ -94,6 +96,7 @@ pub(super) fn plan(
 ) -> Result<(Vec<Change>, Imported), Problem> {
     check_rules(&wanted, &current)?;
     check_references(&wanted, &current)?;
+    queue_limits::check(&wanted, &current)?;
     if access.is_open() {
         check_has_admin(&wanted)?;
     }
@@ -108,6 +111,7 @@ pub(super) fn plan(
     for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
+        keep_ignored_arguments(&mut definition, existing);
         if let Some(warning) = earlier_imports::keep_declaration(&mut definition, existing) {
             let warning = format!("line {line}: {identity} {warning}");
             summary.warnings.push(warning);
@@ -175,6 +179,23 @@ fn check_has_admin(wanted: &[(usize, Definition)]) -> Result<(), Problem> {
         return Err(Problem::conflict("no-administrator", detail));
     }
     Ok(())
+}
+
+/// Arguments without an effect stay as they were first declared, and are no conflict.
+fn keep_ignored_arguments(definition: &mut Definition, existing: Option<&Definition>) {
+    match (definition, existing) {
+        (Definition::Exchange(new), Some(Definition::Exchange(old))) => {
+            new.ignored_arguments.clone_from(&old.ignored_arguments);
+        }
+        (Definition::Queue(_, new), Some(Definition::Queue(_, old))) => {
+            if let Some(new) = &mut new.declaration
+                && let Some(old) = &old.declaration
+            {
+                new.ignored_arguments.clone_from(&old.ignored_arguments);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Completes a definition with what a document need not repeat, so that it can be compared with the
@@ -305,6 +326,9 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 
 /// Applies the changes in phases.
 ///
+/// Exchanges follow the new queues. If a limit refuses a queue, no new exchange is left without its
+/// bindings, where it would confirm messages and drop them.
+///
 /// Policies follow the new queues and the bindings, so that their dead letters have a route. They
 /// precede the updates of existing queues, whose new limits may rely on that route too.
 ///
@@ -320,6 +344,7 @@ pub(super) async fn apply(
     let mut hosts = Vec::new();
     let mut policies: SortedMap<String, Vec<PolicyDefinition>> = SortedMap::new();
     let mut destinations = Vec::new();
+    let mut exchanges = Vec::new();
     let mut bindings = Vec::new();
     let mut updates = Vec::new();
     let mut routes = Vec::new();
@@ -332,6 +357,7 @@ pub(super) async fn apply(
                 let of_host = policies.entry(policy.id.vhost.clone()).or_default();
                 of_host.push(*policy);
             }
+            Definition::Exchange(_) => exchanges.push(change),
             Definition::Binding(_) => bindings.push(change),
             Definition::Bridge(_) | Definition::Forward(_) => routes.push(change),
             _ if change.is_new => destinations.push(change),
@@ -339,7 +365,7 @@ pub(super) async fn apply(
         }
     }
 
-    for phase in [hosts, destinations, bindings] {
+    for phase in [hosts, destinations, exchanges, bindings] {
         apply_phase(app, phase, progress).await?;
     }
     for of_host in policies.into_values() {

@@ -217,6 +217,7 @@ impl Table {
     fn exchange(mut self) -> Result<Definition, Mistake> {
         let (name, given) = self.split::<ExchangeArguments>("name")?;
         exchanges::definition(name, given)
+            .map_err(|problem| self.locate(problem.detail))?
             .normalized()
             .map(Definition::Exchange)
             .map_err(|why| self.locate(why))

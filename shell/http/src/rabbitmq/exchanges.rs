@@ -27,9 +27,10 @@ fn show(exchange: &Exchange) -> Value {
         alternate,
         hash_header,
         hash_property,
+        ignored_arguments,
     } = exchange;
 
-    let mut arguments = serde_json::Map::new();
+    let mut arguments = ignored_arguments.clone().unwrap_or_default();
     if let Some(alternate) = alternate {
         arguments.insert(
             "alternate-exchange".into(),
@@ -103,6 +104,7 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         alternate,
         hash_header,
         hash_property,
+        ignored_arguments,
         ..
     } = new.map_err(|why| Problem::bad("invalid-exchange", why))?;
 
@@ -115,6 +117,7 @@ pub(super) async fn declare(call: &Call, name: &str) -> Result<StatusCode, Probl
         alternate,
         hash_header,
         hash_property,
+        ignored_arguments: exchanges::show_ignored(&ignored_arguments),
     };
     call.client
         .execute(routes::put_exchange(name).json(&body))

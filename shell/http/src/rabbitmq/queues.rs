@@ -3,7 +3,7 @@
 use super::Call;
 use super::rates::MIN_INTERVAL;
 use crate::api::refusal;
-use crate::exchanges::{DeclarationArguments, declarations, show_arguments};
+use crate::exchanges::{DeclarationArguments, declarations, show_arguments, show_ignored};
 use crate::forwards::ask_as;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
@@ -13,6 +13,7 @@ use packhorse_api::queues::{Counts, Queue};
 use packhorse_broker::{
     Command, PolicyCommand, QueueDeclaration, Reply, RoutingCommand, TopicCommand,
 };
+use packhorse_import::rabbitmq::is_plain_argument;
 use packhorse_model::{FullName, Host, is_system_queue};
 use serde_json::{Map, Value, json};
 
@@ -54,9 +55,12 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         .cloned()
         .unwrap_or("classic".into());
 
-    let (arguments, policy): (Map<_, _>, Map<_, _>) = all
+    let (mut arguments, policy): (Map<_, _>, Map<_, _>) = all
         .into_iter()
         .partition(|(name, _)| name.starts_with("x-"));
+    let ignored = declared.and_then(|declaration| show_ignored(&declaration.ignored_arguments));
+    arguments.extend(ignored.unwrap_or_default());
+
     let mut shown = json!({
         "name": FullName::parse(&queue.name).local(),
         "vhost": Host::of(&queue.name).name(),
@@ -154,15 +158,17 @@ pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Resul
 }
 
 pub(super) async fn declare(call: &Call, name: String) -> Result<StatusCode, Problem> {
-    let arguments = call
+    let (arguments, mut ignored_arguments): (Map<_, _>, Map<_, _>) = call
         .arguments()
         .into_iter()
-        .filter(|(name, _)| name.starts_with("x-"))
-        .collect();
+        .partition(|(name, _)| name.starts_with("x-"));
+    ignored_arguments.retain(|name, value| is_plain_argument(name, value));
+
     let given = DeclarationArguments {
         durable: Some(call.flag("durable", true)?),
         auto_delete: call.flag("auto_delete", false)?,
         arguments,
+        ignored_arguments,
     };
 
     let status = fetch_one(call, &name)

@@ -6,7 +6,7 @@ use crate::routes;
 use axum::http::StatusCode;
 use packhorse_access::{PasswordHash, Role};
 use packhorse_api::users::{User, UserArguments, split_tags};
-use packhorse_import::rabbitmq::HIDDEN_HASH;
+use packhorse_import::rabbitmq::{HIDDEN_HASH, NO_HTTP_TAG, is_management_tag, stored_tags};
 use serde_json::{Value, json};
 
 const ADMINISTRATOR: &str = "administrator";
@@ -19,10 +19,18 @@ fn show_tags(role: Role, stored: &[String]) -> Vec<&str> {
     let mut tags: Vec<_> = stored.iter().map(String::as_str).collect();
     tags.retain(|tag| *tag != ADMINISTRATOR || role == Role::Admin);
 
+    // RabbitMQ marks the users who may use its API, and Packhorse those who may not.
+    let is_kept_out = tags.contains(&NO_HTTP_TAG);
+    let has_management_tag = tags.iter().copied().any(is_management_tag);
+    if !has_management_tag {
+        tags.retain(|tag| *tag != NO_HTTP_TAG);
+    }
+
     let of_role = match role {
         Role::Admin => ADMINISTRATOR,
         Role::Viewer => MONITORING,
-        _ => return tags,
+        _ if is_kept_out || has_management_tag => return tags,
+        _ => "management",
     };
     if !tags.contains(&of_role) {
         tags.insert(0, of_role);
@@ -62,11 +70,7 @@ pub(super) fn whoami(call: &Call) -> Value {
     let account = access.account(principal).ok().flatten();
     let stored = account.map(|user| user.tags()).unwrap_or_default();
 
-    let mut tags = show_tags(call.role().unwrap_or_default(), stored);
-    if tags.is_empty() {
-        // Every user may use the API.
-        tags.push("management");
-    }
+    let tags = show_tags(call.role().unwrap_or_default(), stored);
     json!({ "name": principal.user().map_or("guest", |name| name), "tags": tags })
 }
 
@@ -151,11 +155,7 @@ pub(super) fn read(body: &Value) -> Result<UserArguments, Problem> {
 
     let mut arguments = read_password(body)?;
     arguments.role = Some(role.to_string());
-    arguments.tags = Some(if tags == [ADMINISTRATOR] {
-        Vec::new()
-    } else {
-        tags
-    });
+    arguments.tags = Some(stored_tags(&tags));
 
     for (name, value) in body["limits"].as_object().into_iter().flatten() {
         apply_limit(&mut arguments, name, super::call::read_limit(name, value)?)?;

@@ -13,8 +13,8 @@ pub(super) const PREDEFINED: [&str; 5] = [
     "amq.match",
 ];
 const ADMINISTRATOR: &str = "administrator";
-/// The tags with which RabbitMQ admits a user to its HTTP API.
-const HTTP_TAGS: [&str; 4] = [ADMINISTRATOR, "monitoring", "policymaker", "management"];
+/// The tag that keeps a user with the role `user` out of the HTTP API.
+pub const NO_HTTP_TAG: &str = "no-http";
 
 pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
     let mut names = BTreeSet::new();
@@ -22,7 +22,6 @@ pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
         names.insert(text(&user["name"]));
         translate(translator, root, user);
     }
-    report_http_access(translator, root);
 
     let admitted: BTreeSet<_> = list(&root["permissions"])
         .iter()
@@ -44,22 +43,29 @@ pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
     }
 }
 
-/// Reports the imported users whom RabbitMQ keeps out of its HTTP API.
-fn report_http_access(translator: &mut Translator<'_>, root: &Value) {
-    let mut names = Vec::new();
-    for user in list(&root["users"]) {
-        let name = text(&user["name"]);
-        let had_access = tags(user).iter().any(|tag| HTTP_TAGS.contains(tag));
-        if !had_access && translator.defined.contains(&("user", name.into())) {
-            names.push(format!("{name:?}"));
-        }
+/// Returns whether RabbitMQ admits a user with this tag to its HTTP API.
+pub fn is_management_tag(tag: &str) -> bool {
+    matches!(
+        tag,
+        ADMINISTRATOR | "monitoring" | "policymaker" | "management"
+    )
+}
+
+/// Returns the tags to store for a user who has these in RabbitMQ.
+pub fn stored_tags(given: &[impl AsRef<str>]) -> Vec<String> {
+    let mut tags: Vec<String> = given.iter().map(|tag| tag.as_ref().into()).collect();
+    if tags == [ADMINISTRATOR] {
+        // The role stands for this tag.
+        return Vec::new();
     }
 
-    if !names.is_empty() {
-        let what = format!("users without a management tag ({})", names.join(", "));
-        let why = "unlike in RabbitMQ, they can use the HTTP API, within their permissions";
-        translator.omit(&what, why);
+    if !tags
+        .iter()
+        .any(|tag| is_management_tag(tag) || tag == NO_HTTP_TAG)
+    {
+        tags.push(NO_HTTP_TAG.into());
     }
+    tags
 }
 
 fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
@@ -87,8 +93,9 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     }
 
     let tags = tags(user);
-    if tags.iter().any(|tag| *tag != ADMINISTRATOR) {
-        fields["tags"] = json!(tags);
+    let stored = stored_tags(&tags);
+    if !stored.is_empty() {
+        fields["tags"] = stored.into();
     }
     if tags.contains(&"policymaker") && !tags.contains(&ADMINISTRATOR) {
         let why = "as a policymaker, it can set policies only within its own permissions";

@@ -245,11 +245,12 @@ fn difference(offer: &Offer, present: Option<&Bytes>) -> Option<Difference> {
     })
 }
 
-/// Returns a declaration without its creator. A queue that has none counts as durable and without
-/// arguments.
+/// Returns a declaration without its creator and ignored arguments. A queue that has none counts as
+/// durable and without arguments.
 fn declaration(value: &[u8]) -> DeclaredQueue {
     match DeclaredQueue::decode(value) {
         Ok(declared) => DeclaredQueue {
+            arguments: declared.applied_arguments().cloned().collect(),
             creator: None,
             ..declared
         },
@@ -260,10 +261,11 @@ fn declaration(value: &[u8]) -> DeclaredQueue {
     }
 }
 
-/// Returns an exchange without its creator.
+/// Returns an exchange without its creator and ignored arguments.
 fn exchange(value: &[u8]) -> Option<Exchange> {
     let exchange = Exchange::decode(value).ok()?;
     Some(Exchange {
+        ignored_arguments: Default::default(),
         creator: None,
         ..exchange
     })

@@ -16,7 +16,7 @@ pub(super) fn is_plain_quorum(new: &DeclaredQueue) -> bool {
     new.durable
         && !new.auto_delete
         && new.owner.is_none()
-        && new.arguments.len() == 1
+        && new.applied_arguments().count() == 1
         && new.argument("x-queue-type") == Some("quorum")
 }
 

@@ -71,7 +71,7 @@ fn imported_users_see_and_change_only_what_they_may() {
     let user = |(name, tags)| json!({ "name": name, "tags": tags, "password_hash": "c2FsdG77MIjIiqb/TskYgL0aSVP7BxPbwCKZYP3jqPBTt2hD" });
     all["users"] = [
         ("admin", "administrator"),
-        ("ann", ""),
+        ("ann", "management"),
         ("guest", "administrator"),
     ]
     .map(user)

@@ -36,7 +36,7 @@ fn may_publish(rig: &Rig, user: &str, exchange: &str) -> bool {
 
 #[test]
 fn imported_expressions_cover_later_names_and_nothing_more() {
-    let users = ["generated", "app", "usual", "keyed", "idle"].map(|name| user(name, ""));
+    let users = ["generated", "app", "usual", "keyed", "idle"].map(|name| user(name, "management"));
     let mut definitions = json!({
         "users": users,
         "permissions": [

@@ -184,7 +184,7 @@ fn write_allows_sending_to_a_queue_only_through_the_default_exchange() {
         "queues": [{ "name": "mail" }],
         "exchanges": [{ "name": "mail", "type": "fanout" }],
         "bindings": [{ "source": "mail", "destination": "mail" }],
-        "users": [user("admin", "administrator"), user("binder", ""), user("sender", "")],
+        "users": [user("admin", "administrator"), user("binder", "management"), user("sender", "management")],
         "permissions": [may_write("binder", ".*"), may_write("binder", "^mail$"), may_write("sender", r"^amq\.default$")],
     });
     let rig = Rig::start();

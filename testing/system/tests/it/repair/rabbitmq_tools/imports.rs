@@ -86,7 +86,7 @@ fn a_topic_permission_outlasts_new_permissions() {
 
     let file = json!({
         "exchanges": [{ "vhost": "shop", "name": "ev", "type": "topic" }],
-        "users": [{ "name": "ann", "password": "hunter2" }],
+        "users": [{ "name": "ann", "password": "hunter2", "tags": "management" }],
         "permissions": [all],
         "topic_permissions": topics("amq.topic"),
     });
@@ -117,11 +117,71 @@ fn a_refused_name_and_changes_in_behavior_are_reported() {
         "users": [{ "name": "ann", "tags": [] }],
     });
 
-    let expected = [
-        "address options",
-        "x-max-priority is 11",
-        "can use the HTTP API",
-    ];
+    let expected = ["address options", "x-max-priority is 11"];
     api.import_with_warnings(&file, &expected);
     assert_eq!(api.get("users/ann")["name"], "ann");
+}
+
+#[test]
+fn a_user_without_a_management_tag_stays_out_of_the_api() {
+    let api = Api::start();
+    let file = json!({ "users": [{ "name": "ann", "password": "hunter2", "tags": [] }] });
+    api.change("POST definitions", file);
+    api.add_user("bob", "");
+    api.change("PUT v1/users/own", json!({ "password": "hunter2" }));
+    assert_eq!(api.get("users/ann")["tags"], json!([]));
+
+    for (user, status) in [("ann", 403), ("bob", 403), ("own", 200)] {
+        assert_eq!(api.status(user, "GET whoami"), status);
+
+        let path = format!("users/{user}");
+        api.change(&format!("PUT {path}"), api.get(&path));
+        assert_eq!(api.status(user, "GET v1/queues"), status);
+    }
+
+    api.add_user("ann", "management");
+    assert_eq!(api.status("ann", "GET whoami"), 200);
+}
+
+#[test]
+fn a_file_beyond_the_queue_limit_changes_nothing() {
+    let api = Api::start();
+    api.change("PUT vhost-limits/shop/max-queues", json!({ "value": 2 }));
+    api.change("PUT queues/shop/a", json!({}));
+    let before = api.get("definitions");
+
+    let file = json!({ "queues": [{ "name": "b" }, { "name": "c" }] });
+    let (_, answer) = api.ask("admin", "POST definitions/shop", &file);
+    assert!(answer.to_string().contains("max_queues is 2"), "{answer}");
+    assert_eq!(api.get("definitions"), before);
+
+    let file = json!({ "queues": [{ "name": "a" }, { "name": "b" }] });
+    api.change("POST definitions/shop", file);
+}
+
+#[test]
+fn arguments_without_an_effect_read_back_as_they_were_given() {
+    let api = Api::start();
+    let arguments = json!({
+        "x-queue-type": "classic", "x-queue-mode": "lazy", "x-single-active-consumer": false,
+        "x-max-length": 5, "x-team": "7", "x-share": 0.5, "message-ttl": 1,
+    });
+    let body = json!({ "name": "imported", "type": "direct", "arguments": arguments });
+    for kind in ["queues", "exchanges"] {
+        api.change(&format!("PUT {kind}/shop/put"), body.clone());
+        api.change("POST definitions/shop", json!({ kind: [body] }));
+    }
+
+    let api = api.crash();
+    let bare = json!({ "name": "put", "type": "direct", "arguments": { "x-queue-type": "classic", "x-max-length": 5 } });
+    for kind in ["queues", "exchanges"] {
+        api.change(&format!("PUT {kind}/shop/put"), bare.clone());
+        api.change("POST definitions/shop", json!({ kind: [bare] }));
+
+        for name in ["put", "imported"] {
+            let shown = api.get(&format!("{kind}/shop/{name}"));
+            assert_eq!(shown["arguments"], arguments, "{kind} {name}");
+        }
+    }
+    assert!(api.get("v1/queues/vhost:shop.put")["settings"]["max_ttl_ms"].is_null());
 }
