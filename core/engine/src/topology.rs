@@ -56,7 +56,7 @@ use crate::options::Options;
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
-use packhorse_lane::wire::{Advert, Wire};
+use packhorse_lane::wire::Advert;
 use packhorse_model::{
     Address, EntryKey, FullName, Host, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
     Seed, Sequence, SortedMap, SortedSet,

@@ -53,6 +53,20 @@ fn anycast_address<'a>(name: &str, to: &'a [String]) -> Option<&'a str> {
     target.trim().strip_suffix(name)?.strip_suffix("::")
 }
 
+/// Returns whether a rule has put the queue on an address.
+fn has_anycast_rule(online: &Online, queue: &str) -> bool {
+    let mut path = PATH.to_owned();
+    while let Some(page) = probe::<ForwardPage>(online, &path) {
+        if let Some(rule) = page.forwards.iter().find(|rule| rule.name == queue) {
+            return anycast_address(queue, &rule.to).is_some();
+        }
+
+        let Some(next) = page.next else { break };
+        path = format!("{PATH}?after={}", encode(&next));
+    }
+    false
+}
+
 impl Rule {
     /// Warns if this is an anycast rule, and the queue with its address's name has messages that
     /// new consumers no longer reach.
@@ -60,14 +74,10 @@ impl Rule {
         let Some(address) = anycast_address(&self.name, to) else {
             return;
         };
-        let own_rule = probe::<Forward>(&self.online, &format!("{PATH}/{}", encode(address)));
-        if own_rule.is_some_and(|rule| anycast_address(&rule.name, &rule.to).is_some()) {
-            return;
-        }
 
         let path = format!("/api/v1/queues/{}", encode(address));
         let depth = probe::<Queue>(&self.online, &path).map_or(0, |queue| queue.counts.depth);
-        if depth > 0 {
+        if depth > 0 && !has_anycast_rule(&self.online, address) {
             let address = escape(address);
             errln!(
                 "packhorse: warning: new consumers no longer reach queue {address}, whose depth is \
