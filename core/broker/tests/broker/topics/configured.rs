@@ -299,3 +299,22 @@ fn a_node_with_a_consumer_learns_that_an_operator_has_taken_the_subscription_ove
         assert!(Core::connect(other).query_queue(other, "app.s").configured);
     });
 }
+
+#[test]
+fn an_imported_division_keeps_its_fraction_and_its_original_text() {
+    each(|world| {
+        let mut definition = SubscriptionDefinition::default();
+        definition.topic = "t".into();
+        definition.client_id = Some("app".into());
+        definition.name = Some("s".into());
+        definition.selector = Some("7* 1.0 /2>3".into());
+        definition.core_filter = Some("7/2>3".into());
+        world.ask(Command::Topics(TopicCommand::SubscriptionPut(definition)));
+
+        let mut bean = deploy(world, SUBSCRIPTION.filter("7/2>3"));
+        let shown = bean.query_queue(world, "app.s").filter;
+        assert_eq!(shown.as_deref(), Some("7/2>3"));
+        publish(world, 1);
+        assert_eq!(leave(world, bean), "1 99");
+    });
+}
