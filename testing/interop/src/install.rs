@@ -11,6 +11,9 @@ use std::{
 
 use crate::{client::Recipe, table::Kind};
 
+/// In a short run, the optimizing compiler of the JVM takes more processor time than it saves.
+const QUICK_JVM: &str = "-XX:TieredStopAtLevel=1";
+
 /// Why a column cannot run.
 pub(crate) enum Missing {
     /// The machine lacks this tool.
@@ -116,18 +119,14 @@ pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, 
     let downloads = cache.join("java");
     let to = downloads.join("differential");
 
-    let mut recipe = java(
+    java(
         &sources.join("differential/core"),
         "src",
         "Main",
         &to,
         &downloads,
     )
-    .map_err(Missing::Broken)?;
-
-    // The optimizing compiler would take more processor time than it saves.
-    recipe.arguments.insert(0, "-XX:TieredStopAtLevel=1".into());
-    Ok(recipe)
+    .map_err(Missing::Broken)
 }
 
 fn require_tools(kind: Kind) -> Result<(), Missing> {
@@ -259,6 +258,7 @@ fn java(
     let files: Vec<PathBuf> = sources.iter().cloned().chain([pom.clone()]).collect();
     once(to, &files, || {
         run(Command::new("mvn")
+            .env("JDK_JAVA_OPTIONS", QUICK_JVM)
             .args(["-B", "-q", "-f"])
             .arg(&pom)
             .arg(format!(
@@ -270,6 +270,7 @@ fn java(
         let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
         let _ = fs::remove_dir_all(&classes);
         run(Command::new("javac")
+            .arg(format!("-J{QUICK_JVM}"))
             .args(["-parameters", "-encoding", "UTF-8", "-cp", &jars, "-d"])
             .arg(&classes)
             .args(&sources))
@@ -279,6 +280,7 @@ fn java(
     let arguments = vec![
         "-Xmx1500m".into(),
         "-XX:+UseSerialGC".into(),
+        QUICK_JVM.into(),
         "-cp".into(),
         format!(
             "{}:{}:{jars}",

@@ -227,11 +227,7 @@ struct Jvm {
 impl Jvm {
     fn start(recipe: &Recipe, arguments: &[&str]) -> Result<Jvm> {
         let (dir, mut command) = (tempfile::tempdir()?, Command::new(&recipe.program));
-        // These processes end before the optimizing compiler would pay off.
-        command
-            .arg("-XX:TieredStopAtLevel=1")
-            .args(&recipe.arguments)
-            .args(arguments);
+        command.args(&recipe.arguments).args(arguments);
         command
             .envs(recipe.environment.clone())
             .current_dir(&dir)
