@@ -308,6 +308,15 @@ fn judge_all(
             };
             outcomes.push(Outcome { verdict, coverage });
         }
+
+        if scripts.len() > BATCH_SIZE {
+            eprintln!(
+                "{}: ran {} of {}",
+                suite.name,
+                outcomes.len(),
+                scripts.len()
+            );
+        }
     }
     Ok(outcomes)
 }
