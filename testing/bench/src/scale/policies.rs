@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const POLICIES: u32 = 1_000;
-/// Times that the cost of a message is measured on each broker.
+/// Times that each figure is measured.
 const SAMPLES: usize = 5;
 /// The difference between the two brokers that counts as noise.
 const MAX_COST_RATIO: f64 = 1.05;
@@ -18,14 +18,38 @@ const MAX_STALL_MS: f64 = 5.0;
 /// The queue that carries the messages. One policy matches it, and another can outrank that.
 const QUEUE: &str = "app0.0";
 
+/// The first change gives every queue new settings. The second makes every queue choose again.
+const CHANGES: [(&str, &str); 2] = [
+    (
+        "set",
+        "policy set all --regex .* --priority 9 max_deliveries=7",
+    ),
+    ("deleted", "policy delete all"),
+];
+
 pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> {
     let plain = start(options, 0)?;
     let governed = start(options, POLICIES)?;
 
+    compare_costs(options, &plain, &governed, results).await?;
+    drop(plain);
+    measure_stalls(options, &governed, results).await
+}
+
+async fn compare_costs(
+    options: &Options,
+    plain: &Broker,
+    governed: &Broker,
+    results: &mut Results,
+) -> Result<()> {
+    // The first pass also pays for growing the broker's memory and files.
+    cpu_us_per_message(options, plain).await?;
+    cpu_us_per_message(options, governed).await?;
+
     let mut ratios = Vec::new();
     for _ in 0..SAMPLES {
-        let without = cpu_us_per_message(options, &plain).await?;
-        let with = cpu_us_per_message(options, &governed).await?;
+        let without = cpu_us_per_message(options, plain).await?;
+        let with = cpu_us_per_message(options, governed).await?;
         results.add(Part::Policies, "CPU µs per message, no policy", without);
         results.add(Part::Policies, "CPU µs per message, 1,000 policies", with);
         ratios.push(with / without);
@@ -35,19 +59,46 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         &format!("at most {MAX_COST_RATIO} times the cost, measured {ratio:.2}"),
         ratio <= MAX_COST_RATIO,
     );
+    Ok(())
+}
 
-    // The first change gives every queue new settings. The second makes every queue choose again.
-    for (label, words) in [
-        ("set", "set all --regex .* --priority 9 max_deliveries=7"),
-        ("deleted", "delete all"),
-    ] {
-        let change = command(options, &governed, &format!("policy {words}"))?;
-        let stall_ms = longest_round_trip_ms(&governed, change).await?;
-        let name = format!("Longest round trip while a policy is {label}, ms");
-        results.add(Part::Policies, &name, stall_ms);
+/// Times the polls during each change. As a control, it then polls for as long again beside a
+/// command that changes nothing, which shows the delays that the machine causes by itself.
+async fn measure_stalls(options: &Options, broker: &Broker, results: &mut Results) -> Result<()> {
+    let mut stalls_ms = CHANGES.map(|_| Vec::new());
+    for _ in 0..SAMPLES {
+        for ((label, words), samples) in CHANGES.into_iter().zip(&mut stalls_ms) {
+            let change = command(options, broker, words)?;
+            let began = Instant::now();
+            let stall_ms = longest_round_trip_ms(broker, change, Duration::ZERO).await?;
+            let duration = began.elapsed();
+            samples.push(stall_ms);
+
+            let control = command(options, broker, "policy show p0")?;
+            let control_ms = longest_round_trip_ms(broker, control, duration).await?;
+
+            for (figure, value) in [
+                ("duration", duration.as_secs_f64() * 1e3),
+                ("longest round trip", stall_ms),
+                ("longest round trip of the control", control_ms),
+            ] {
+                results.add(
+                    Part::Policies,
+                    &format!("Policy {label}: {figure}, ms"),
+                    value,
+                );
+            }
+        }
+    }
+
+    for ((label, _), samples) in CHANGES.into_iter().zip(stalls_ms) {
+        let worst_ms = samples.iter().copied().fold(0.0, f64::max);
+        let median_ms = Range::of(samples).ok_or("no sample")?.median;
         print_target(
-            &format!("at most {MAX_STALL_MS} ms"),
-            stall_ms <= MAX_STALL_MS,
+            &format!(
+                "policy {label}: at most {MAX_STALL_MS} ms, measured {median_ms:.1} (worst {worst_ms:.1})"
+            ),
+            median_ms <= MAX_STALL_MS,
         );
     }
     Ok(())
@@ -77,8 +128,10 @@ fn start(options: &Options, policies: u32) -> Result<Broker> {
 
     let mut document = String::new();
     for number in 0..policies {
+        // An expression without an anchor must be run against every name.
+        let anchor = if number % 10 == 0 { "" } else { r"^(?!amq\.)" };
         document += &format!(
-            "[[policy]]\nname = 'p{number}'\nregex = '^(?!amq\\.)app{number}\\.'\n\
+            "[[policy]]\nname = 'p{number}'\nregex = '{anchor}app{number}\\.'\n\
              definition = {{ dead-letter-exchange = 'amq.fanout' }}\n"
         );
     }
@@ -108,13 +161,19 @@ async fn cpu_us_per_message(options: &Options, broker: &Broker) -> Result<f64> {
     Ok(Snapshot::take()?.cpu_us(&before, broker.running.pid) / f64::from(count))
 }
 
-/// Polls an empty queue until `change` has ended. The longest poll bounds the shard's stalls.
-async fn longest_round_trip_ms(broker: &Broker, mut change: Command) -> Result<f64> {
+/// Polls an empty queue until `change` has ended, and for `at_least` this long. The longest poll
+/// bounds the shard's stalls.
+async fn longest_round_trip_ms(
+    broker: &Broker,
+    mut change: Command,
+    at_least: Duration,
+) -> Result<f64> {
     let consumer = broker.session().await?.consumer("empty").await?;
     let changing = tokio::task::spawn_blocking(move || text(&mut change));
 
     let mut longest = Duration::ZERO;
-    while !changing.is_finished() {
+    let began = Instant::now();
+    while !changing.is_finished() || began.elapsed() < at_least {
         let asked = Instant::now();
         consumer.receive_available().await?;
         longest = longest.max(asked.elapsed());
