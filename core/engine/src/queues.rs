@@ -529,7 +529,7 @@ impl QueueSet {
             reserved,
             is_dead_letter_queue,
         );
-        queue.set_policy(topology.acting_policy(id, policy));
+        queue.set_policy(topology.acting_policy(&cx.config, id, policy));
         queue.remember_ids(cx.config.duplicate_ids);
         self.lists.on_configured(cx, &queue);
 
@@ -773,7 +773,7 @@ impl QueueSet {
             }
             QueuesMail::PolicyChanged(id) => {
                 if let Some(policy) = topology.policy(id) {
-                    let policy = topology.acting_policy(id, policy.clone());
+                    let policy = topology.acting_policy(&cx.config, id, policy.clone());
                     self.driver
                         .change(cx, id, |queue, _, _| queue.set_policy(policy));
                 }

@@ -80,6 +80,11 @@ pub struct Policy {
     pub undo_ms: u64,
     /// The type from the queue's AMQP 0-9-1 declaration, if it has one. Operators cannot set it.
     pub queue_type: Option<QueueType>,
+    /// `last_value_key` may be outdated, so it removes nothing for now. Operators cannot set this.
+    pub keeps_superseded: bool,
+    /// The time to live may be outdated, so the queue must confirm no message for now. Operators
+    /// cannot set this.
+    pub has_provisional_ttl: bool,
 }
 
 impl Default for Policy {
@@ -110,6 +115,8 @@ impl Default for Policy {
             retain_bytes: None,
             undo_ms: 3_600_000,
             queue_type: None,
+            keeps_superseded: false,
+            has_provisional_ttl: false,
         }
     }
 }

@@ -484,7 +484,9 @@ impl IndexedEntries {
 
     /// Returns whether superseded messages must be removed before any message leaves.
     pub(crate) fn awaits_superseding(&self) -> bool {
-        self.matching().may_supersede() && !self.sends_superseded_to_peers()
+        self.matching().may_supersede()
+            && !self.policy().keeps_superseded
+            && !self.sends_superseded_to_peers()
     }
 
     /// Borrows the matcher, if there is one, with a reader of message fields that is limited to

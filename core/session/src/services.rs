@@ -141,6 +141,10 @@ impl Agent {
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::Resume(task) => self.declarations.resume(broker, task),
             AgentMail::RecordRights => broker.topology.record_rights_of_declarers(broker.cx),
+            AgentMail::PoliciesFinal => {
+                self.dead_letters.advance(broker);
+                self.delayed.advance(broker);
+            }
             AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
             AgentMail::Used(queue) => self.declarations.on_used(broker, queue),
             AgentMail::Consumed(queue) => self.declarations.on_consumed(broker, queue),

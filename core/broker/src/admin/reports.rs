@@ -126,7 +126,11 @@ impl Executor<'_> {
 
     pub(super) fn queue_report(&self, queue: &Queue) -> QueueReport {
         let stats = queue.stats();
-        let mut settings = queue.settings().clone();
+        let mut settings = match self.topology.policy(queue.id()) {
+            // The queue acts by lifted limits for now. Report the configured ones.
+            Some(policy) if self.topology.has_provisional_policies() => policy.queue.clone(),
+            _ => queue.settings().clone(),
+        };
         self.topology.correct_target(
             self.cx,
             queue.id(),

@@ -70,6 +70,18 @@ pub struct PolicyDefinition {
     pub settings: PolicyPatch,
     /// The keys of RabbitMQ's policies, such as `dead-letter-exchange`.
     pub arguments: Arguments,
+    pub(crate) checked_regex: CheckedRegex,
+}
+
+/// The expression that [`PolicyDefinition::normalized`] has compiled on its caller's thread, so that
+/// the registry need not check it again. It plays no part in comparisons.
+#[derive(Clone, Debug, Default, Eq)]
+pub(crate) struct CheckedRegex(pub(crate) Option<String>);
+
+impl PartialEq for CheckedRegex {
+    fn eq(&self, _: &CheckedRegex) -> bool {
+        true
+    }
 }
 
 impl PolicyDefinition {
@@ -83,6 +95,7 @@ impl PolicyDefinition {
             priority: 0,
             settings: PolicyPatch::default(),
             arguments: Arguments::new(),
+            checked_regex: CheckedRegex::default(),
         }
     }
 }

@@ -72,6 +72,8 @@ pub enum AgentMail {
     Resume(u64),
     /// To the registry: the stored rights of the users who have declared queues may be outdated.
     RecordRights,
+    /// To the registry: the policies are no longer provisional, so waiting letters can be routed.
+    PoliciesFinal,
     LetterProbe(LetterProbe),
     /// A producer's request to a service of the agent. Answered by `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),

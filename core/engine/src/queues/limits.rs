@@ -1,6 +1,7 @@
 //! Limits on publishing: which messages a queue refuses, and how their producers learn of it.
 
 use super::driver::Driver;
+use super::seals::is_refusable;
 use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
@@ -36,6 +37,20 @@ impl Rejection {
         Rejection {
             error: Error::new(ErrorKind::DuplicateUndecided, text),
             cause: Cause::NumberUndecided,
+        }
+    }
+
+    /// Returns the rejection of a message that would get a time to live that may be outdated.
+    #[cold]
+    pub(super) fn provisional_ttl(queue: &Queue) -> Rejection {
+        let text = format!(
+            "this node is not current with its cluster, so it does not know the time to live that \
+             policies give queue \"{}\"; try again later, or use another node",
+            queue.name()
+        );
+        Rejection {
+            error: Error::new(ErrorKind::NotJoined, text),
+            cause: Cause::OperationFailed,
         }
     }
 
@@ -148,6 +163,12 @@ pub(super) fn check_limits(
     queue: &Queue,
     message: &Message<'_>,
 ) -> Result<(), Rejection> {
+    if queue.policy().has_provisional_ttl
+        && (is_refusable(message) || matches!(message.completion, Completion::Stage(_)))
+    {
+        return Err(Rejection::provisional_ttl(queue));
+    }
+
     if queue.limited()
         && let Some(limit) = refusing_limit(queue, message)
     {

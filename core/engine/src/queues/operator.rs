@@ -2,7 +2,7 @@
 //! messages. Their moves are in [`super::relocation`].
 
 use super::driver::Driver;
-use super::limits::{describe_full, header_bytes};
+use super::limits::{Rejection, describe_full, header_bytes};
 use super::relocation::exempt_from_duplicate_check;
 use crate::command::NewMessage;
 use crate::context::Context;
@@ -81,6 +81,12 @@ impl Operator<'_> {
         let slot = self
             .slot_with_capacity(id, payload.length())
             .inspect_err(|_| self.cx.storage.discard(&payload))?;
+
+        let queue = &self.driver.slots[slot];
+        if queue.policy().has_provisional_ttl {
+            self.cx.storage.discard(&payload);
+            return Err(Rejection::provisional_ttl(queue).error);
+        }
 
         let mut head = head.for_queue(id);
         self.driver.slots[slot].apply_durability(&mut head);

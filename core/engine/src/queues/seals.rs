@@ -126,7 +126,8 @@ pub(super) fn being_deleted(queue: &Queue) -> Rejection {
     }
 }
 
-fn is_refusable(message: &Message<'_>) -> bool {
+/// Returns whether a message waits for a confirm, and its producer would learn of a refusal.
+pub(super) fn is_refusable(message: &Message<'_>) -> bool {
     let has_confirm = matches!(
         message.completion,
         Completion::Enqueue {

@@ -124,6 +124,10 @@ impl Matching {
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and
 /// supersedes again.
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
+    if cx.entries.policy().keeps_superseded {
+        return Progress::Done;
+    }
+
     let mut steps = SCAN_STEPS;
     let seed = cx.entries.matching().seed();
     let depth = cx.entries.counts().live_count();

@@ -9,7 +9,7 @@ use crate::links::relay::Addressee;
 use crate::links::{Broker, Files, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
 use bytes::Bytes;
 use packhorse_content::{needs_conversion, to_amqp10};
-use packhorse_engine::error::{Error, Throttle};
+use packhorse_engine::error::{Error, ErrorKind, Throttle};
 use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription,
 };
@@ -181,7 +181,7 @@ impl Rerouter {
     }
 
     /// Publishes waiting letters until one must wait, and asks the queue for more when none is
-    /// left. All letters wait while this node is not current, because it may lack their bindings.
+    /// left. All letters wait while this node may lack their bindings or policies.
     pub(super) fn advance(&mut self, broker: &mut Broker<'_>) {
         let Some(SourceQueue {
             queue,
@@ -202,6 +202,7 @@ impl Rerouter {
 
         let was_paused = false;
         while broker.cx.is_current()
+            && !broker.topology.has_provisional_policies()
             && !self.copying.is_reading
             && !self.sender.has_backlog()
             && !self.sender.producer.pauses_reading(was_paused)
@@ -333,6 +334,10 @@ impl Rerouter {
     ) -> Result<Bytes, Error> {
         // The node may have lapsed while the start of a large letter was read.
         check_current(broker.cx)?;
+        if broker.topology.has_provisional_policies() {
+            let text = "this node is still applying the cluster's policies";
+            return Err(Error::new(ErrorKind::NotJoined, text));
+        }
 
         let overlay = letter.overlay.as_deref();
         let producer = &mut self.sender.producer;

@@ -1,6 +1,6 @@
 //! Who may set policies, and what a policymaker's policy may do.
 
-use super::{DLX, TO_DLX, command, deletion, put, reject, set, show};
+use super::{DLX, TO_DLX, command, deletion, length_limit, put, reject, set, show};
 use crate::address_settings::{change, declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
@@ -160,10 +160,6 @@ fn a_policymaker_gets_no_messages_of_a_foreign_address_or_exclusive_queue() {
             world.ask(Command::Topics(TopicCommand::Routing(
                 RoutingCommand::RulePut(rule),
             )));
-            assert_eq!(
-                run_as(world, "ann", put("p app.# max-length=0")),
-                "forbidden"
-            );
 
             let mut ann = Rabbit::connect_as(world, "ann");
             ann.expect(world, "queue app.own +exclusive", "");
@@ -171,8 +167,6 @@ fn a_policymaker_gets_no_messages_of_a_foreign_address_or_exclusive_queue() {
             reject(world, &mut c, "app.any", "secret");
             reject(world, &mut c, "app.private", "private");
             c.drain(world, "dead", "own");
-            c.drain(world, "DLQ", "secret");
-            assert_eq!(world.queue("amq.packhorse.private.DLQ").counters.depth, 1);
         });
     }
 }
@@ -273,4 +267,35 @@ fn a_queue_on_a_dead_letter_address_does_not_escape_an_operator_policy() {
             .create_queue(world, spec)
             .fails(DENIED, "operator");
     });
+}
+
+#[test]
+fn a_policymakers_limit_spares_foreign_addresses_and_exclusive_queues() {
+    for pattern in ["app.#", r"~^app\."] {
+        each(|world| {
+            set_users(world, "app.#=all");
+            set(world, "general # max-length=5");
+            let policy = put(&format!("p {pattern} priority=1 max-length=1"));
+            assert_eq!(run_as(world, "ann", policy), "done");
+
+            let queues = "queue app.foreign; queue app.near; queue app.private +exclusive";
+            Rabbit::connect_as(world, "admin").expect(world, queues, "");
+            Rabbit::connect_as(world, "ann").expect(world, "queue app.own +exclusive", "");
+            for (address, queue) in [("secret", "app.foreign"), ("app.jobs", "app.near")] {
+                let rule = RoutingCommand::RulePut(ForwardingRule::anycast(address, queue, None));
+                world.ask(Command::Topics(TopicCommand::Routing(rule)));
+            }
+
+            for (queue, limit) in [
+                ("app.foreign", 5),
+                ("app.private", 5),
+                ("app.near", 1),
+                ("app.own", 1),
+            ] {
+                assert_eq!(length_limit(world, queue), Some(limit), "{queue}");
+            }
+            world.restart();
+            assert_eq!(length_limit(world, "app.foreign"), Some(5));
+        });
+    }
 }

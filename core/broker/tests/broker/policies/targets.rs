@@ -88,3 +88,22 @@ fn only_the_target_of_an_existing_queue_may_exceed_the_limit_on_queues() {
         }
     });
 }
+
+#[test]
+fn the_target_of_a_dead_letter_exchange_keeps_its_time_to_live() {
+    const TO: &str = "dead-letter-exchange= dead-letter-routing-key";
+
+    for retry in ["retry", "DLQ"] {
+        each(|world| {
+            let mut c = Rabbit::connect(world);
+            c.expect(world, &format!("queue work; queue {retry}"), "");
+            set(world, &format!("out work {TO}={retry}"));
+            set(world, &format!("back {retry} {TO}=work message-ttl=1000"));
+
+            reject(world, &mut c, "work", "a");
+            assert_eq!(world.counts(retry).0, 1);
+            world.pass(2_000);
+            assert_eq!(world.counts("work").0, 1);
+        });
+    }
+}

@@ -6,9 +6,12 @@
 //! alternate.
 
 mod changes;
+mod cost;
 mod keys;
+mod literal_start;
 mod policy;
 mod precedence;
+mod restriction;
 mod rights;
 mod sweep;
 mod table;
@@ -16,6 +19,7 @@ mod table;
 pub(in crate::topology) use policy::StoredPolicy;
 
 pub(super) use precedence::Contribution;
+pub(super) use sweep::schedule_slice;
 pub(super) use table::Selection;
 
 use crate::command::AppliedPolicies;
@@ -29,6 +33,7 @@ use packhorse_model::{
     is_system_queue,
 };
 use policy::Subject;
+use restriction::Restriction;
 use sweep::Sweeps;
 use table::Table;
 
@@ -43,13 +48,15 @@ pub(super) struct StoredPolicies {
     /// The declarations of the queues whose policies have keys of RabbitMQ, with those keys.
     merged: SortedMap<QueueId, DeclaredQueue>,
     sweeps: Sweeps,
+    /// While provisional policies become final, the next queue to get its final settings back.
+    pub(super) next_to_restore: Option<QueueId>,
 }
 
 impl StoredPolicies {
     /// Returns whether a policy could apply to a name. The broker's own queues are exempt.
     fn may_apply(&self, name: &str) -> bool {
         self.is_recovered
-            && self.table.has_policies_for(name)
+            && self.table.count_in_host_of(name) > 0
             && !is_system_queue(name)
             && !holds_private_letters(name)
     }
@@ -59,24 +66,30 @@ impl StoredPolicies {
         &self,
         name: &str,
         subject: Subject,
+        restriction: Restriction,
         earlier: Option<&Selection>,
     ) -> (Selection, usize) {
         if !self.may_apply(name) {
-            return (Selection::empty(subject), 0);
+            return (Selection::none(), 0);
         }
 
         let mut selection = match earlier {
-            Some(earlier) if earlier.subject() == subject => earlier.clone(),
-            _ => Selection::empty(subject),
+            Some(earlier) if earlier.is_for(subject, &restriction) => earlier.clone(),
+            _ => Selection::empty(subject, restriction),
         };
         let cost = self.table.update(name, &mut selection);
         (selection, cost)
     }
 
-    /// Returns whether one of a queue's policies has a setting.
-    pub(super) fn sets(&self, id: QueueId, setting: &str) -> bool {
+    /// Returns whether one of a queue's policies has one of these settings.
+    pub(super) fn sets_any(&self, id: QueueId, settings: &[&str]) -> bool {
         let selection = self.queues.get(&id);
-        selection.is_some_and(|policies| policies.sets(setting))
+        selection.is_some_and(|policies| settings.iter().any(|setting| policies.sets(setting)))
+    }
+
+    /// Returns whether no policy exists, and no queue has anything left of a deleted one.
+    fn is_unused(&self) -> bool {
+        self.table.count() == 0 && self.queues.is_empty() && self.merged.is_empty()
     }
 
     fn serials_of(&self, id: QueueId) -> [Option<u64>; 2] {
@@ -88,15 +101,13 @@ impl StoredPolicies {
 
     /// Returns whether a policy makes this the dead-letter or expiry queue of all that it matches.
     pub(super) fn has_shared_target(&self, name: &str) -> bool {
-        self.table
-            .in_host_of(name)
-            .any(|policy| policy.has_shared_target(name))
+        self.table.has_target(name)
     }
 
     /// Returns the names whose own dead-letter or expiry queue a policy makes of `name`.
     pub(super) fn sources_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = String> + 'a {
         self.table
-            .in_host_of(name)
+            .with_templates(name)
             .filter_map(move |policy| policy.source_of(name))
     }
 }
@@ -114,18 +125,32 @@ impl Topology {
 
     /// Returns the policies of a queue that may not be in the directory yet.
     pub(in crate::topology) fn selection_of(&self, queue: &QueueDefinition) -> Selection {
-        let earlier = self.policies.stored.queues.get(&queue.id);
-        let (selection, _) =
-            self.policies
-                .stored
-                .select(queue.address(), self.subject_of(queue), earlier);
-        selection
+        match self.updated_selection(queue) {
+            Some((selection, _)) => selection,
+            None => Selection::none(),
+        }
+    }
+
+    /// Returns the policies of a queue and the cost of choosing them, unless none can apply.
+    fn updated_selection(&self, queue: &QueueDefinition) -> Option<(Selection, usize)> {
+        let stored = &self.policies.stored;
+        if stored.is_unused() || !stored.may_apply(queue.address()) {
+            return None;
+        }
+
+        let subject = self.subject_of(queue);
+        let restriction = self.restriction_of(queue);
+        let earlier = stored.queues.get(&queue.id);
+        Some(stored.select(queue.address(), subject, restriction, earlier))
     }
 
     /// Returns the policies that a queue would get on first use.
     pub(super) fn selection_for_address(&self, address: &str) -> Selection {
         let subject = Subject::Queue(QueueType::Classic);
-        let (selection, _) = self.policies.stored.select(address, subject, None);
+        let (selection, _) =
+            self.policies
+                .stored
+                .select(address, subject, Restriction::default(), None);
         selection
     }
 
@@ -134,22 +159,21 @@ impl Topology {
         let Some(queue) = self.directory.by_id(id) else {
             return 0;
         };
-        if !self.policies.stored.may_apply(queue.address()) {
+        let Some((selection, cost)) = self.updated_selection(queue) else {
             self.policies.stored.queues.remove(&id);
             return 0;
-        }
+        };
 
-        let earlier = self.policies.stored.queues.get(&id);
-        let (selection, cost) =
-            self.policies
-                .stored
-                .select(queue.address(), self.subject_of(queue), earlier);
         self.policies.stored.queues.insert(id, selection);
         cost
     }
 
     /// Chooses the policies of a queue, and merges their keys with its declaration.
     pub(super) fn apply_stored_policies(&mut self, cx: &mut Context, id: QueueId) {
+        if self.policies.stored.is_unused() {
+            return;
+        }
+
         self.select_for_queue(id);
         let Some(queue) = self.directory.by_id(id) else {
             return;
@@ -162,6 +186,10 @@ impl Topology {
     }
 
     pub(super) fn forget_stored_policies(&mut self, cx: &mut Context, id: QueueId) {
+        if self.policies.stored.is_unused() {
+            return;
+        }
+
         self.policies.stored.queues.remove(&id);
         if let Some(queue) = self.directory.by_id(id) {
             self.set_merged(cx, id, queue.name.clone(), None);
@@ -195,10 +223,12 @@ impl Topology {
             return 0;
         }
 
-        let (selection, cost) =
-            self.policies
-                .stored
-                .select(name, Subject::Exchange, earlier.as_ref());
+        let (selection, cost) = self.policies.stored.select(
+            name,
+            Subject::Exchange,
+            Restriction::default(),
+            earlier.as_ref(),
+        );
         let alternate = selection
             .ordinary()
             .and_then(|policy| policy.argument(keys::ALTERNATE_EXCHANGE))

@@ -1,7 +1,7 @@
 //! A node that has missed a change of the policies destroys no message by the former ones.
 
 use super::{A, C, Client, clusters, heal, isolate, run};
-use crate::policies::{deletion, put};
+use crate::policies::{deletion, length_limit, put};
 use crate::world::Mesh;
 
 const TO_DEAD: &str = "p q dead-letter-exchange= dead-letter-routing-key=dead";
@@ -80,5 +80,97 @@ fn a_deleted_delivery_limit_removes_no_message() {
 
         heal(mesh);
         assert_eq!(depth(mesh, "q"), 1);
+    });
+}
+
+#[test]
+fn a_queue_keeps_its_own_limit_and_reports_the_configured_one() {
+    clusters(|mesh| {
+        let mut client = Client::connect(mesh, C);
+        client.expect(mesh, "queue q x-max-length=2", "");
+        mesh.execute(A, put("p q max-length=1"));
+
+        cut_off_c(mesh);
+        client.expect(mesh, "send - q a b c", "");
+        assert_eq!(depth(mesh, "q"), 2);
+        assert_eq!(length_limit(&mut mesh[C], "q"), Some(1));
+    });
+}
+
+#[test]
+fn a_deleted_time_to_live_removes_no_message() {
+    for ttl in ["message-ttl=1000", "ttl_ms=10000"] {
+        clusters(|mesh| {
+            let mut client = Client::connect(mesh, C);
+            client.expect(mesh, "queue q", "");
+            mesh.execute(A, put(&format!("p q {ttl}")));
+
+            cut_off_c(mesh);
+            mesh.execute(A, deletion("p"));
+            client.expect(mesh, "send - q a b c", "");
+            mesh.pass(2_000);
+
+            heal(mesh);
+            assert_eq!(depth(mesh, "q"), 3, "{ttl}");
+        });
+    }
+}
+
+#[test]
+fn a_retry_queue_confirms_nothing_until_its_delay_is_known() {
+    clusters(|mesh| {
+        let mut client = Client::connect(mesh, C);
+        client.expect(mesh, "queue dead; queue q; confirms", "");
+        mesh.execute(A, put(&format!("{TO_DEAD} message-ttl=1000")));
+
+        cut_off_c(mesh);
+        client.expect(mesh, "send - q a", "nack:1");
+
+        heal(mesh);
+        client.expect(mesh, "send - q b", "ack:2");
+        mesh.pass(2_000);
+        assert_eq!(depth(mesh, "dead"), 1);
+    });
+}
+
+#[test]
+fn a_last_value_key_removes_messages_only_if_it_still_exists() {
+    for (is_deleted, expected) in [(true, 3), (false, 1)] {
+        clusters(|mesh| {
+            let mut client = Client::connect(mesh, C);
+            client.expect(mesh, "queue q", "");
+            mesh.execute(A, put("p q last_value_key=k home=c"));
+            mesh.pass(1_000);
+
+            cut_off_c(mesh);
+            if is_deleted {
+                mesh.execute(A, deletion("p"));
+            }
+            client.expect(mesh, "send - q a b c k=same", "");
+
+            heal(mesh);
+            assert_eq!(depth(mesh, "q"), expected);
+        });
+    }
+}
+
+#[test]
+fn letters_and_limits_wait_for_the_last_slice_of_a_catch_up() {
+    clusters(|mesh| {
+        let others = String::from_iter((0..130).map(|number| format!("queue n{number};")));
+        let mut client = Client::connect(mesh, C);
+        client.expect(mesh, &format!("{others} queue dead; queue q"), "");
+        mesh.pass(5_000);
+        client.expect(mesh, "send - q a b c; get q", "a");
+
+        cut_off_c(mesh);
+        mesh.execute(A, put(&format!("{TO_DEAD} max-length=1")));
+        client.expect(mesh, "reject 1", "");
+
+        heal(mesh);
+        assert_eq!(
+            ["q", "dead", "DLQ"].map(|queue| depth(mesh, queue)),
+            [1, 2, 0]
+        );
     });
 }

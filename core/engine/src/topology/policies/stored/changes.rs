@@ -140,7 +140,7 @@ impl PolicyEditor<'_> {
         let new = StoredPolicy::decode(&key, &value).expect("a checked policy decodes");
         rights::authorize_effects(self.cx, self.user, &new)?;
         self.topology
-            .authorize_side_effects(self.cx, self.user, &new)?;
+            .authorize_target_roles(self.cx, self.user, &new)?;
 
         let old = self.recorded(&key);
         match &old {
@@ -204,9 +204,9 @@ impl PolicyEditor<'_> {
     /// Checks that a new policy fits in after `additions` others, which count as those of its host.
     fn check_capacity(&self, id: &PolicyId, additions: usize) -> Result<(), Refusal> {
         let table = &self.topology.policies.stored.table;
-        let limit = if table.in_host_of(&id.key()).count() + additions >= MAX_POLICIES_PER_HOST {
+        let limit = if table.count_in_host_of(&id.key()) + additions >= MAX_POLICIES_PER_HOST {
             format!("a virtual host can have at most {MAX_POLICIES_PER_HOST} policies")
-        } else if table.iter().count() + additions >= MAX_POLICIES {
+        } else if table.count() + additions >= MAX_POLICIES {
             format!("there can be at most {MAX_POLICIES} policies")
         } else if self.cx.storage.pressure().low_space {
             return Err(Error::disk_full().into());

@@ -1,6 +1,7 @@
 //! One stored policy: its checks, its record in the catalog, and what it matches.
 
 use super::keys::{self, Key};
+use super::literal_start;
 use crate::command::{Hazard, PolicyDefinition, PolicyId};
 use crate::topology::policies::templates::{PLACEHOLDER, Template};
 use crate::topology::{StoredUser, check_new_name};
@@ -87,6 +88,8 @@ pub(in crate::topology) struct StoredPolicy {
     /// The prefix of the virtual host.
     pub(super) prefix: String,
     pub(super) matcher: Matcher,
+    /// Every full name that matches begins with this text.
+    pub(super) literal_start: String,
     apply_to: ApplyTo,
     priority: i64,
     /// The address settings that were given as such.
@@ -115,7 +118,12 @@ impl PolicyDefinition {
     pub fn normalized(&self) -> Result<PolicyDefinition, String> {
         let value = encode(self, None)?;
         let stored = StoredPolicy::decode(&self.id.key(), &value);
-        Ok(stored.expect("a checked policy decodes").definition())
+
+        let mut normalized = stored.expect("a checked policy decodes").definition();
+        if self.is_regex {
+            normalized.checked_regex.0 = Some(self.pattern.clone());
+        }
+        Ok(normalized)
     }
 
     /// Decodes the catalog's record with the name `key`.
@@ -175,7 +183,9 @@ pub(super) fn encode(
 fn check_pattern(definition: &PolicyDefinition) -> Result<(), String> {
     let pattern = &definition.pattern;
     if definition.is_regex {
-        Regex::new(pattern).map_err(|why| why.to_string())?;
+        if definition.checked_regex.0.as_ref() != Some(pattern) {
+            Regex::new(pattern).map_err(|why| why.to_string())?;
+        }
         return Ok(());
     }
 
@@ -270,6 +280,13 @@ impl StoredPolicy {
             Matcher::Wildcards(Pattern::new(&host.qualify(&record.pattern)).ok()?)
         };
 
+        let literal_start = match &matcher {
+            Matcher::Regex(regex) => {
+                [host.prefix(), &literal_start::of_regex(regex.as_str())].concat()
+            }
+            Matcher::Wildcards(pattern) => literal_start::of_wildcards(pattern.as_str()).into(),
+        };
+
         let mut settings = PolicyPatch::default();
         for (name, value) in &record.settings {
             settings.set(name, value).ok()?;
@@ -288,6 +305,7 @@ impl StoredPolicy {
             id: PolicyId::new(&host.name(), name, sort == "operator"),
             prefix: host.prefix().into(),
             matcher,
+            literal_start,
             apply_to: record.apply_to,
             priority: record.priority.cast_signed(),
             targets: settings.targets().map(String::from).collect(),
@@ -370,7 +388,20 @@ impl StoredPolicy {
 
     /// Returns whether the pattern matches a full name.
     fn matches(&self, name: &str) -> bool {
-        self.try_match(name) == Some(true)
+        name.starts_with(&self.literal_start) && self.try_match(name) == Some(true)
+    }
+
+    /// Returns whether the pattern matches all that an address, which may have wildcards, stands for.
+    pub(super) fn covers(&self, address: &str) -> bool {
+        let parsed = FullName::parse(address);
+        let start = literal_start::of_wildcards(parsed.local());
+        match &self.matcher {
+            Matcher::Wildcards(pattern) => pattern.covers(address),
+            Matcher::Regex(_) if start == parsed.local() => self.matches(address),
+            Matcher::Regex(regex) => {
+                parsed.is_in(&self.prefix) && regex.matches_all_with_prefix(start) == Ok(true)
+            }
+        }
     }
 
     /// Returns whether the policy names this queue as the dead-letter or expiry queue of all that it

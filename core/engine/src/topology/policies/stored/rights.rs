@@ -4,8 +4,9 @@
 //! has any right. Its policy must do nothing that it could not do itself, so it needs its rights on
 //! every name that the pattern can match, including names that do not exist yet.
 
-use super::keys;
 use super::policy::{Matcher, StoredPolicy, Subject};
+use super::restriction::Restriction;
+use super::{keys, literal_start};
 use crate::command::PolicyId;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
@@ -64,64 +65,11 @@ pub(super) fn authorize_policymaker(
     Ok(())
 }
 
-/// Returns whether a regular expression may have a `|` outside all groups.
-fn may_have_alternatives(regex: &str) -> bool {
-    // A class can have parentheses that are not groups.
-    if regex.contains('[') {
-        return regex.contains('|');
-    }
-
-    let mut depth = 0;
-    let mut characters = regex.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => _ = characters.next(),
-            '(' => depth += 1,
-            ')' => depth -= 1,
-            '|' if depth == 0 => return true,
-            _ => {}
-        }
-    }
-    false
-}
-
-/// Returns the text that all matches of a regular expression begin with.
-fn literal_start(regex: &str) -> String {
-    let mut start = String::new();
-    // An alternative need not begin at the start of the name, and a comment can hide that the
-    // preceding character is optional.
-    if may_have_alternatives(regex) || regex.contains("(?#") {
-        return start;
-    }
-    let Some(rest) = regex.strip_prefix('^') else {
-        return start;
-    };
-
-    let mut characters = rest.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => match characters.next() {
-                Some(escaped @ ('.' | '-' | '_' | '/')) => start.push(escaped),
-                _ => break,
-            },
-            // These make the preceding character optional.
-            '?' | '*' | '{' => {
-                start.pop();
-                break;
-            }
-            '-' | '_' | '/' => start.push(character),
-            _ if character.is_ascii_alphanumeric() => start.push(character),
-            _ => break,
-        }
-    }
-    start
-}
-
 /// Returns a wildcard pattern that covers every name that a policy can match.
 fn scope_of(policy: &StoredPolicy) -> String {
     match &policy.matcher {
         Matcher::Wildcards(pattern) => pattern.to_string(),
-        Matcher::Regex(regex) => match literal_start(regex.as_str()).rsplit_once('.') {
+        Matcher::Regex(regex) => match literal_start::of_regex(regex.as_str()).rsplit_once('.') {
             Some((segments, _)) => format!("{}{segments}.*.#", policy.prefix),
             None => format!("{}#", policy.prefix),
         },
@@ -155,7 +103,7 @@ fn is_covered_by_regex(
         return false;
     };
 
-    let start = literal_start(regex.as_str());
+    let start = literal_start::of_regex(regex.as_str());
     let mut granted = account
         .regex_permissions()
         .in_host(Host::of(&policy.prefix));
@@ -264,9 +212,8 @@ pub(super) fn authorize_effects(
 }
 
 impl Topology {
-    /// Checks the rights that a new policy needs because of other definitions: for the addresses
-    /// of the anycast queues that it matches, and for the settings that its targets lose.
-    pub(super) fn authorize_side_effects(
+    /// Checks the rights for switching off the settings that a new policy's targets would lose.
+    pub(super) fn authorize_target_roles(
         &self,
         cx: &Context,
         user: &Principal,
@@ -274,15 +221,6 @@ impl Topology {
     ) -> Result<(), Error> {
         if cx.access.role(user) == Some(Role::Admin) {
             return Ok(());
-        }
-
-        for queue in self.directory.queues() {
-            if let Some(anycast) = self.forwarding().anycast_queue(queue.name.as_str())
-                && policy.is_for(self.subject_of(queue))
-                && policy.try_match(queue.name.as_str()) == Some(true)
-            {
-                authorize_all(cx, user, Right::Receive, anycast.address.as_str(), policy)?;
-            }
         }
 
         for target in &policy.targets {
@@ -309,10 +247,12 @@ impl Topology {
     pub(in crate::topology) fn check_operator_limits(&self, name: &str) -> Result<(), Error> {
         // The queue may be declared later, or again with another type.
         for queue_type in [QueueType::Classic, QueueType::Quorum] {
-            let (selection, _) =
-                self.policies
-                    .stored
-                    .select(name, Subject::Queue(queue_type), None);
+            let (selection, _) = self.policies.stored.select(
+                name,
+                Subject::Queue(queue_type),
+                Restriction::default(),
+                None,
+            );
             if let Some(policy) = selection.operator() {
                 check_no_operator_limit(policy, name)?;
             }
@@ -328,28 +268,18 @@ impl Topology {
 
     /// Returns whether the author of a queue's policy could receive the queue's messages itself.
     fn may_author_receive(&self, access: &Access, source: QueueId) -> bool {
-        let Some((policy, author)) = self.author_of(source) else {
+        let Some((_, author)) = self.author_of(source) else {
             return true;
         };
         let Some(queue) = self.directory.by_id(source) else {
             return false;
         };
-        let author = author.principal(access);
-
-        if self.exchanges.is_exclusive(queue.name.as_str()) {
-            let may_use = author.as_ref().is_some_and(|user| {
-                access.role(user) == Some(Role::Admin) || self.creators.of(source) == user.user()
-            });
-            if !may_use {
-                return false;
-            }
-        }
-
-        let may_receive = |name: &str| match &author {
-            Some(user) => access.rights(user, name).contains(Right::Receive),
-            // A removed author had the right on all that the pattern matches.
-            None => policy.try_match(name) == Some(true),
+        // A removed author had the right on all that the policy applies to.
+        let Some(author) = author.principal(access) else {
+            return true;
         };
+
+        let may_receive = |name: &str| access.rights(&author, name).contains(Right::Receive);
         // An anycast queue holds the messages of its address.
         let anycast = self.forwarding().anycast_queue(queue.name.as_str());
         may_receive(queue.address())
@@ -414,31 +344,5 @@ impl Topology {
             .principal(access)
             .is_none_or(|user| self.may_send_to_queue(access, &user, target));
         may_send && self.may_author_receive(access, source)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::literal_start;
-
-    #[test]
-    fn the_literal_start_has_only_what_every_match_has() {
-        for (regex, start) in [
-            (r"^app\..*", "app."),
-            (r"^app-[0-9]+$", "app-"),
-            (r"^app\.?", "app"),
-            (r"^app\.{0}", "app"),
-            (r"^a\.b+", "a.b"),
-            (r"^a.b", "a"),
-            (r"^a\d", "a"),
-            (r"^app\.|secret", ""),
-            (r"^app\.(a|b)", "app."),
-            (r"^app\.\(|b", ""),
-            (r"^app\.[(]|b", ""),
-            (r"app\.", ""),
-            (r"(?i)^app\.", ""),
-        ] {
-            assert_eq!(literal_start(regex), start, "{regex}");
-        }
     }
 }

@@ -1,7 +1,9 @@
 //! Puts changed policies in force. Each shard *sweeps* over all queues and exchanges, in slices,
 //! and then reports to the registry. A change that arrives during a sweep waits for the next one.
 
-use super::policy::StoredPolicy;
+use super::cost;
+use super::policy::{Matcher, StoredPolicy};
+use super::table::Table;
 use crate::context::Context;
 use crate::mail::{DefinitionsMail, REGISTRY, Service};
 use crate::storage::Due;
@@ -9,15 +11,9 @@ use crate::topology::Topology;
 use bytes::Bytes;
 use packhorse_catalog::{Kind, Mode};
 use packhorse_model::QueueId;
+use packhorse_regex::Regex;
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// The work of one turn, in matches of a pattern.
-const SLICE_COST: usize = 2_048;
-/// The cost of looking at a queue or an exchange.
-const VISIT_COST: usize = 4;
-/// The cost of deriving a queue's settings, and telling the queue.
-const REFRESH_COST: usize = 32;
 
 /// How long a sweep may delay the acknowledgement of a change in a cluster. It is well below a
 /// node's lease, which would run out otherwise.
@@ -47,6 +43,8 @@ enum Position {
 pub(super) struct Sweeps {
     running: Option<(Position, Changes)>,
     next: Option<Changes>,
+    /// The new expressions. A single visit would otherwise compile them all.
+    uncompiled: Vec<Regex>,
     /// Registry only: the reports that are still to come, one per change and shard.
     unreported: u32,
     /// Registry only: the replies that wait for those reports.
@@ -87,16 +85,12 @@ impl Topology {
             return;
         }
 
-        let mut changes = Vec::new();
-        for (key, record) in cx.catalog.state().list(Kind::Policy, "") {
-            if table.value(key) != Some(&record.value) {
-                changes.push((key.to_owned(), Some(record.value.clone())));
-            }
-        }
-        for (key, policy) in table.iter() {
-            if cx.catalog.get(Kind::Policy, key).is_none() {
+        let changes = differences(cx, table);
+        for (key, value) in &changes {
+            if value.is_none()
+                && let Some(policy) = table.get(key)
+            {
                 cx.outbox.info(format!("{} deleted", policy.id));
-                changes.push((key.clone(), None));
             }
         }
 
@@ -154,6 +148,12 @@ impl Topology {
 
         let next = self.policies.stored.sweeps.next.get_or_insert_default();
         next.with_targets.extend(changed);
+
+        if let Some(policy) = self.policies.stored.table.get(key)
+            && let Matcher::Regex(regex) = &policy.matcher
+        {
+            self.policies.stored.sweeps.uncompiled.push(regex.clone());
+        }
     }
 
     /// Puts the recovered policies in force. None applies before, because one that is recovered
@@ -186,6 +186,7 @@ impl Topology {
         if self.is_sweeping() {
             schedule_slice(cx);
         }
+        self.continue_restoring(cx);
         self.follow_currency(cx);
     }
 
@@ -197,8 +198,15 @@ impl Topology {
         });
 
         let mut cost = 0;
-        while cost < SLICE_COST {
-            cost += VISIT_COST;
+        while cost < cost::SLICE {
+            if let Some(regex) = self.policies.stored.sweeps.uncompiled.pop() {
+                // The first match compiles an expression.
+                regex.is_match("").ok();
+                cost += cost::COMPILATION;
+                continue;
+            }
+
+            cost += cost::VISIT;
             position = match position {
                 Position::Queues(after) => match self.next_queue(after) {
                     Some(id) => {
@@ -229,7 +237,7 @@ impl Topology {
         let mut cost = self.select_for_queue(id);
         if self.policies.stored.serials_of(id) != before {
             self.on_policies_changed(cx, id);
-            cost += REFRESH_COST;
+            cost += cost::REFRESH;
         }
 
         if cx.owns(id)
@@ -247,14 +255,35 @@ impl Topology {
             if changes.with_targets.iter().any(is_named) {
                 self.update_dead_letter_role(cx, name);
             }
-            cost += changes.with_targets.len();
+            cost += changes.with_targets.len() * cost::MATCH;
         }
         cost
     }
 }
 
-/// Asks for a slice of the sweep. Timers fire once per turn.
-fn schedule_slice(cx: &mut Context) {
+/// Returns the records that differ between the catalog and `table`, with `None` for a deleted one.
+/// Both are ordered by name, so one pass is enough.
+fn differences(cx: &Context, table: &Table) -> Vec<(String, Option<Bytes>)> {
+    let mut changes = Vec::new();
+    let mut known = table.records().peekable();
+
+    for (key, record) in cx.catalog.state().list(Kind::Policy, "") {
+        while let Some((deleted, _)) = known.next_if(|(other, _)| *other < key) {
+            changes.push((deleted.to_owned(), None));
+        }
+
+        let old = known.next_if(|(other, _)| *other == key);
+        if old.is_none_or(|(_, value)| *value != record.value) {
+            changes.push((key.to_owned(), Some(record.value.clone())));
+        }
+    }
+
+    changes.extend(known.map(|(deleted, _)| (deleted.to_owned(), None)));
+    changes
+}
+
+/// Asks for the next slice of work. Timers fire once per turn.
+pub(in crate::topology) fn schedule_slice(cx: &mut Context) {
     cx.set_timer(Service::Definitions, SLICE_TIMER, Some(0));
 }
 

@@ -4,13 +4,13 @@
 //! latest serial that it has considered, so that a change costs one match per queue, however many
 //! policies there are.
 
+use super::cost;
 use super::policy::{StoredPolicy, Subject};
+use super::restriction::Restriction;
+use crate::topology::policies::templates::Template;
 use bytes::Bytes;
-use packhorse_model::{Host, SortedMap};
+use packhorse_model::{FullName, Host, QueueType, SortedMap};
 use std::sync::Arc;
-
-/// The cost of a match that has run into its limit, in ordinary matches.
-const FAILED_MATCH_COST: usize = 1_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Version {
@@ -22,6 +22,7 @@ pub(super) struct Version {
 #[derive(Clone, Debug)]
 pub(in crate::topology) struct Selection {
     subject: Subject,
+    restriction: Restriction,
     /// The policies up to this serial have been considered.
     last_serial: u64,
     ordinary: Option<Version>,
@@ -29,13 +30,30 @@ pub(in crate::topology) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn empty(subject: Subject) -> Selection {
+    /// Returns the selection for a name to which no policy can apply.
+    pub(in crate::topology) fn none() -> Selection {
+        Selection::empty(Subject::Queue(QueueType::Classic), Restriction::default())
+    }
+
+    pub(super) fn empty(subject: Subject, restriction: Restriction) -> Selection {
         Selection {
             subject,
+            restriction,
             last_serial: 0,
             ordinary: None,
             operator: None,
         }
+    }
+
+    fn clear(&mut self) {
+        self.last_serial = 0;
+        self.ordinary = None;
+        self.operator = None;
+    }
+
+    /// Returns whether the choice was made under these conditions.
+    pub(super) fn is_for(&self, subject: Subject, restriction: &Restriction) -> bool {
+        self.subject == subject && self.restriction == *restriction
     }
 
     pub(in crate::topology) fn is_empty(&self) -> bool {
@@ -65,12 +83,46 @@ impl Selection {
     }
 }
 
+/// The policies of one virtual host.
+#[derive(Debug, Default)]
+struct HostPolicies {
+    by_serial: SortedMap<u64, Arc<StoredPolicy>>,
+    /// Those that give each queue its own dead-letter or expiry queue.
+    with_templates: SortedMap<u64, Arc<StoredPolicy>>,
+    /// How often the policies name each dead-letter or expiry queue.
+    target_counts: SortedMap<String, usize>,
+}
+
+impl HostPolicies {
+    fn insert(&mut self, version: &Version) {
+        self.by_serial
+            .insert(version.serial, version.policy.clone());
+        for target in &version.policy.targets {
+            *self.target_counts.entry(target.clone()).or_default() += 1;
+            if Template::parse(target).is_some() {
+                self.with_templates
+                    .insert(version.serial, version.policy.clone());
+            }
+        }
+    }
+
+    fn remove(&mut self, version: &Version) {
+        self.by_serial.remove(&version.serial);
+        self.with_templates.remove(&version.serial);
+        for target in &version.policy.targets {
+            if let Some(count @ 2..) = self.target_counts.remove(target) {
+                self.target_counts.insert(target.clone(), count - 1);
+            }
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// Each policy with its value in the catalog, by the name of its record.
     by_key: SortedMap<String, (Version, Bytes)>,
-    /// The policies of each virtual host, by its prefix and their serials.
-    by_host: SortedMap<String, SortedMap<u64, Arc<StoredPolicy>>>,
+    /// The policies of each virtual host, by its prefix.
+    by_host: SortedMap<String, HostPolicies>,
     last_serial: u64,
 }
 
@@ -82,7 +134,7 @@ impl Table {
         let mut changed = Vec::new();
 
         if let Some((old, _)) = self.by_key.remove(key) {
-            in_host.remove(&old.serial);
+            in_host.remove(&old);
             changed.push(old.policy);
         }
 
@@ -94,12 +146,12 @@ impl Table {
                 serial: self.last_serial,
                 policy: Arc::new(policy),
             };
-            in_host.insert(version.serial, version.policy.clone());
+            in_host.insert(&version);
             changed.push(version.policy.clone());
             self.by_key.insert(key.into(), (version, value));
         }
 
-        if !in_host.is_empty() {
+        if !in_host.by_serial.is_empty() {
             self.by_host.insert(prefix.into(), in_host);
         }
         changed
@@ -122,35 +174,76 @@ impl Table {
             .map(|(key, (version, _))| (key, &*version.policy))
     }
 
+    /// Returns the names and values of all records, in the order of the names.
+    pub(super) fn records(&self) -> impl Iterator<Item = (&str, &Bytes)> {
+        self.by_key
+            .iter()
+            .map(|(key, (_, value))| (key.as_str(), value))
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_key.len()
+    }
+
+    fn host_of(&self, name: &str) -> Option<&HostPolicies> {
+        // Most brokers have no policy, and need not parse the name.
+        if self.by_host.is_empty() {
+            return None;
+        }
+        self.by_host.get(Host::of(name).prefix())
+    }
+
     /// Returns the policies of the virtual host that `name` is in.
     pub(super) fn in_host_of(&self, name: &str) -> impl Iterator<Item = &StoredPolicy> + use<'_> {
-        let in_host = self.by_host.get(Host::of(name).prefix());
+        let in_host = self.host_of(name).into_iter();
         in_host
-            .into_iter()
-            .flat_map(SortedMap::values)
+            .flat_map(|host| host.by_serial.values())
             .map(Arc::as_ref)
     }
 
-    pub(super) fn has_policies_for(&self, name: &str) -> bool {
-        self.by_host.contains_key(Host::of(name).prefix())
+    /// As [`Table::in_host_of`], but only the policies that have a template as a target.
+    pub(super) fn with_templates(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = &StoredPolicy> + use<'_> {
+        let in_host = self.host_of(name).into_iter();
+        in_host
+            .flat_map(|host| host.with_templates.values())
+            .map(Arc::as_ref)
     }
 
-    /// Brings the selection for a name up to date. Returns the number of policies considered.
+    pub(super) fn count_in_host_of(&self, name: &str) -> usize {
+        self.host_of(name).map_or(0, |host| host.by_serial.len())
+    }
+
+    /// Returns whether a policy has this very name as its dead-letter or expiry queue.
+    pub(super) fn has_target(&self, name: &str) -> bool {
+        self.host_of(name).is_some_and(|host| {
+            host.target_counts
+                .contains_key(FullName::parse(name).local())
+        })
+    }
+
+    /// Brings the selection for a name up to date. Returns the cost.
     pub(super) fn update(&self, name: &str, selection: &mut Selection) -> usize {
-        let Some(in_host) = self.by_host.get(Host::of(name).prefix()) else {
-            *selection = Selection::empty(selection.subject);
+        let Some(in_host) = self.host_of(name) else {
+            selection.clear();
             return 0;
         };
 
         // Any older policy may take the place of one that was changed or deleted.
         let mut serials = selection.serials().into_iter().flatten();
-        if serials.any(|serial| !in_host.contains_key(&serial)) {
-            *selection = Selection::empty(selection.subject);
+        if serials.any(|serial| !in_host.by_serial.contains_key(&serial)) {
+            selection.clear();
         }
 
         let mut cost = 0;
-        for (&serial, policy) in in_host.range(selection.last_serial + 1..) {
-            cost += 1;
+        for (&serial, policy) in in_host.by_serial.range(selection.last_serial + 1..) {
+            cost += cost::COMPARISON;
+            if !name.starts_with(&policy.literal_start) {
+                continue;
+            }
+
             let best = if policy.id.is_operator {
                 &mut selection.operator
             } else {
@@ -163,13 +256,16 @@ impl Table {
                 continue;
             }
 
+            cost += cost::MATCH;
             match policy.try_match(name) {
-                Some(true) if policy.is_for(selection.subject) => {
+                Some(true)
+                    if policy.is_for(selection.subject) && selection.restriction.allows(policy) =>
+                {
                     let policy = policy.clone();
                     *best = Some(Version { serial, policy });
                 }
                 Some(_) => {}
-                None => cost += FAILED_MATCH_COST,
+                None => cost += cost::FAILED_MATCH,
             }
         }
 
