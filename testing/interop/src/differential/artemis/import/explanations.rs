@@ -199,14 +199,17 @@ impl<'a> Report<'a> {
             target => model.address_of_queue(deviation.queue) == target,
         };
 
-        if is_at("dead-letter-address", "DLQ") || deviation.queue.starts_with("DLQ.") {
-            if deviation.is_on_ours && self.says(model.address(address), "<queue> ring-size") {
-                return Some("a ring dead-letters what it drops");
-            }
-        }
         let is_dead_letter =
-            is_at("dead-letter-address", "DLQ") || deviation.queue.starts_with("DLQ");
-        if is_dead_letter && self.is_unrouted_letter(address, deviation) {
+            is_at("dead-letter-address", "DLQ") || deviation.queue.starts_with("DLQ.");
+        if is_dead_letter
+            && deviation.is_on_ours
+            && self.says(model.address(address), "<queue> ring-size")
+        {
+            return Some("a ring dead-letters what it drops");
+        }
+        if (is_dead_letter || deviation.queue == "DLQ")
+            && self.is_unrouted_letter(address, deviation)
+        {
             return Some("send-to-dla-on-no-route");
         }
 
