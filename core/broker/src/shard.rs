@@ -114,6 +114,7 @@ impl<S: Store> Shard<S> {
         cx.populates_user_id = options.populates_user_id;
         cx.stomp_rabbitmq_topics = options.stomp_rabbitmq_topics;
         cx.stomp_bare_topics = options.stomp_bare_topics;
+        cx.amqp_rabbitmq_outcomes = options.amqp_rabbitmq_outcomes;
         cx.classic_cron = options.classic_cron;
         cx.prefixes = options.prefixes.clone();
         cx.crashed_queue = options.crashed_queue;

@@ -38,6 +38,9 @@ pub struct Options {
     pub stomp_rabbitmq_topics: bool,
     /// Whether a STOMP destination without a prefix means a topic if only a topic has that name.
     pub stomp_bare_topics: bool,
+    /// Whether AMQP 1.0's `undeliverable-here` rejects a message of a classic or quorum queue, also
+    /// for clients of the virtual host `/`.
+    pub amqp_rabbitmq_outcomes: bool,
     /// Whether the cron entries of new schedules are read as ActiveMQ Classic reads them.
     pub classic_cron: bool,
     /// The prefixes that are removed from the addresses of clients.
@@ -68,6 +71,7 @@ impl Default for Options {
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
             stomp_bare_topics: false,
+            amqp_rabbitmq_outcomes: false,
             classic_cron: false,
             prefixes: AddressPrefixes::default(),
             tracing: false,

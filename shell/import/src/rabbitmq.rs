@@ -32,6 +32,10 @@ pub const HIDDEN_HASH: &str = "(hidden)";
 
 /// The settings with which a broker behaves as RabbitMQ does, as the text of a `packhorse.toml`.
 pub const CONFIGURATION: &str = "\
+[amqp]
+# As in RabbitMQ, AMQP 1.0's undeliverable-here rejects a message.
+rabbitmq_outcomes = true
+
 [stomp]
 # As in RabbitMQ, STOMP's /topic/KEY is a routing key of the exchange amq.topic.
 rabbitmq_topics = true

@@ -84,6 +84,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "amqp.listen_tls", Kind::Listeners("amqps"), Value::List(Vec::new()), "Listen addresses for AMQP over TLS; the default port is 5671";
     "amqp.listen_ws", Kind::Listeners("ws"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket; the default port is 5680";
     "amqp.listen_wss", Kind::Listeners("wss"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket with TLS; the default port is 5681";
+    "amqp.rabbitmq_outcomes", Kind::Flag, Value::Flag(false), "Treat AMQP 1.0 clients of the virtual host / as RabbitMQ does: undeliverable-here rejects a message of a classic or quorum queue";
     "amqp.max_connections", Kind::Count(1, U32), Value::Number(16_384), "Maximum concurrent AMQP, OpenWire and STOMP connections across all listeners";
     "openwire.listen", Kind::Listeners("nio"), Value::List(Vec::new()), "Listen addresses for OpenWire; the default port is 61616";
     "openwire.listen_tls", Kind::Listeners("ssl"), Value::List(Vec::new()), "Listen addresses for OpenWire over TLS; the default port is 61617";

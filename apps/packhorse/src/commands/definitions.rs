@@ -77,7 +77,7 @@ fn read_document(file: &Path, vhost: Option<&str>) -> Result<String, End> {
     for omission in &translation.omissions {
         errln!("packhorse: warning: {}", escape(omission));
     }
-    errln!("packhorse: {}", crate::commands::import::STOMP_NOTE);
+    errln!("packhorse: {}", crate::commands::import::SETTINGS_NOTE);
     Ok(translation.definitions)
 }
 

@@ -95,10 +95,10 @@ impl Import {
     }
 }
 
-/// Definitions do not show whether STOMP is in use, so an import from RabbitMQ prints this unless
-/// it writes the setting itself.
-pub(crate) const STOMP_NOTE: &str =
-    "note: if STOMP clients use /topic/, set stomp.rabbitmq_topics = true to map it to amq.topic";
+/// Definitions do not show which protocols are in use, so an import from RabbitMQ prints this
+/// unless it writes the settings itself.
+pub(crate) const SETTINGS_NOTE: &str = "note: if STOMP clients use /topic/, set stomp.rabbitmq_topics = true to map it to amq.topic; \
+     for AMQP 1.0 clients, set amqp.rabbitmq_outcomes = true";
 
 pub(crate) fn run(import: &Import) -> CommandResult {
     let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
@@ -127,9 +127,9 @@ fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
         omissions.len()
     );
 
-    // An existing configuration is the operator's own, and has more than this one setting.
+    // An existing configuration is the operator's own, and has more than these settings.
     if import.out.join("packhorse.toml").symlink_metadata().is_ok() {
-        outln!("{STOMP_NOTE}");
+        outln!("{SETTINGS_NOTE}");
         outln!("next: packhorse definitions import {}", path.display());
         return Ok(());
     }

@@ -71,6 +71,7 @@ impl Owners {
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
             stomp_bare_topics: false,
+            amqp_rabbitmq_outcomes: false,
             classic_cron: false,
             prefixes: Default::default(),
             spans: None,

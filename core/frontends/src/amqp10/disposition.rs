@@ -111,7 +111,7 @@ impl Connection {
 
         let txns = &self.session.txns;
         let enlisted = outbound.pump.consumer.enlisted_in(delivery);
-        let (txn, outcome) = match (given.state, state, enlisted) {
+        let (txn, mut outcome) = match (given.state, state, enlisted) {
             (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => {
                 let handle = txn_id::resolve(txns, state.txn_id)?;
                 let state = state.outcome.map(DeliveryState::from);
@@ -124,6 +124,16 @@ impl Connection {
             (Decision::Other | Decision::Declared, ..) => return Err(unknown_outcome()),
             (decision, ..) => (None, outcome(decision, state)),
         };
+
+        if outcome.as_ref().is_some_and(is_undeliverable)
+            && broker.rejects_undeliverable(
+                &self.session.peer.host_prefix,
+                outbound.pump.consumer.state().queue,
+            )
+        {
+            let detail = "modified with undeliverable-here".into();
+            outcome = Some(Outcome::Reject { detail });
+        }
 
         // In a transaction, a delivery that is settled without an outcome still needs the link's
         // default outcome. Outside transactions, the engine has filled that in already.
@@ -178,6 +188,18 @@ fn outcome_in_txn(
         return Err(unknown_outcome());
     };
     Ok(Some(outcome))
+}
+
+fn is_undeliverable(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::ReturnSeen {
+            undeliverable_here, ..
+        }
+        | Outcome::ReturnModified {
+            undeliverable_here, ..
+        } => *undeliverable_here,
+        _ => false,
+    }
 }
 
 fn unknown_outcome() -> Refused {

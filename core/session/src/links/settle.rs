@@ -23,6 +23,19 @@ pub const RETURN_SEEN: Outcome = Outcome::ReturnSeen {
     annotations: Bytes::new(),
 };
 
+impl Broker<'_> {
+    /// Returns whether the outcome "undeliverable here" rejects a message, as in RabbitMQ, for a
+    /// client of the virtual host with `host_prefix`.
+    pub fn rejects_undeliverable(
+        &self,
+        host_prefix: &str,
+        queue: packhorse_model::QueueId,
+    ) -> bool {
+        let is_rabbitmq = self.cx.amqp_rabbitmq_outcomes || !host_prefix.is_empty();
+        is_rabbitmq && self.has_queue_type(queue)
+    }
+}
+
 /// The peer's decision on one delivery.
 #[derive(Debug)]
 pub struct Settlement {
