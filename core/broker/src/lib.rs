@@ -35,7 +35,7 @@ pub use packhorse_engine::command::{
 };
 pub use packhorse_engine::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, GlobalParameter,
-    HostMetadata, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
+    HostMetadata, ImportPlan, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use packhorse_engine::command::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
@@ -82,6 +82,8 @@ pub use packhorse_engine::options::{
 };
 #[doc(hidden)]
 pub use packhorse_engine::queues::check_retention_formats;
+#[doc(hidden)]
+pub use packhorse_engine::topology::arguments::{OMISSION_WARNING, OMITTED_ARGUMENTS};
 #[doc(hidden)]
 pub use packhorse_engine::topology::check_new_name;
 pub use packhorse_model::{OnFull, QueueLimits};

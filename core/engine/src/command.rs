@@ -42,7 +42,7 @@ pub use retained::{
 };
 pub use routing::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, HostMetadata,
-    QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
+    ImportPlan, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
 };
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};

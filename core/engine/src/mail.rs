@@ -296,11 +296,22 @@ pub enum TransactionsMail {
     },
 }
 
-/// An exchange that a user has published to in a transaction.
-#[derive(Debug, PartialEq)]
-pub struct ExchangeUse {
+/// What a user must keep until a transaction is prepared, beyond the rights on its queues.
+#[derive(Debug)]
+pub struct TxnDependency {
     pub user: Principal,
-    pub exchange: String,
+    pub requirement: Requirement,
+}
+
+/// The subject of a [`TxnDependency`].
+#[derive(Debug, PartialEq)]
+pub enum Requirement {
+    /// The right to publish to an exchange.
+    Exchange(String),
+    /// The right to send to an address whose messages may be stored elsewhere.
+    Source(QueueName),
+    /// The groups of a user of an identity provider, unchanged.
+    Groups,
 }
 
 /// Mail for a shard's link layer.
@@ -308,8 +319,10 @@ pub struct ExchangeUse {
 pub enum LinksMail {
     /// A connection of another shard has received a dead letter.
     LetterReceived(LetterIds),
-    /// To a transaction's home: it has published to an exchange.
-    ExchangeUsed(packhorse_model::TxnId, Box<ExchangeUse>),
+    /// To a transaction's home.
+    TxnDependency(packhorse_model::TxnId, Box<TxnDependency>),
+    /// A queue was put on an anycast address.
+    Reauthorize(QueueName),
     Declared(LinkRef, Box<Result<crate::mail::QueueCounts, Error>>),
     /// The agent has handled a producer's request, unless there is an error.
     Served(LinkRef, Option<Box<Error>>),

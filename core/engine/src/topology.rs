@@ -14,6 +14,7 @@ mod first_use;
 mod forwarding;
 mod generations;
 mod hazards;
+mod import_check;
 mod letter_queues;
 mod names;
 mod policies;
@@ -388,7 +389,7 @@ impl Topology {
                     self.on_redeclared(cx, &name);
                 } else if kind == packhorse_catalog::Kind::Forward {
                     self.on_forwarding_changed(cx, &name);
-                    self.reauthorize_lanes(cx, &name);
+                    self.reauthorize_queue(cx, &name);
                 }
             }
 

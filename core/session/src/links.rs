@@ -31,7 +31,7 @@ mod subscribe;
 mod temporary;
 mod transact;
 pub(crate) mod txn_access;
-mod txn_exchanges;
+mod txn_dependencies;
 mod txn_work;
 
 pub use access::check_no_virtual_host;
@@ -138,7 +138,7 @@ pub struct Links {
     pauses: Pauses,
     pub(crate) presence: presence::Presence,
     own_txns: own_txns::OwnTxns,
-    txn_exchanges: txn_exchanges::TxnExchanges,
+    txn_dependencies: txn_dependencies::TxnDependencies,
     plan_buffers: producer::PlanBuffers,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: SortedMap<LinkRef, Producer>,
@@ -495,7 +495,11 @@ impl<'a> Broker<'a> {
             } => deliver(self, connection, Event::Login(verdict)),
 
             LinksMail::Forwarded { id, request } => self.branches().on_forwarded(id, &request),
-            LinksMail::ExchangeUsed(txn, used) => self.on_exchange_used(txn, *used),
+            LinksMail::TxnDependency(txn, dependency) => self.on_dependency(txn, *dependency),
+            LinksMail::Reauthorize(queue) => {
+                self.topology.record_rights_of_declarers(self.cx);
+                self.end_revoked_links(Some(&queue), deliver);
+            }
             LinksMail::Restricted { user, input } => self.branches().on_restricted(&user, *input),
             LinksMail::Opening { link, step } => {
                 if let Some(event) = self.continue_opening(link, step) {

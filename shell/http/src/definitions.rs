@@ -3,8 +3,8 @@
 mod earlier_imports;
 mod export;
 mod import;
+mod limits;
 mod parse;
-mod queue_limits;
 
 pub use parse::check_definitions;
 
@@ -217,6 +217,7 @@ pub(crate) async fn import_definitions(
     ready(&app)?;
     let current = export::current(&app).await?;
     let (changes, mut summary) = import::plan(definitions, current, &app.node.access())?;
+    limits::check(&app, &changes).await?;
     summary.warnings.extend(warnings);
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
         // The first user locks the anonymous caller out, who could then not poll for the result.

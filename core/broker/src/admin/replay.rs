@@ -269,6 +269,7 @@ impl Executor<'_> {
 
         let removal = latest.map_or(0, |undo| undo.id);
         let address = latest.map_or(name.to_string(), |undo| undo.address.clone());
+        let anycast_address = latest.and_then(|undo| undo.anycast_address());
         self.need_on(user, Right::Manage, &address)?;
 
         let lists = deleted.lists_of_removal(order.lists, name, removal);
@@ -289,6 +290,9 @@ impl Executor<'_> {
         }
 
         let mut record = self.new_job(&order, JobKind::Replay, &address, &lists)?;
+        if let Some(address) = anycast_address {
+            self.require_former_address(user, &mut record, address)?;
+        }
         self.include_other_nodes(
             &mut record,
             &JobSubject::Deleted {
@@ -337,6 +341,11 @@ impl Executor<'_> {
         record.owner = Account::of(order.user).map(|account| JobOwner {
             account,
             manages: address.into(),
+            anycast_address: self
+                .topology
+                .forwarding()
+                .address_of_queue(address)
+                .cloned(),
             sends_to,
         });
 
@@ -353,6 +362,24 @@ impl Executor<'_> {
         self.check_lists_are_free(&record)?;
         self.admin.replays.jobs.check_limit()?;
         Ok(record)
+    }
+
+    /// Makes a job depend on the rights on the anycast address of its deleted queue.
+    pub(super) fn require_former_address(
+        &self,
+        user: &Principal,
+        job: &mut JobRecord,
+        address: QueueName,
+    ) -> Result<(), Error> {
+        if job.filter.selector.is_some() {
+            self.cx
+                .access
+                .authorize(user, Right::Browse, address.as_str())?;
+        }
+        if let Some(owner) = &mut job.owner {
+            owner.anycast_address = Some(address);
+        }
+        Ok(())
     }
 
     pub(super) fn check_lists_are_free(&self, record: &JobRecord) -> Result<(), Refusal> {
@@ -422,6 +449,9 @@ impl Executor<'_> {
                 right,
                 &queue.undo.address,
             )?;
+            if let Some(address) = queue.undo.anycast_address() {
+                self.cx.access.authorize(user, right, address.as_str())?;
+            }
         }
         if self
             .admin

@@ -225,6 +225,11 @@ impl Executor<'_> {
             .deleted
             .lists_of_removal(order.lists, &order.name, undo.id);
         let mut job = self.new_job(&order, JobKind::Restore, &undo.address, &lists)?;
+        if let Some(address) = undo.anycast_address() {
+            self.check_return_to_address(&mut job, &address)?;
+            self.require_former_address(order.user, &mut job, address)?;
+        }
+
         let subject = JobSubject::Deleted {
             name: order.name.clone(),
             removal: undo.id,
@@ -264,6 +269,40 @@ impl Executor<'_> {
             Some(successor) => self.restore_into(order, job, undo, &record, successor),
             None => self.create_again(order, undo, &record),
         }
+    }
+
+    /// Fails if another rule keeps a queue from returning to its anycast address. The rights on that
+    /// address would no longer protect the messages.
+    fn check_return_to_address(
+        &self,
+        job: &mut JobRecord,
+        address: &QueueName,
+    ) -> Result<(), Refusal> {
+        if job.is_target_explicit {
+            return Ok(());
+        }
+
+        let name = job.queue.as_str();
+        let rules = self.topology.forwarding();
+        let present = rules.anycast_queue(name).map(|queue| queue.address);
+        if rules.get(name).is_some() && present != Some(address) {
+            let detail = format!(
+                "queue \"{name}\" was on the address \"{address}\", but another forwarding rule has its name now; delete that rule, or name a target"
+            );
+            return Err(conflict("name-taken", detail));
+        }
+
+        let has_own_queue = self
+            .topology
+            .directory()
+            .by_name(address.as_str())
+            .is_some();
+        if has_own_queue && rules.anycast_queue(address.as_str()).is_none() {
+            job.notes.push(format!(
+                "messages that were sent to the address while it had no anycast queue stay in queue \"{address}\""
+));
+        }
+        Ok(())
     }
 
     /// Creates a deleted queue with its routes, and then runs the command again.

@@ -7,8 +7,9 @@ use packhorse_access::Role;
 use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
 use packhorse_content::table::{Properties, Table};
 use packhorse_engine::command::{
-    self, BindingDefinition, ExchangeDefinition, ForwardingRule, PolicyCommand, QueueDeclaration,
-    Refusal, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
+    self, BindingDefinition, ExchangeDefinition, ForwardingRule, ImportPlan, PolicyCommand,
+    QueueDeclaration, Refusal, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply,
+    VirtualHost,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -203,6 +204,15 @@ fn query(
 ) -> Result<Option<RoutingReply>, Refusal> {
     let exchanges = topology.exchanges();
     Ok(Some(match command {
+        RoutingCommand::CheckImport(plan) => {
+            check_import(cx, topology, plan).map_err(|why| {
+                conflict(
+                    "definition-conflict",
+                    format!("{why}; nothing was imported"),
+                )
+            })?;
+            RoutingReply::Done
+        }
         RoutingCommand::ParameterList => RoutingReply::Parameters(parameters::list(cx)),
         RoutingCommand::RuleList => {
             RoutingReply::Rules(topology.forwarding().definitions().collect())
@@ -277,6 +287,17 @@ fn query(
         ),
         _ => return Ok(None),
     }))
+}
+
+fn check_import(cx: &Context, topology: &Topology, plan: &ImportPlan) -> Result<(), String> {
+    let hosts = topology.hosts().by_prefix();
+    let is_new = |host: &&VirtualHost| !hosts.contains_key(&host_prefix(&host.name));
+    if plan.hosts.iter().filter(is_new).count() > MAX_HOSTS.saturating_sub(hosts.len()) {
+        return Err(format!("there can be at most {MAX_HOSTS} virtual hosts"));
+    }
+
+    parameters::check_capacity(cx, plan.parameters)?;
+    topology.check_import(cx, plan).map_err(|error| error.text)
 }
 
 fn prepare(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingCommand) -> Prepared {

@@ -711,6 +711,10 @@ fn check_rights(cx: &Context, topology: &Topology, record: &JobRecord) -> Result
         let user = Principal::User { name, id };
         let rules = topology.forwarding();
         rules.authorize(&cx.access, &user, Right::Manage, &owner.manages)?;
+        if let Some(address) = &owner.anycast_address {
+            cx.access
+                .authorize(&user, Right::Manage, address.as_str())?;
+        }
         if let Some(target) = &owner.sends_to {
             rules.authorize(&cx.access, &user, Right::Send, target)?;
         }

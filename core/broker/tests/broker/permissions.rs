@@ -5,6 +5,7 @@ mod declarations;
 mod exchanges;
 mod exclusive;
 mod failed_replies;
+mod transactions;
 
 use crate::coordinator::{ask, declare, discharge, start};
 use crate::world::{C, Msg, SenderTerms, World, each, number};

@@ -1,6 +1,7 @@
 //! Commands about forwarding rules, virtual hosts and exchanges.
 
-use super::{GlobalParameter, PolicyCommand, PolicyReply};
+use super::{GlobalParameter, PolicyCommand, PolicyDefinition, PolicyReply};
+use packhorse_model::Address;
 
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,6 +122,27 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
+/// What an import is about to add, as far as limits apply to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ImportPlan {
+    /// The new and changed virtual hosts.
+    pub hosts: Vec<VirtualHost>,
+    /// The number of new global parameters.
+    pub parameters: usize,
+    /// The new queues and topics in the order of their creation, each with the names of its
+    /// dead-letter and expiry queues.
+    pub destinations: Vec<(Address, Vec<String>)>,
+    /// The topic of each new subscription.
+    pub subscriptions: Vec<String>,
+    /// The new exchanges.
+    pub exchanges: Vec<ExchangeDefinition>,
+    /// The new bindings.
+    pub bindings: Vec<BindingDefinition>,
+    /// The new and changed policies.
+    pub policies: Vec<PolicyDefinition>,
+}
+
 /// A command about forwarding rules, virtual hosts, exchanges or queue declarations.
 ///
 /// Only `QueueDeclare`, `QueuePurge`, `QueueDelete` and `Policies` are open to users who are not
@@ -186,6 +208,9 @@ pub enum RoutingCommand {
     ParameterPut(GlobalParameter),
     /// Answered by [`RoutingReply::Parameter`].
     ParameterDelete(String),
+    /// Checks that the broker would accept all of an import, and changes nothing. Answered by
+    /// [`RoutingReply::Done`].
+    CheckImport(Box<ImportPlan>),
 }
 
 /// The reply to a [`RoutingCommand`].

@@ -177,6 +177,8 @@ wire_struct! {
     pub struct JobOwner {
         pub account: Account,
         pub manages: String,
+        /// The source's anycast address, whose rule ends with the queue.
+        pub anycast_address: Option<QueueName>,
         pub sends_to: Option<String>,
     }
 }

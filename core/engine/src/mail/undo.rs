@@ -103,8 +103,8 @@ wire_struct! {
         pub key: Key,
         /// The catalog's value for `key`.
         pub record: Bytes,
-        /// The queue's declaration and bindings, and the auto-delete exchanges that may end with
-        /// these. An exchange precedes its bindings.
+        /// The queue's declaration, anycast rule and bindings, and the auto-delete exchanges that
+        /// may end with these. An exchange precedes its bindings.
         pub routes: Vec<(Key, Bytes)>,
         pub host_generation: u64,
         pub is_exclusive: bool,

@@ -26,6 +26,11 @@ const UNSUPPORTED_FOR_CONSUMERS: &[&str] = &[
 
 /// Maximum encoded size of the arguments without an effect that a queue or an exchange stores.
 const MAX_IGNORED_BYTES: usize = 2048;
+/// The argument that counts those that did not fit.
+pub const OMITTED_ARGUMENTS: &str = "x-packhorse-omitted-arguments";
+/// Follows the name of a queue or an exchange that has [`OMITTED_ARGUMENTS`].
+pub const OMISSION_WARNING: &str =
+    "has more than 2 KiB of arguments without an effect; the rest is not stored";
 
 /// The argument that limits how long a delivery may stay unacknowledged.
 pub const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
@@ -134,9 +139,13 @@ pub fn default_to_quorum(table: Table<'_>) -> Vec<u8> {
 
 /// Returns the arguments in `table` that are not applied, as far as they fit.
 pub(super) fn ignored(table: Table<'_>, is_applied: impl Fn(&str) -> bool) -> IgnoredArguments {
+    // A definition that was read back has a count already.
+    let earlier = table.get(OMITTED_ARGUMENTS).and_then(Value::as_integer);
+    let mut omitted = earlier.unwrap_or(0);
+
     let mut kept = Vec::new();
     for (name, value) in table.iter() {
-        if is_applied(name) || value == Value::Void {
+        if is_applied(name) || name == OMITTED_ARGUMENTS || value == Value::Void {
             continue;
         }
 
@@ -144,9 +153,18 @@ pub(super) fn ignored(table: Table<'_>, is_applied: impl Fn(&str) -> bool) -> Ig
         value.put_entry(name, &mut kept);
         if kept.len() > MAX_IGNORED_BYTES {
             kept.truncate(start);
+            omitted = omitted.saturating_add(1);
         }
     }
+
+    if omitted > 0 {
+        Value::I64(omitted).put_entry(OMITTED_ARGUMENTS, &mut kept);
+    }
     IgnoredArguments(kept.into())
+}
+
+pub(super) fn has_omitted(arguments: &IgnoredArguments) -> bool {
+    Table(&arguments.0).get(OMITTED_ARGUMENTS).is_some()
 }
 
 /// Returns a queue's arguments as they are stored, and the settings that they stand for.

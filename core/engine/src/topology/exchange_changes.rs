@@ -20,7 +20,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{DuplicateId, FullName, Host, QueueKind, QueueName, is_system_queue};
 use std::sync::Arc;
 
-const MAX_EXCHANGES: usize = 100_000;
+pub(super) const MAX_EXCHANGES: usize = 100_000;
 /// Limit on the estimated memory of all bindings, on each shard.
 const MAX_BINDING_BYTES: usize = 256 << 20;
 const MAX_ARGUMENT_BYTES: usize = 2048;
@@ -42,7 +42,7 @@ pub fn located(name: &str) -> String {
     )
 }
 
-fn check_same_host(from: &str, to: &str) -> Result<(), Error> {
+pub(super) fn check_same_host(from: &str, to: &str) -> Result<(), Error> {
     if Host::of(from) == Host::of(to) {
         return Ok(());
     }
@@ -112,7 +112,7 @@ fn check_redeclaration(name: &str, new: &Exchange, old: &Exchange) -> Result<(),
     )
 }
 
-fn check_not_default(name: &str) -> Result<(), Error> {
+pub(super) fn check_not_default(name: &str) -> Result<(), Error> {
     if FullName::parse(name).local().is_empty() {
         Err(Error::new(
             ErrorKind::Unauthorized,
@@ -123,7 +123,7 @@ fn check_not_default(name: &str) -> Result<(), Error> {
     }
 }
 
-fn check_not_reserved(name: &str) -> Result<(), Error> {
+pub(super) fn check_not_reserved(name: &str) -> Result<(), Error> {
     let local = FullName::parse(name).local();
     if local.starts_with("amq.") {
         return Err(Error::new(
@@ -132,6 +132,46 @@ fn check_not_reserved(name: &str) -> Result<(), Error> {
         ));
     }
     check_not_default(name)
+}
+
+/// Fails if a new binding is too large, by itself or together with all others.
+pub(super) fn check_binding_size(
+    binding: &ExchangeBinding,
+    bytes_of_others: usize,
+) -> Result<(), Error> {
+    let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, text));
+    let to = &binding.destination;
+
+    if binding.arguments.len() > MAX_ARGUMENT_BYTES {
+        return invalid(format!(
+            "the arguments of a binding must have at most {MAX_ARGUMENT_BYTES} bytes, got {}",
+            binding.arguments.len()
+        ));
+    }
+    if bytes_of_others + binding.weight() > MAX_BINDING_BYTES {
+        return invalid(format!(
+            "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn check_binding_ends(binding: &ExchangeBinding) -> Result<(), Error> {
+    check_not_default(&binding.source)?;
+    check_not_default(&binding.destination)?;
+    check_same_host(&binding.source, &binding.destination)
+}
+
+/// Fails if an exchange of this kind cannot use a binding's key or arguments.
+pub(super) fn check_binding_for(
+    kind: &ExchangeKind,
+    binding: &ExchangeBinding,
+) -> Result<(), Error> {
+    match kind {
+        ExchangeKind::Headers => check_match_mode(binding),
+        ExchangeKind::ConsistentHash(_) => check_weight(binding),
+        _ => Ok(()),
+    }
 }
 
 /// Fails if a binding of a headers exchange has an unknown `x-match`.
@@ -320,9 +360,7 @@ impl ExchangeEditor<'_> {
         user: &Principal,
         binding: &ExchangeBinding,
     ) -> Result<(), Error> {
-        check_not_default(&binding.source)?;
-        check_not_default(&binding.destination)?;
-        check_same_host(&binding.source, &binding.destination)?;
+        check_binding_ends(binding)?;
         self.cx.authorize(user, Right::Receive, &binding.source)?;
 
         if !binding.to_exchange
@@ -339,11 +377,7 @@ impl ExchangeEditor<'_> {
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {
         let kind = &self.find(&binding.source)?.kind;
         let command = self.require_destination(binding)?;
-        match kind {
-            ExchangeKind::Headers => check_match_mode(binding)?,
-            ExchangeKind::ConsistentHash(_) => check_weight(binding)?,
-            _ => {}
-        }
+        check_binding_for(kind, binding)?;
 
         let name = record_name(binding);
         if self.cx.catalog.is_own(Kind::Binding, &name) {
@@ -353,7 +387,7 @@ impl ExchangeEditor<'_> {
             return Ok(RouteChange::Unchanged(Key::new(Kind::Binding, &name)));
         }
 
-        self.check_binding_size(binding)?;
+        check_binding_size(binding, self.topology.exchanges.binding_bytes())?;
         self.check_space()?;
         if !binding.to_exchange && self.cx.catalog.is_own(Kind::Queue, &binding.destination) {
             return self.bind_own_queue(&name, binding);
@@ -412,25 +446,6 @@ impl ExchangeEditor<'_> {
             .catalog
             .put_own(Kind::Binding, name, value, prerequisites);
         Ok(RouteChange::Own)
-    }
-
-    /// Fails if a new binding is too large, by itself or together with all others.
-    fn check_binding_size(&self, binding: &ExchangeBinding) -> Result<(), Error> {
-        let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, text));
-        let to = &binding.destination;
-
-        if binding.arguments.len() > MAX_ARGUMENT_BYTES {
-            return invalid(format!(
-                "the arguments of a binding must have at most {MAX_ARGUMENT_BYTES} bytes, got {}",
-                binding.arguments.len()
-            ));
-        }
-        if self.topology.exchanges.binding_bytes() + binding.weight() > MAX_BINDING_BYTES {
-            return invalid(format!(
-                "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
-            ));
-        }
-        Ok(())
     }
 
     /// Completes a command with the deletion of a record's present generation.

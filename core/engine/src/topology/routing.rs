@@ -4,12 +4,13 @@
 //! `/queue/orders`, stays reachable under that name.
 
 use super::Topology;
+use super::arguments;
 use super::exchanges::PREDEFINED;
 use super::forwarding::{Rule, Rules};
 use crate::command::GlobalParameter;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AgentMail, Body, LanesMail, Principal, ReplayMail, TopologyMail};
+use crate::mail::{AgentMail, Body, LanesMail, LinksMail, Principal, ReplayMail, TopologyMail};
 use bytes::Bytes;
 use packhorse_access::Right;
 use packhorse_catalog::{Command, Disposal, Kind, Mode};
@@ -68,10 +69,18 @@ impl Topology {
             .map_err(|denial| cx.denied(denial))
     }
 
-    /// Has a queue's lanes check their peers' rights again, because its address may have changed.
-    pub(super) fn reauthorize_lanes(&self, cx: &mut Context, queue: &str) {
-        if !cx.access.is_open()
-            && let Some(queue) = self.directory.by_name(queue)
+    /// Has the rights of a queue's links and lanes checked again, because its address may have
+    /// changed.
+    pub(super) fn reauthorize_queue(&self, cx: &mut Context, queue: &str) {
+        if cx.access.is_open() {
+            return;
+        }
+
+        if let Some(anycast) = self.forwarding.anycast_queue(queue) {
+            let mail = LinksMail::Reauthorize(anycast.name.clone());
+            cx.outbox.post(Body::Links(mail));
+        }
+        if let Some(queue) = self.directory.by_name(queue)
             && cx.owns(queue.id)
         {
             cx.outbox
@@ -183,13 +192,32 @@ impl Topology {
         self.apply_route(kind, name, value.as_deref());
         if kind == Kind::Forward {
             self.on_forwarding_changed(cx, name);
-            self.reauthorize_lanes(cx, name);
+            self.reauthorize_queue(cx, name);
         }
+        self.warn_of_omitted_arguments(cx, kind, name);
         if kind == Kind::DeclaredQueue
             && let Ok(name) = QueueName::new(name)
         {
             self.on_redeclared(cx, name.as_str());
             cx.outbox.post(AgentMail::Redeclared(name).into());
+        }
+    }
+
+    fn warn_of_omitted_arguments(&self, cx: &mut Context, kind: Kind, name: &str) {
+        let (what, has_omitted) = match kind {
+            Kind::Exchange if let Some(exchange) = self.exchanges.all().get(name) => (
+                "exchange",
+                arguments::has_omitted(&exchange.ignored_arguments),
+            ),
+            Kind::DeclaredQueue if let Some(queue) = self.exchanges.queues().get(name) => {
+                ("queue", arguments::has_omitted(&queue.ignored_arguments()))
+            }
+            _ => return,
+        };
+
+        if has_omitted {
+            cx.outbox
+                .warn(format!("{what} {name:?} {}", arguments::OMISSION_WARNING));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Makes the undo record of a queue that an operator deletes. Registry only.
 
 use super::exchange_changes::record_name;
-use super::{FIRST_RESERVE, Topology, default_settings};
+use super::{FIRST_RESERVE, Rule, Topology, default_settings};
 use crate::context::Context;
 use crate::mail::{Account, Principal, RemovalIntent, UndoRecord};
 use bytes::Bytes;
@@ -14,6 +14,18 @@ use packhorse_store::Op;
 
 /// Maximum users that an undo record names as readers. Any other needs an administrator's help.
 const MAX_READERS: usize = 256;
+
+impl UndoRecord {
+    /// Returns the address that an anycast rule had put the queue on.
+    pub fn anycast_address(&self) -> Option<QueueName> {
+        let (key, value) = self
+            .routes
+            .iter()
+            .find(|(key, _)| key.kind == Kind::Forward)?;
+        let rule = Rule::decode(&key.name, value)?;
+        Some(rule.as_anycast()?.address.clone())
+    }
+}
 
 impl Topology {
     /// Returns `None` unless an operator deletes a stored queue or a durable subscription.
@@ -74,6 +86,9 @@ impl Topology {
         // Keys sort by their kind, which puts exchanges before bindings.
         let mut keys = SortedSet::new();
         keys.insert(Key::new(Kind::DeclaredQueue, queue));
+        if self.forwarding.anycast_queue(queue).is_some() {
+            keys.insert(Key::new(Kind::Forward, queue));
+        }
 
         let mut pending = Vec::from_iter(self.exchanges.bindings_to(queue, false));
         while let Some(binding) = pending.pop() {

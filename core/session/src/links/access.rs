@@ -1,5 +1,5 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users
-//! change.
+//! or its queue's address change.
 
 use super::{Addresses, Broker, Event, Producer, TxnWork, XaMode};
 use packhorse_access::{Access, Permit, Resource, Right};
@@ -30,7 +30,7 @@ impl TxnWork {
                 continue;
             };
 
-            broker.reauthorize_exchanges(txn, renewed);
+            broker.reauthorize_dependencies(txn, renewed);
             if broker
                 .branches()
                 .has_used_lost_right(txn, &self.user, renewed)
@@ -92,7 +92,7 @@ impl Addresses<'_> {
             .map_err(|denial| self.cx.denied(denial))
     }
 
-    fn check_known_right(
+    pub(super) fn check_known_right(
         &self,
         user: &Principal,
         right: Right,
@@ -210,13 +210,28 @@ impl Broker<'_> {
     pub fn set_access(
         &mut self,
         access: Arc<Access>,
-        mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
+        deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let before = std::mem::replace(&mut self.cx.access, access);
         self.topology.record_rights_of_declarers(self.cx);
 
+        self.end_revoked_links(None, deliver);
+        self.branches().fail_revoked_work(&before);
+        self.fail_revoked_dependents();
+    }
+
+    /// Ends the links that have lost their right: those of one queue, or of all.
+    pub(super) fn end_revoked_links(
+        &mut self,
+        only: Option<&QueueName>,
+        mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
+    ) {
         let mut revoked = Vec::new();
         for (link, grant) in self.links.grants.iter() {
+            if only.is_some() && grant.queue.as_ref() != only {
+                continue;
+            }
+
             if let Some(queue) = &grant.queue
                 && let Err(error) =
                     self.addresses()
@@ -241,7 +256,5 @@ impl Broker<'_> {
                 Event::Link(link, Answer::Ended(error)),
             );
         }
-        self.branches().fail_revoked_work(&before);
-        self.fail_revoked_publishes();
     }
 }

@@ -478,7 +478,7 @@ impl Broker<'_> {
             self.note_exchange(txns, handle, &address.0);
         }
 
-        let plan = self.plan(from, to, &mut message);
+        let plan = self.plan(from, to, txns, &mut message);
 
         let is_due =
             self.may_publish_now(from, &message) && !self.awaits_earlier(from, &plan, &message);
@@ -503,8 +503,14 @@ impl Broker<'_> {
 
     /// Decides where a message goes, and ends its upload.
     #[inline]
-    fn plan(&mut self, from: &mut Producer, to: Addressee, message: &mut Publish<'_>) -> Plan {
-        let planned = self.try_plan(from, to, message);
+    fn plan(
+        &mut self,
+        from: &mut Producer,
+        to: Addressee,
+        txns: &mut TxnWork,
+        message: &mut Publish<'_>,
+    ) -> Plan {
+        let planned = self.try_plan(from, to, txns, message);
 
         // The plan has taken the files that it needs.
         self.abort_large(from);
@@ -516,6 +522,7 @@ impl Broker<'_> {
         &mut self,
         from: &mut Producer,
         to: Addressee,
+        txns: &mut TxnWork,
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
         if !self.cx.knows_routes() && self.must_await_routes(from, &to, message)? {
@@ -526,6 +533,10 @@ impl Broker<'_> {
         match from.resolve_exchange(self, to, message)? {
             Addressee::Routed(routes) if routes.is_empty() => Ok(Plan::Served(Ok(()))),
             to => {
+                if let Some(handle) = message.txn {
+                    self.note_sources(txns, handle, &to);
+                }
+
                 let planner = Planner {
                     broker: self,
                     producer: from,
@@ -567,7 +578,7 @@ impl Broker<'_> {
 
     /// Publishes the next message of the backlog, if it is ready.
     pub fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
-        self.route_backlog(from);
+        self.route_backlog(from, txns);
 
         let first = from.backlog.front()?;
         if !first.unsynced.is_empty() {

@@ -122,10 +122,15 @@ impl Relay {
             && latest.bare_is_topic == bare_is_topic
             && let Some(route) = addresses.topology.route(*queue)
         {
+            let rules_version = addresses.topology.forwarding().version();
             let authorize = || addresses.authorize(user, Right::Send, name);
-            latest
-                .authorized
-                .check(&addresses.cx.access, user, name.as_str(), authorize)?;
+            latest.authorized.check(
+                &addresses.cx.access,
+                rules_version,
+                user,
+                name.as_str(),
+                authorize,
+            )?;
             return Ok(Addressee::of_route(route, latest.is_qualified));
         }
 

@@ -424,7 +424,11 @@ impl TxnWork {
             TxnAnswer::Reply { to, reply } => match self.questions.remove(&to.question) {
                 Some(question) => {
                     let asker = question.asker;
-                    respond(self, question, reply, &mut ended).map(|response| (asker, response))
+                    let response = respond(self, question, reply, &mut ended);
+                    if let Some(TxnResponse::Begun(_, handle)) = &response {
+                        broker.note_groups(self, *handle);
+                    }
+                    response.map(|response| (asker, response))
                 }
                 None => None,
             },

@@ -119,16 +119,29 @@ impl Branches<'_> {
         // to do its work may adopt it.
         let may_adopt = owner.is_none() || has_owners_name;
         let may_decide_part = |(queue, part): &(QueueId, Part)| {
-            let has = |right| self.has_right(&self.cx.access, user, right, *queue);
+            let has = |right| self.has_right(user, right, *queue);
             has(Right::Manage) || (may_adopt && rights_for(part).all(has))
         };
         !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
     }
 
-    fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {
+    fn has_right(&self, user: &Principal, right: Right, queue: QueueId) -> bool {
         let queue = self.topology.directory().by_id(queue);
         let rules = self.topology.forwarding();
-        queue.is_some_and(|queue| rules.allows(access, user, right, queue.address()))
+        queue.is_some_and(|queue| rules.allows(&self.cx.access, user, right, queue.address()))
+    }
+
+    /// Returns the names on which work in a queue needs rights. The loss of one counts even if the
+    /// user never had the other, because the queue may have got its address after the work.
+    fn names_with_rights(&self, queue: QueueId) -> impl Iterator<Item = &str> {
+        let own = self
+            .topology
+            .directory()
+            .by_id(queue)
+            .map(|queue| queue.address());
+        let anycast = own.and_then(|name| self.topology.forwarding().address_of_queue(name));
+        own.into_iter()
+            .chain(anycast.map(|address| address.as_str()))
     }
 
     /// Returns whether a transaction has used a right that the `old` login has and the `new` lacks.
@@ -139,7 +152,10 @@ impl Branches<'_> {
 
         let access = &self.cx.access;
         let is_lost = |right, queue| {
-            self.has_right(access, old, right, queue) && !self.has_right(access, new, right, queue)
+            self.names_with_rights(queue).any(|name| {
+                access.rights(old, name).contains(right)
+                    && !access.rights(new, name).contains(right)
+            })
         };
         view.parts
             .iter()
@@ -161,8 +177,10 @@ impl Branches<'_> {
             };
 
             let is_revoked = |right, queue| {
-                self.has_right(before, &owner, right, queue)
-                    && !self.has_right(&self.cx.access, &owner, right, queue)
+                self.names_with_rights(queue).any(|name| {
+                    before.rights(&owner, name).contains(right)
+                        && !self.cx.access.rights(&owner, name).contains(right)
+                })
             };
             let used_revoked_right = txn
                 .parts

@@ -3,6 +3,7 @@
 
 use super::received_letters::ReceivedLetters;
 use super::transact::Question;
+use super::txn_dependencies::Source;
 use super::{DeliveryId, XaMode};
 use packhorse_access::Permit;
 use packhorse_engine::mail::{LinkRef, Principal, TxnHandle};
@@ -50,6 +51,8 @@ struct Association {
     limited: SortedSet<QueueId>,
     /// Exchanges whose use was reported to the transaction's home.
     exchanges: SortedSet<String>,
+    /// The same for the sources of messages.
+    sources: SortedSet<Source>,
     /// Consumers whose credit is for the transaction.
     acquirers: SortedSet<LinkRef>,
     deliveries: Vec<TransactedDelivery>,
@@ -132,6 +135,7 @@ impl TxnWork {
             backlog: 0,
             limited: SortedSet::new(),
             exchanges: SortedSet::new(),
+            sources: SortedSet::new(),
             acquirers: SortedSet::new(),
             deliveries: Vec::new(),
         };
@@ -259,6 +263,13 @@ impl TxnWork {
 
         association.exchanges.insert(exchange.into());
         Some(association.txn)
+    }
+
+    /// As [`TxnWork::add_exchange`], for a queue or topic.
+    pub(super) fn add_source(&mut self, handle: TxnHandle, source: &Source) -> Option<TxnId> {
+        let association = self.associations.get_mut(&handle)?;
+        let is_new = association.sources.insert(source.clone());
+        is_new.then_some(association.txn)
     }
 
     pub(super) fn note_limited(&mut self, handle: TxnHandle, queue: QueueId) {

@@ -1,7 +1,7 @@
 //! Compares definitions with those of the broker, and applies the differences.
 
 use super::export::{address, limits_of};
-use super::{CONCURRENT, Definition, QueueState, ask, earlier_imports, fields_of, queue_limits};
+use super::{CONCURRENT, Definition, QueueState, ask, earlier_imports, fields_of};
 use crate::access::Caller;
 use crate::api::App;
 use crate::operations::Progress;
@@ -11,8 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_access::{Access, Role};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{
-    Command, ForwardingRule, MessageCommand, NetworkCommand, PolicyCommand, PolicyDefinition,
-    Reply, RoutingCommand, SettingsCommand, TopicCommand, TopicReply,
+    Command, ForwardingRule, MessageCommand, NetworkCommand, OMISSION_WARNING, OMITTED_ARGUMENTS,
+    PolicyCommand, PolicyDefinition, Reply, RoutingCommand, SettingsCommand, TopicCommand,
+    TopicReply,
 };
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
@@ -83,8 +84,8 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
 /// A definition to create or update, with its line in the document.
 pub(super) struct Change {
     line: usize,
-    definition: Definition,
-    is_new: bool,
+    pub(super) definition: Definition,
+    pub(super) is_new: bool,
 }
 
 /// Returns the changes that an import must make, and their summary. Fails if a change would lose
@@ -96,7 +97,6 @@ pub(super) fn plan(
 ) -> Result<(Vec<Change>, Imported), Problem> {
     check_rules(&wanted, &current)?;
     check_references(&wanted, &current)?;
-    queue_limits::check(&wanted, &current)?;
     if access.is_open() {
         check_has_admin(&wanted)?;
     }
@@ -111,6 +111,12 @@ pub(super) fn plan(
     for (line, mut definition) in wanted {
         let identity = definition.identity();
         let existing = current.get(&identity);
+        if has_omitted_arguments(&definition) {
+            summary
+                .warnings
+                .push(format!("line {line}: {identity} {OMISSION_WARNING}"));
+        }
+
         keep_ignored_arguments(&mut definition, existing);
         if let Some(warning) = earlier_imports::keep_declaration(&mut definition, existing) {
             let warning = format!("line {line}: {identity} {warning}");
@@ -179,6 +185,17 @@ fn check_has_admin(wanted: &[(usize, Definition)]) -> Result<(), Problem> {
         return Err(Problem::conflict("no-administrator", detail));
     }
     Ok(())
+}
+
+fn has_omitted_arguments(definition: &Definition) -> bool {
+    let ignored = match definition {
+        Definition::Exchange(exchange) => &exchange.ignored_arguments,
+        Definition::Queue(_, state) if let Some(declaration) = &state.declaration => {
+            &declaration.ignored_arguments
+        }
+        _ => return false,
+    };
+    ignored.contains_key(OMITTED_ARGUMENTS)
 }
 
 /// Arguments without an effect stay as they were first declared, and are no conflict.

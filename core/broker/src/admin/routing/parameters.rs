@@ -22,6 +22,16 @@ pub(super) fn list(cx: &Context) -> Vec<GlobalParameter> {
         .collect()
 }
 
+pub(super) fn check_capacity(cx: &Context, additions: usize) -> Result<(), String> {
+    let count = cx.catalog.list(Kind::Parameter, "").count();
+    if additions > (MAX_PARAMETERS as usize).saturating_sub(count) {
+        return Err(format!(
+            "there can be at most {MAX_PARAMETERS} global parameters"
+        ));
+    }
+    Ok(())
+}
+
 pub(super) fn put(cx: &Context, parameter: GlobalParameter) -> Prepared {
     parameter
         .check()
@@ -31,12 +41,8 @@ pub(super) fn put(cx: &Context, parameter: GlobalParameter) -> Prepared {
     let is_new = cx.catalog.get(Kind::Parameter, name).is_none();
     let mut command = Command::new().require(cx.catalog.unchanged(Kind::Parameter, name));
     if is_new {
-        if cx.catalog.list(Kind::Parameter, "").count() >= MAX_PARAMETERS as usize {
-            let detail = format!(
-                "cannot add {name:?}: there can be at most {MAX_PARAMETERS} global parameters"
-            );
-            return Err(conflict("parameter-limit", detail));
-        }
+        check_capacity(cx, 1)
+            .map_err(|why| conflict("parameter-limit", format!("cannot add {name:?}: {why}")))?;
         command = command.require(Condition::FewerThan {
             kind: Kind::Parameter,
             prefix: String::new(),

@@ -1,10 +1,12 @@
 //! A right on an anycast queue counts only together with that on its address.
 
-use super::users;
+use super::{DENIED, connect, state, users};
 use crate::amqp091::client::Rabbit;
 use crate::schedules::{ACTION, FIVE_TIMES};
 use crate::world::{World, each};
+use packhorse_access::Regex;
 use packhorse_broker::{Command, ForwardingRule, RoutingCommand, TopicCommand};
+use packhorse_model::Host;
 
 /// Puts a queue on the address `secret`.
 pub(crate) fn put_on_secret(world: &mut World, queue: &str) {
@@ -45,5 +47,34 @@ fn browsing_a_schedule_needs_the_right_on_the_address() {
 
         put_on_secret(world, "q");
         ann.expect(world, &browse, "");
+    });
+}
+
+#[test]
+fn open_links_need_the_right_on_a_new_address() {
+    each(|world| {
+        world.declare("q");
+        let mut all = users(&[("ann", "q=all"), ("bob", ""), ("rex", "other=send")]);
+        let rex = all.get_mut("rex").unwrap();
+        rex.grant_regex(Host::DEFAULT, Regex::stored("^q$"), "send".parse().unwrap())
+            .unwrap();
+        world.set_users(all);
+
+        let mut links = Vec::new();
+        for (user, expected) in [("ann", DENIED), ("bob", "open")] {
+            let (c, _) = connect(world, user);
+            for link in [world[c].sender("q"), world[c].receiver("q", 0)] {
+                assert_eq!(state(world, c, link), "open");
+                links.push((c, link, expected));
+            }
+        }
+        let mut rex = Rabbit::connect_as(world, "rex");
+        rex.expect(world, "send - q x", "");
+
+        put_on_secret(world, "q");
+        for (c, link, expected) in links {
+            assert_eq!(state(world, c, link), expected);
+        }
+        rex.expect(world, "send - q y", "403");
     });
 }

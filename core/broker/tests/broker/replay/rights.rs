@@ -225,3 +225,42 @@ fn a_replay_ends_with_the_right_on_an_anycast_address() {
         });
     }
 }
+
+#[test]
+fn a_deleted_queue_keeps_its_anycast_address() {
+    each(|world| {
+        world.fill("q", 0..3);
+        put_on_secret(world, "q");
+        let with_address = users(&[("ops", "q=all secret=manage")]);
+        let without_address = users(&[("ops", "q=all")]);
+        world.set_users(with_address.clone());
+        world.ask(delete("q"));
+
+        world.set_users(without_address.clone());
+        assert_eq!(run_as(world, "ops", restore("q")), "nothing-to-restore");
+
+        world.set_users(with_address);
+        assert_eq!(run_as(world, "ops", restore("q")), "done");
+        world.pass(50);
+        assert_eq!(world.queue("q").counters.depth, 3);
+
+        world.set_users(without_address);
+        assert_eq!(run_as(world, "ops", purge("q")), "forbidden");
+    });
+}
+
+#[test]
+fn a_restore_ends_with_the_right_on_a_former_anycast_address() {
+    each(|world| {
+        world.fill("q", 0..3);
+        declare(world, "small", "max_messages=1");
+        put_on_secret(world, "q");
+        world.set_users(users(&[("ops", "q=manage small=send secret=manage")]));
+        world.ask(delete("q"));
+        assert_eq!(run_as(world, "ops", restore_to("small")), "done");
+
+        world.set_users(users(&[("ops", "q=manage small=send")]));
+        world.pass(1_000);
+        assert_eq!(jobs(world)[0].state, ReplayState::Failed);
+    });
+}

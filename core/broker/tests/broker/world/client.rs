@@ -799,6 +799,7 @@ impl Client {
         match event {
             Event::SaslMechanisms(_) => {
                 let (mechanism, response) = match &self.user {
+                    Some(token) if token.starts_with("eyJ") => ("PLAIN", format!("\0\0{token}")),
                     Some(user) => ("PLAIN", format!("\0{user}\0secret")),
                     None => ("ANONYMOUS", String::new()),
                 };

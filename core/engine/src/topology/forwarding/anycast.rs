@@ -44,7 +44,7 @@ pub struct AnycastQueue<'a> {
 }
 
 impl Rule {
-    fn as_anycast(&self) -> Option<AnycastQueue<'_>> {
+    pub(in crate::topology) fn as_anycast(&self) -> Option<AnycastQueue<'_>> {
         if !self.is_anycast {
             return None;
         }

@@ -209,10 +209,11 @@ impl Relay {
             ..
         } = self;
         let access = &addresses.cx.access;
+        let rules_version = addresses.topology.forwarding().version();
         let exchange = qualify(prefix, to.exchange, full_name);
         addresses.check_exchange(user, exchange, || {
             let authorize = || addresses.cx.authorize_route(user, exchange);
-            authorized_exchanges.check(access, user, exchange, authorize)
+            authorized_exchanges.check(access, rules_version, user, exchange, authorize)
         })?;
 
         let mut all_keys = Vec::from_iter(routing_keys(headers));
@@ -264,7 +265,7 @@ impl Relay {
                         .topology
                         .authorize_send_to_queue(addresses.cx, user, queue)
                 };
-                authorized_queues.check(access, user, queue, authorize)?;
+                authorized_queues.check(access, rules_version, user, queue, authorize)?;
                 add(queue);
             }
             if redirected.is_empty() {

@@ -10,8 +10,8 @@
 use super::routed::{ForeignProperties, envelope_of};
 use super::upload::Upload;
 use super::{Backlogged, Plan, Producer, Publish};
-use crate::links::Broker;
 use crate::links::relay::{Addressee, Recipient};
+use crate::links::{Broker, TxnWork};
 use packhorse_content::amqp091::{Envelope, queue_of, routing_keys};
 use packhorse_content::table::Table;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -123,7 +123,7 @@ impl Broker<'_> {
 
     /// Plans the first message of the backlog again if it is unrouted. If it must go on waiting,
     /// orders a signal for the next attempt.
-    pub(super) fn route_backlog(&mut self, from: &mut Producer) {
+    pub(super) fn route_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) {
         let is_unrouted = |first: &mut Backlogged| matches!(first.to, Plan::Unrouted(_));
         let Some(Backlogged {
             mut message,
@@ -139,7 +139,7 @@ impl Broker<'_> {
         // A later message may be arriving. Set its state aside, because planning uses those fields.
         let arriving_upload = std::mem::replace(&mut from.upload, unrouted.upload);
         let arriving_addressee = from.relay.as_mut().and_then(|relay| relay.next.take());
-        let to = self.plan(from, unrouted.to, &mut message);
+        let to = self.plan(from, unrouted.to, txns, &mut message);
         from.upload = arriving_upload;
         if let Some(relay) = &mut from.relay {
             relay.next = arriving_addressee;

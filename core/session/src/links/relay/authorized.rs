@@ -9,21 +9,24 @@ use std::sync::{Arc, Weak};
 /// Maximum names per link and kind of check.
 const MAX_NAMES: usize = 64;
 
-/// The names that have passed one kind of check since the users last changed.
+/// The names that have passed one kind of check since the users or the forwarding rules last
+/// changed.
 #[derive(Debug, Default)]
 pub(in crate::links) struct AuthorizedNames {
     access: Weak<Access>,
+    rules_version: u64,
     /// Whether the user has regular expressions. Other checks are as quick as a lookup here.
     is_needed: bool,
     names: SortedSet<String>,
 }
 
 impl AuthorizedNames {
-    /// Runs `authorize`, unless `name` has already passed it under the same `access`.
+    /// Runs `authorize`, unless `name` has already passed it under the same `access` and rules.
     #[inline]
     pub(in crate::links) fn check(
         &mut self,
         access: &Arc<Access>,
+        rules_version: u64,
         user: &Principal,
         name: &str,
         authorize: impl FnOnce() -> Result<(), Error>,
@@ -33,7 +36,10 @@ impl AuthorizedNames {
             return authorize();
         }
 
-        if !std::ptr::eq(self.access.as_ptr(), Arc::as_ptr(access)) {
+        if !std::ptr::eq(self.access.as_ptr(), Arc::as_ptr(access))
+            || self.rules_version != rules_version
+        {
+            self.rules_version = rules_version;
             self.access = Arc::downgrade(access);
             self.is_needed = access.has_regex_permissions(user);
             self.names.clear();
@@ -77,7 +83,7 @@ mod tests {
                 has_run = true;
                 Ok(())
             };
-            authorized.check(access, &ann, name, authorize).unwrap();
+            authorized.check(access, 0, &ann, name, authorize).unwrap();
             has_run
         };
 

@@ -40,6 +40,68 @@ impl Topology {
         };
         editor.prepare(command)
     }
+
+    /// Checks the limits for one [`PolicyCommand::PutAll`] per virtual host, which need not exist yet.
+    pub(in crate::topology) fn check_imported_policies(
+        &self,
+        cx: &Context,
+        definitions: &[PolicyDefinition],
+    ) -> Result<(), String> {
+        let mut by_host: SortedMap<&str, Vec<&PolicyDefinition>> = SortedMap::new();
+        for definition in definitions {
+            by_host
+                .entry(definition.id.vhost.as_str())
+                .or_default()
+                .push(definition);
+        }
+
+        let table = &self.policies.stored.table;
+        let mut total = table.count();
+        for of_host in by_host.into_values() {
+            let mut in_host = table.count_in_host_of(&of_host[0].id.key());
+            let mut joined = Command::new();
+
+            for definition in of_host {
+                let id = &definition.id;
+                let key = id.key();
+                if cx.catalog.get(Kind::Policy, &key).is_none() {
+                    check_counts(id, in_host, total)?;
+                    in_host += 1;
+                    total += 1;
+                }
+
+                // Only the size of this command matters.
+                joined = joined
+                    .if_generation(Kind::VirtualHost, &id.vhost, 0)
+                    .require(cx.catalog.unchanged(Kind::Policy, &key))
+                    .put(Kind::Policy, &key, policy::encode(definition, None)?);
+            }
+            check_size(&joined)?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails if no policy can be added to those of its host and of the broker.
+fn check_counts(id: &PolicyId, in_host: usize, total: usize) -> Result<(), String> {
+    let limit = if in_host >= MAX_POLICIES_PER_HOST {
+        format!("a virtual host can have at most {MAX_POLICIES_PER_HOST} policies")
+    } else if total >= MAX_POLICIES {
+        format!("there can be at most {MAX_POLICIES} policies")
+    } else {
+        return Ok(());
+    };
+    Err(format!("cannot create {id}: {limit}"))
+}
+
+fn check_size(command: &Command) -> Result<(), String> {
+    let bytes = command.encode().len();
+    if bytes > MAX_COMMAND_BYTES {
+        return Err(format!(
+            "policies that change together must have at most {MAX_COMMAND_BYTES} bytes, got {bytes}"
+        ));
+    }
+    Ok(())
 }
 
 /// Reads and changes policies for a user.
@@ -184,13 +246,7 @@ impl PolicyEditor<'_> {
             by_key.insert(key, definition.clone());
         }
 
-        let bytes = joined.encode().len();
-        if bytes > MAX_COMMAND_BYTES {
-            let detail = format!(
-                "policies that change together must have at most {MAX_COMMAND_BYTES} bytes, got {bytes}"
-            );
-            return Err(conflict("policy-limit", detail));
-        }
+        check_size(&joined).map_err(|why| conflict("policy-limit", why))?;
 
         let reply = PolicyReply::List(by_key.into_values().collect());
         Ok((Some(RouteChange::Command(joined)), reply))
@@ -204,19 +260,14 @@ impl PolicyEditor<'_> {
     /// Checks that a new policy fits in after `additions` others, which count as those of its host.
     fn check_capacity(&self, id: &PolicyId, additions: usize) -> Result<(), Refusal> {
         let table = &self.topology.policies.stored.table;
-        let limit = if table.count_in_host_of(&id.key()) + additions >= MAX_POLICIES_PER_HOST {
-            format!("a virtual host can have at most {MAX_POLICIES_PER_HOST} policies")
-        } else if table.count() + additions >= MAX_POLICIES {
-            format!("there can be at most {MAX_POLICIES} policies")
-        } else if self.cx.storage.pressure().low_space {
+        let in_host = table.count_in_host_of(&id.key()) + additions;
+        check_counts(id, in_host, table.count() + additions)
+            .map_err(|why| conflict("policy-limit", why))?;
+
+        if self.cx.storage.pressure().low_space {
             return Err(Error::disk_full().into());
-        } else {
-            return Ok(());
-        };
-        Err(conflict(
-            "policy-limit",
-            format!("cannot create {id}: {limit}"),
-        ))
+        }
+        Ok(())
     }
 
     fn delete(&self, id: &PolicyId) -> Prepared {

@@ -185,3 +185,49 @@ fn arguments_without_an_effect_read_back_as_they_were_given() {
     }
     assert!(api.get("v1/queues/vhost:shop.put")["settings"]["max_ttl_ms"].is_null());
 }
+
+#[test]
+fn a_file_that_would_stop_half_way_changes_nothing() {
+    let api = Api::start();
+    let before = api.get("definitions");
+
+    let policy = |number| json!({ "name": format!("p{number}"), "pattern": "^q", "definition": { "max-length": 1 } });
+    let binding = |arguments: serde_json::Value| json!([{ "source": "e", "destination": "q", "destination_type": "queue", "routing_key": "", "arguments": arguments }]);
+    for (kind, items, expected) in [
+        (
+            "policies",
+            json!(Vec::from_iter((0..2_001).map(policy))),
+            "at most 2000 policies",
+        ),
+        (
+            "bindings",
+            binding(json!({ "a": "x".repeat(3_000) })),
+            "at most 2048 bytes",
+        ),
+        (
+            "bindings",
+            binding(json!({ "x-match": "some" })),
+            "x-match must be",
+        ),
+    ] {
+        let mut file = json!({ "queues": [{ "name": "q" }], "exchanges": [{ "name": "e", "type": "headers" }] });
+        file[kind] = items;
+
+        let (_, answer) = api.ask("admin", "POST definitions/shop", &file);
+        assert!(answer.to_string().contains(expected), "{answer}");
+        assert_eq!(api.get("definitions"), before);
+    }
+}
+
+#[test]
+fn omitted_arguments_are_reported() {
+    let api = Api::start();
+    let arguments = json!({ "x-note": "x".repeat(3_000) });
+
+    for (kind, form) in [("queues", "classic"), ("exchanges", "direct")] {
+        let item = json!({ "vhost": "shop", "name": "n", "type": form, "arguments": arguments });
+        api.import_with_warnings(&json!({ kind: [item] }), &["more than 2 KiB"]);
+        let shown = api.get(&format!("{kind}/shop/n"));
+        assert_eq!(shown["arguments"]["x-packhorse-omitted-arguments"], 1);
+    }
+}
