@@ -82,7 +82,7 @@ pub struct Policy {
     pub queue_type: Option<QueueType>,
     /// `last_value_key` may be outdated, so it removes nothing for now. Operators cannot set this.
     pub keeps_superseded: bool,
-    /// The time to live may be outdated, so the queue must confirm no message for now. Operators
+    /// The time to live may be outdated, so no confirmed message may get it for now. Operators
     /// cannot set this.
     pub has_provisional_ttl: bool,
 }

@@ -270,6 +270,11 @@ impl Queue {
         self.entries.base.apply_default_times(head);
     }
 
+    /// Applies the time to live that [`Self::apply_default_times`] omits because it may be outdated.
+    pub fn apply_provisional_ttl(&self, head: &mut Head) {
+        self.entries.base.apply_provisional_ttl(head);
+    }
+
     fn configure(&mut self, setting: Setting) {
         self.entries.configure(setting);
         self.has_pending_work = self.activity().has_pending_work();

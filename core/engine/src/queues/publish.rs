@@ -312,6 +312,12 @@ impl Publisher<'_> {
 
         let queue = &self.driver.slots[slot];
         queue.apply_default_times(&mut message.head);
+
+        // Such a queue has refused all sends that get a confirm, except those of another broker.
+        if queue.policy().has_provisional_ttl && message.pacing != Pacing::Bridged {
+            queue.apply_provisional_ttl(&mut message.head);
+        }
+
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
         if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue
         {

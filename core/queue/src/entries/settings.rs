@@ -53,10 +53,8 @@ impl Entries {
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
         let Policy {
-            ttl_ms,
             delivery_delay_ms,
             prioritized,
-            max_ttl_ms,
             max_priority,
             ..
         } = *self.policy;
@@ -78,6 +76,25 @@ impl Entries {
         if delivery_delay_ms != 0 && head.due_ms().is_none() {
             head.delay_by(delivery_delay_ms);
         }
+        if !self.policy.has_provisional_ttl {
+            self.apply_ttl(head);
+        }
+    }
+
+    /// Applies the time to live that [`Self::apply_default_times`] omits because it may be outdated.
+    #[cold]
+    pub(crate) fn apply_provisional_ttl(&self, head: &mut Head) {
+        if !self.dead_letters {
+            self.apply_ttl(head);
+        }
+    }
+
+    #[inline]
+    fn apply_ttl(&self, head: &mut Head) {
+        let Policy {
+            ttl_ms, max_ttl_ms, ..
+        } = *self.policy;
+
         if ttl_ms != 0 && head.ttl_ms == 0 {
             head.flags = head.flags.with(HeadFlags::TTL_IMPLIED);
             head.expire_at(head.arrived_ms + ttl_ms);

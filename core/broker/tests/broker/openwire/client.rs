@@ -178,6 +178,17 @@ impl Jms {
         Jms::connect_with(world, name, login(name))
     }
 
+    pub(crate) fn network_connector(world: &mut World) -> Jms {
+        let mut bridge = Jms::negotiated(world, "bridge");
+        let info = BrokerInfo {
+            network_connection: true,
+            ..BrokerInfo::default()
+        };
+        bridge.tell(world, info);
+        bridge.ok(world, login("bridge"));
+        bridge
+    }
+
     /// Logs in, and opens session 1 with the anonymous producer 1.
     pub(super) fn connect_with(
         world: &mut World,

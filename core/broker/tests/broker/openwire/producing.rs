@@ -410,15 +410,7 @@ fn a_producer_creates_its_deleted_queue_again() {
 fn a_network_connector_forwards_once_per_queue_and_not_in_duplex() {
     each(|world| {
         declare_small(world, OnFull::Block);
-        let mut bridge = Jms::negotiated(world, "bridge");
-        bridge.tell(
-            world,
-            BrokerInfo {
-                network_connection: true,
-                ..BrokerInfo::default()
-            },
-        );
-        bridge.ok(world, login("bridge"));
+        let mut bridge = Jms::network_connector(world);
 
         ["small", "q"]
             .into_iter()

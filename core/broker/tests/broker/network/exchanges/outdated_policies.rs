@@ -1,6 +1,7 @@
 //! A node that has missed a change of the policies destroys no message by the former ones.
 
 use super::{A, C, Client, clusters, heal, isolate, run};
+use crate::openwire::client::{Jms, message};
 use crate::policies::{deletion, length_limit, put};
 use crate::world::Mesh;
 
@@ -130,6 +131,39 @@ fn a_retry_queue_confirms_nothing_until_its_delay_is_known() {
         client.expect(mesh, "send - q b", "ack:2");
         mesh.pass(2_000);
         assert_eq!(depth(mesh, "dead"), 1);
+    });
+}
+
+#[test]
+fn an_unconfirmed_retry_keeps_its_delay() {
+    clusters(|mesh| {
+        let mut client = Client::connect(mesh, C);
+        client.expect(mesh, "queue dead; queue q", "");
+        mesh.execute(A, put(&format!("{TO_DEAD} message-ttl=1000")));
+
+        cut_off_c(mesh);
+        client.expect(mesh, "send - q a", "");
+
+        heal(mesh);
+        mesh.pass(2_000);
+        assert_eq!(depth(mesh, "dead"), 1);
+    });
+}
+
+#[test]
+fn a_message_from_a_network_connector_does_not_get_a_deleted_retry_delay() {
+    clusters(|mesh| {
+        run(mesh, C, "queue dead; queue q", "");
+        mesh.execute(A, put(&format!("{TO_DEAD} message-ttl=1000")));
+
+        cut_off_c(mesh);
+        mesh.execute(A, deletion("p"));
+        let mut connector = Jms::network_connector(&mut mesh[C]);
+        connector.ok(&mut mesh[C], message("q", 1));
+        mesh.pass(2_000);
+
+        heal(mesh);
+        assert_eq!(depth(mesh, "q"), 1);
     });
 }
 
