@@ -1,5 +1,6 @@
 //! Messages of AMQP 0-9-1, which are stored as AMQP 1.0 content (`docs/formats/exchanges.md`).
 
+mod death_annotation;
 mod deaths;
 mod incoming;
 pub(crate) mod keys;
@@ -21,7 +22,7 @@ use packhorse_amqp091::{Properties, Table};
 pub(crate) const EXCHANGE: &str = "x-exchange";
 pub(crate) const ROUTING_KEY: &str = "x-routing-key";
 /// The annotation with the encoded properties and headers that have no exact counterpart.
-const EXTRAS: &str = "x-opt-amqp091";
+pub(crate) const EXTRAS: &str = "x-opt-amqp091";
 /// The queue for direct replies. With a dot and the name of a temporary queue, it is the routing
 /// key of that queue.
 pub const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -55,7 +56,7 @@ pub fn is_opaque_annotation(name: &str) -> bool {
 }
 
 /// Returns the properties and headers in the annotation [`EXTRAS`].
-fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
+pub(crate) fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
     let mut encoded = view.message_annotation(EXTRAS)?.as_binary()?;
     Properties::decode(&mut encoded).ok()
 }

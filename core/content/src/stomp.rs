@@ -3,6 +3,7 @@
 mod incoming;
 mod json_map;
 mod outgoing;
+mod rabbitmq;
 
 pub use crate::view::{Arrival, Delivery, Outgoing, Target};
 pub use incoming::{Body, Incoming};

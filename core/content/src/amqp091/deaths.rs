@@ -1,7 +1,7 @@
 //! The header `x-death`, which lists where and why a message was dead-lettered.
 
 use super::incoming::put_annotations;
-use super::{Envelope, extras, keys};
+use super::{Envelope, death_annotation, extras, keys};
 use crate::amqp10;
 use crate::classic::copy_entries;
 use packhorse_amqp10::codec::{self, ValueWriter};
@@ -156,8 +156,13 @@ impl Death<'_> {
         } else {
             LAST_DEATH_HEADERS.to_vec()
         };
-        let is_kept =
-            |name: &str| name != HEADER && name != amqp10::DUPLICATE_ID && !names.contains(&name);
+        let is_kept = |name: &str| {
+            !matches!(name, HEADER | death_annotation::NAME | amqp10::DUPLICATE_ID)
+                && !names.contains(&name)
+        };
+        // `names` has one or two groups of three headers, each in this order.
+        let values = [self.queue, self.reason_name(), from.exchange];
+        let summary = || names.iter().zip(values.iter().cycle());
         let kept = old
             .headers
             .unwrap_or_default()
@@ -186,7 +191,21 @@ impl Death<'_> {
             keys::put_hidden(&mut out, hidden);
         }
 
-        put_annotations(&mut out, to, Some(&extras), view.message_annotations());
+        // RabbitMQ's clients of AMQP 1.0 read the history from annotations.
+        let mut annotations = Vec::new();
+        ValueWriter::map(&mut annotations, |map| {
+            copy_entries(map, view.message_annotations(), is_kept);
+            codec::put_symbol(map.next(), death_annotation::NAME);
+            death_annotation::put(map.next(), Table(&headers), self.wall_ms, &view);
+            for (name, text) in summary() {
+                codec::put_symbol(map.next(), name);
+                codec::put_string(map.next(), text);
+            }
+        });
+        let annotations = codec::Map::from_encoded(&annotations, &crate::lenient_limits());
+        let annotations = annotations.ok().or(view.message_annotations());
+
+        put_annotations(&mut out, to, Some(&extras), annotations);
         codec::Properties {
             absolute_expiry_time: None,
             ..view.properties()
@@ -196,9 +215,7 @@ impl Death<'_> {
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {
             copy_entries(map, view.application_properties(), is_kept);
-            // `names` has one or two groups of three headers, each in this order.
-            let values = [self.queue, self.reason_name(), from.exchange];
-            for (name, text) in names.iter().zip(values.iter().cycle()) {
+            for (name, text) in summary() {
                 codec::put_string(map.next(), name);
                 codec::put_string(map.next(), text);
             }

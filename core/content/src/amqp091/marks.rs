@@ -96,11 +96,13 @@ impl Mark {
 pub fn end_delay(content: &[u8], delay_ms: u64) -> Vec<u8> {
     let content = Mark::DelayedRoute.replace(content, None);
     let view = MessageView::stored(&content);
-    let Some(header) = view.application_property(DELAY_HEADER) else {
+    let header = view.application_property(DELAY_HEADER);
+    let Some(header) = header.or(view.message_annotation(DELAY_HEADER)) else {
         return content;
     };
 
-    let mut out = content[..view.layout().application_properties().start].to_vec();
+    let section_start = view.layout().body_start() - view.layout().application_properties().len();
+    let mut out = content[..section_start].to_vec();
     codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut out, |map| {
         copy_entries(map, view.application_properties(), |name| {

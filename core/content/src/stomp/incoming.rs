@@ -1,7 +1,8 @@
 //! From a `SEND` frame to stored content.
 
-use super::is_reserved;
 use super::json_map::TRANSFORMATION_ERROR;
+use super::{is_reserved, rabbitmq};
+use crate::amqp091::EXTRAS;
 use crate::view::{Arrival, Target, correlation_id};
 use crate::{Error, ErrorKind};
 use crate::{amqp10, schedule};
@@ -54,7 +55,9 @@ pub struct Incoming<'a> {
     pub reply_to: Option<Target<'a>>,
     /// Applies if the frame has no `persistent` header.
     pub default_durable: bool,
-    /// The sender's name, if the broker adds it.
+    /// The headers have RabbitMQ's meaning.
+    pub is_rabbitmq: bool,
+    /// The sender's name, if the broker has added or checked it.
     pub user: Option<&'a str>,
     /// The result of [`super::transform`], if that was applied. After a success, the body is the
     /// encoded map.
@@ -63,6 +66,16 @@ pub struct Incoming<'a> {
     pub broker_ms: u64,
     /// Milliseconds since the Unix epoch.
     pub wall_ms: i64,
+}
+
+/// Writes a binary whose bytes `fill` appends.
+fn put_binary_with(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
+    out.extend([BINARY32, 0, 0, 0, 0]);
+    let start = out.len();
+    fill(out);
+
+    let length = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&length.to_be_bytes());
 }
 
 impl Incoming<'_> {
@@ -84,10 +97,15 @@ impl Incoming<'_> {
             .flag("persistent")
             .unwrap_or(self.default_durable);
         let priority = self.frame.value("priority", "a number from 0 to 9")?;
+        let extras = if self.is_rabbitmq {
+            rabbitmq::extras_of(self.frame, durable, priority)
+        } else {
+            None
+        };
 
         out.clear();
         message::write_header(out, Some(durable), priority, None, None, None);
-        self.put_annotations(body, self.delay_ms()?, out);
+        self.put_annotations(body, self.delay_ms()?, extras, out);
         self.properties(&mut Vec::new())?.encode(out);
         self.put_application_properties(ttl_ms.is_some(), out);
 
@@ -119,7 +137,13 @@ impl Incoming<'_> {
         Ok(Arrival { head, duplicate_id })
     }
 
-    fn put_annotations(&self, body: Body, delay_ms: u64, out: &mut Vec<u8>) {
+    fn put_annotations(
+        &self,
+        body: Body,
+        delay_ms: u64,
+        extras: Option<packhorse_amqp091::Properties<'_>>,
+        out: &mut Vec<u8>,
+    ) {
         let message_type = match self.transformed {
             Some(Ok(())) => MAP_MESSAGE,
             _ if body.is_text => TEXT_MESSAGE,
@@ -141,11 +165,31 @@ impl Incoming<'_> {
                 codec::put_symbol(map.next(), amqp10::DELIVERY_TIME);
                 codec::put_long(map.next(), self.wall_ms.saturating_add_unsigned(delay_ms));
             }
+            if let Some(extras) = extras {
+                codec::put_symbol(map.next(), EXTRAS);
+                put_binary_with(map.next(), |out| extras.encode(out));
+            }
         });
+    }
+
+    /// Reads the header `timestamp`, which RabbitMQ counts in seconds.
+    fn timestamp_ms(&self) -> Option<i64> {
+        let timestamp: i64 = self.frame.get("timestamp")?.parse().ok()?;
+        if self.is_rabbitmq {
+            timestamp.checked_mul(1000)
+        } else {
+            Some(timestamp)
+        }
     }
 
     fn properties<'a>(&'a self, binary_id: &'a mut Vec<u8>) -> Result<Properties<'a>, Error> {
         let frame = self.frame;
+        let content_encoding = if self.is_rabbitmq {
+            rabbitmq::field(frame, rabbitmq::CONTENT_ENCODING)
+        } else {
+            None
+        };
+
         Ok(Properties {
             message_id: Some(MessageId::String(self.message_id)),
             user_id: self.user.map(str::as_bytes),
@@ -156,13 +200,9 @@ impl Incoming<'_> {
                 .get("correlation-id")
                 .map(|text| correlation_id(text, binary_id)),
             content_type: frame.get("content-type").filter(|text| text.is_ascii()),
+            content_encoding,
             absolute_expiry_time: frame.value("expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
-            creation_time: Some(
-                frame
-                    .get("timestamp")
-                    .and_then(|text| text.parse().ok())
-                    .unwrap_or(self.wall_ms),
-            ),
+            creation_time: Some(self.timestamp_ms().unwrap_or(self.wall_ms)),
             group_id: frame.get("JMSXGroupID"),
             group_sequence: frame
                 .value("JMSXGroupSeq", "a 32-bit integer")?
@@ -176,6 +216,7 @@ impl Incoming<'_> {
             is_reserved(name)
                 || name == "content-type" && value.is_ascii()
                 || has_ttl && name == "expiration"
+                || self.is_rabbitmq && rabbitmq::is_field(name, value)
         };
         let error = match &self.transformed {
             Some(Err(text)) if self.frame.get(TRANSFORMATION_ERROR).is_none() => {

@@ -1,7 +1,7 @@
 //! From AMQP content to the headers and the body of a `MESSAGE` frame.
 
-use super::is_reserved;
 use super::json_map::{self, TRANSFORMATION, TRANSFORMATION_ERROR};
+use super::{is_reserved, rabbitmq};
 use crate::amqp10::{self, CONTENT_TYPE};
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::openwire::property_text;
@@ -51,8 +51,8 @@ impl<'a> Outgoing<'a> {
     }
 
     /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time
-    /// into wall-clock time.
-    pub fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
+    /// into wall-clock time. With `is_rabbitmq`, the headers have RabbitMQ's meaning.
+    pub fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64, is_rabbitmq: bool) {
         let Delivery {
             head,
             deliveries,
@@ -77,9 +77,13 @@ impl<'a> Outgoing<'a> {
         frame
             .optional("content-type", content_type)
             .header("persistent", is_persistent)
-            .header("priority", head.shown_priority().min(9))
-            .header("timestamp", properties.creation_time.unwrap_or(0))
-            .header("expires", expires);
+            .header("priority", head.shown_priority().min(9));
+        if is_rabbitmq {
+            rabbitmq::put_headers(self, frame);
+        } else {
+            frame.header("timestamp", properties.creation_time.unwrap_or(0));
+        }
+        frame.header("expires", expires);
         if deliveries > 0 {
             frame
                 .header("redelivered", true)
@@ -118,6 +122,7 @@ impl<'a> Outgoing<'a> {
         let transformation_header = self.transformed.as_ref().map(|(name, _)| *name);
         let is_written = |name: &str| match name {
             _ if transformation_header == Some(name) => true,
+            _ if is_rabbitmq && rabbitmq::replaces(self, name) => true,
             CONTENT_TYPE => content_type.is_some(),
             REPLAYED => replay.is_some(),
             "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),

@@ -19,7 +19,7 @@ pub(crate) use subscriptions::{
 };
 pub(crate) use unacked::AckId;
 
-use super::rabbitmq::{TOPIC_EXCHANGE, maps_topics};
+use super::rabbitmq::maps_topics;
 use bytes::Bytes;
 use exchanges::Unbound;
 use links::Producers;
@@ -551,7 +551,7 @@ impl Channel {
             _ if self.is_closing => {}
             Event::ProducerOpened { mut producer, .. } => {
                 if maps_topics(broker, &self.session.peer) && producer.producer_state().is_relay {
-                    producer.allow_unroutable(TOPIC_EXCHANGE);
+                    producer.allow_unroutable();
                 }
                 self.wait = None;
                 self.producers.add(producer, &mut self.temporaries);

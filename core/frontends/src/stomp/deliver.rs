@@ -102,7 +102,8 @@ impl Encoder for ServerEncoder {
         let broker_ms = delivery
             .holder
             .map_or(env.broker_ms, |holder| holder.broker_ms);
-        message.put_headers(&mut frame, env.wall_ms.saturating_sub_unsigned(broker_ms));
+        let wall_offset_ms = env.wall_ms.saturating_sub_unsigned(broker_ms);
+        message.put_headers(&mut frame, wall_offset_ms, terms.maps_topics);
         if let Stored::Whole(_) = stored {
             frame.finish(&message.body);
         } else {

@@ -51,10 +51,12 @@ pub(super) fn new_temporary(
         (text.starts_with(TEMP_QUEUE) || text.starts_with(TEMP_TOPIC))
             && temporaries.name_of(text).is_none()
     };
+    // The members with a temporary prefix are the same for all clients.
+    let is_rabbitmq = false;
     let named = frame
         .identifier("destination")?
         .into_iter()
-        .flat_map(split)
+        .flat_map(|text| split(text, is_rabbitmq))
         .chain(frame.identifier("reply-to")?);
     let alias = named.map(alias_in).find(is_new);
     Ok(alias.map(|alias| Command::OpenTemporary {
@@ -63,16 +65,30 @@ pub(super) fn new_temporary(
     }))
 }
 
+/// Returns whether a destination lists several. In RabbitMQ, a comma is part of a name such as
+/// `/queue/a,b`, so there a further member needs a prefix of its own.
+pub(super) fn is_list(text: &str, is_rabbitmq: bool) -> bool {
+    let (plain, _) = split_options(text.trim());
+    if is_rabbitmq && plain.starts_with('/') && !plain.starts_with("/temp-") {
+        let mut later_parts = plain.split(',').skip(1);
+        return later_parts.any(|part| part.trim_start().starts_with('/') || part.contains("://"));
+    }
+    is_composite(plain)
+}
+
 /// Splits a composite destination into its members. Any other destination yields just itself.
-fn split(text: &str) -> impl Iterator<Item = &str> + Clone {
-    let is_list = is_composite(split_options(text.trim()).0);
+fn split(text: &str, is_rabbitmq: bool) -> impl Iterator<Item = &str> + Clone {
+    let is_list = is_list(text, is_rabbitmq);
     text.split(move |character| is_list && character == ',')
         .map(str::trim)
 }
 
 /// Returns the destinations that a frame names.
-pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clone, Error> {
-    let members = split(frame.required("destination")?);
+pub(super) fn members(
+    frame: &Frame,
+    is_rabbitmq: bool,
+) -> Result<impl Iterator<Item = &str> + Clone, Error> {
+    let members = split(frame.required("destination")?, is_rabbitmq);
     match members.clone().count() {
         ..=MAX_MEMBERS => Ok(members),
         count => Err(super::invalid(format!(

@@ -2,7 +2,7 @@
 //! to the temporary queue in `reply-to`.
 
 use super::channel::{Command, SubscriberTarget};
-use super::destinations::{TEMP_QUEUE, alias_in};
+use super::destinations::{TEMP_QUEUE, alias_in, is_list};
 use super::subscribe::{has_wildcards, subscribe_to_replies};
 use super::{Connection, rabbitmq};
 use packhorse_catalog::DeclaredQueue;
@@ -12,7 +12,6 @@ use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, QueueAction};
 use packhorse_model::{FullName, Host, QueueId, QueueName, Temporary, split_options, unescape};
 use packhorse_session::links::{Broker, arguments};
-use packhorse_stomp::is_composite;
 
 /// The latest destination that has named a queue. Most frames repeat it.
 #[derive(Default)]
@@ -21,6 +20,13 @@ pub(super) struct LatestQueue {
     id: Option<QueueId>,
     /// The number of the last command that has made a declaration.
     declared_by: u64,
+}
+
+impl LatestQueue {
+    /// Returns whether the destination of the running frame is the exact name of a queue.
+    pub(super) fn is_named_by(&self, destination: &str) -> bool {
+        self.id.is_some() && self.destination == destination
+    }
 }
 
 /// Returns whether a name is that of one ordinary queue, which a client may declare.
@@ -34,7 +40,6 @@ fn is_declarable(name: &str) -> bool {
         || Temporary::parse(name).is_some()
         || Broker::is_service_name(name);
     let has_other_meaning = !options.is_empty()
-        || is_composite(name)
         || has_wildcards(target)
         || name.contains("::")
         || name.contains(".VirtualTopic.");
@@ -68,6 +73,11 @@ impl Connection {
         let destination = self.frame.required("destination")?.trim();
         let latest = &mut self.latest_queue;
         if latest.destination == destination && latest.id.is_some_and(|id| broker.has_queue(id)) {
+            return Ok(None);
+        }
+
+        let is_rabbitmq = true;
+        if is_list(destination, is_rabbitmq) {
             return Ok(None);
         }
 

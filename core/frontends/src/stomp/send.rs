@@ -100,7 +100,8 @@ impl Connection {
         let env = broker.env();
 
         let peer = &channel.session.peer;
-        let mut members = members(&self.frame)?;
+        let is_rabbitmq = rabbitmq::maps_topics(broker, peer);
+        let mut members = members(&self.frame, is_rabbitmq)?;
         let mut others = Vec::new();
         let to = destination(
             broker,
@@ -136,17 +137,20 @@ impl Connection {
         };
 
         message_id.clear();
-        if rabbitmq::maps_topics(broker, &channel.session.peer)
-            && let Some(id) = self.frame.identifier("amqp-message-id")?
-        {
+        if is_rabbitmq && let Some(id) = self.frame.identifier("amqp-message-id")? {
             message_id.push_str(id);
         } else {
             let _ = write!(message_id, "{}:{number}", self.handshake.session);
         }
 
+        let mut stated_user = None;
+        if is_rabbitmq && let Some(name) = self.frame.get("user-id") {
+            broker.check_message(channel.producers.relay(), None, || Some(name.as_bytes()))?;
+            stated_user = Some(name);
+        }
         let user = match channel.session.peer.user.user() {
             Some(name) if env.populates_user_id => Some(&**name),
-            _ => None,
+            _ => stated_user,
         };
         let bare_is_topic = false;
         let reply_to = self
@@ -160,6 +164,7 @@ impl Connection {
             reply_to,
             default_durable,
             transformed,
+            is_rabbitmq,
             user,
             broker_ms: env.broker_ms,
             wall_ms: env.wall_ms,

@@ -232,7 +232,7 @@ impl Connection {
             options: String::new(),
         };
         let mut target = Target::parse("", false);
-        for text in members(&self.frame)? {
+        for text in members(&self.frame, rabbitmq::maps_topics(broker, peer))? {
             let mut address = String::new();
             target = destination(
                 broker,
@@ -250,7 +250,8 @@ impl Connection {
             } else {
                 target.to_string().into()
             };
-            if has_wildcards(target) && !target.is_topic {
+            let is_pattern = has_wildcards(target) && !self.latest_queue.is_named_by(text);
+            if is_pattern && !target.is_topic {
                 let pattern = QueueName::new(&self.host().qualify(target.name))?;
                 sources.patterns.push(Pattern::of_topic(&pattern));
             } else if sources
@@ -261,7 +262,7 @@ impl Connection {
                 sources.members.push(Member {
                     address,
                     destination,
-                    has_wildcards: has_wildcards(target),
+                    has_wildcards: is_pattern,
                 });
             }
         }

@@ -90,8 +90,8 @@ pub(crate) struct Relay {
     pub(super) search: packhorse_engine::topology::Search,
     pub(super) routes: Vec<Route>,
     pub(super) full_name: String,
-    /// The exchange at which a message without a route is dropped instead of refused.
-    pub(super) lenient_exchange: Option<&'static str>,
+    /// A message without a route at a named exchange is dropped instead of refused.
+    pub(super) allows_unroutable: bool,
     /// The queues with limits that know this link.
     limited: SortedSet<QueueId>,
 }

@@ -10,6 +10,8 @@ pub(crate) struct Rabbit {
     pub(crate) pipe: usize,
     /// Of the latest message.
     pub(crate) headers: Vec<u8>,
+    /// All its properties, encoded.
+    pub(crate) properties: Vec<u8>,
     pub(crate) reply_to: String,
     pub(crate) key: String,
 }
@@ -45,6 +47,7 @@ impl Rabbit {
         let mut client = Rabbit {
             pipe,
             headers: Vec::new(),
+            properties: Vec::new(),
             reply_to: String::new(),
             key: String::new(),
         };
@@ -111,6 +114,8 @@ impl Rabbit {
                     if redelivered { " *" } else { " " }.into()
                 }
                 Frame::Header(size, properties) => {
+                    self.properties.clear();
+                    properties.encode(&mut self.properties);
                     (length, self.headers) = (
                         (0, size as usize),
                         properties.headers.unwrap_or_default().0.into(),

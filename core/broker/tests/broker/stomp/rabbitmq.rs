@@ -265,3 +265,27 @@ fn a_subscriber_that_exceeds_the_consumer_timeout_is_disconnected() {
         rabbit.expect(world, "count q", "1/0");
     });
 }
+
+#[test]
+fn only_a_mapped_client_needs_no_route_at_an_exchange() {
+    each(|world| {
+        let unroutable = "SEND destination:/exchange/amq.direct/offline receipt:r";
+        world
+            .stomp("")
+            .expect_refusal(world, unroutable, "has no queue");
+
+        map_topics(world, true);
+        let c = world.stomp("");
+        c.expect(world, unroutable, "RECEIPT r");
+        c.expect(
+            world,
+            "SEND destination:/exchange/absent/k receipt:r",
+            "ERROR r",
+        );
+        c.expect(
+            world,
+            "SEND destination:/exchanges//absent receipt:r",
+            "ERROR r",
+        );
+    });
+}

@@ -318,10 +318,10 @@ impl Producer {
         self.relay.as_mut().expect("the producer is a relay")
     }
 
-    /// Lets a relay's messages for the exchange of this name, in any virtual host, succeed without a
-    /// route, as those for a topic do.
-    pub fn allow_unroutable(&mut self, exchange: &'static str) {
-        self.relay_mut().lenient_exchange = Some(exchange);
+    /// Lets a relay's messages for any exchange but the default one succeed without a route,
+    /// as those for a topic do.
+    pub fn allow_unroutable(&mut self) {
+        self.relay_mut().allows_unroutable = true;
     }
 
     /// Returns whether a relay's next message is for an exchange, or for a queue that was declared
@@ -499,7 +499,8 @@ impl Producer {
             .next
             .take()
             .expect("the message was just addressed");
-        if routing.copies == 0 && self.relay_mut().lenient_exchange != Some(to.exchange) {
+        let needs_route = !self.relay_mut().allows_unroutable || to.exchange.is_empty();
+        if routing.copies == 0 && needs_route {
             let text = format!(
                 "exchange {:?} has no queue for the routing key {:?}",
                 to.exchange, to.key

@@ -273,7 +273,7 @@ fn the_first_use_of_a_queue_declares_it() {
         world[client].receiver("received", 1);
         let anonymous = relay(world, client);
         assert_eq!(send(world, client, anonymous, to("relayed", 1)), "accepted");
-        let composite = "SEND destination:/queue/one,two receipt:r";
+        let composite = "SEND destination:/queue/one,/queue/two receipt:r";
         world.stomp("host:a").expect(world, composite, "RECEIPT r");
         let full_name = "SEND destination:/queue/vhost:a.outside receipt:r";
         world.stomp("").expect(world, full_name, "RECEIPT r");
@@ -322,5 +322,137 @@ fn a_repeated_address_is_refused_once_its_queue_is_deleted() {
             let outcome = send(world, client, anonymous, to("/queues/q", number));
             assert_eq!(outcome, "rejected amqp:not-found");
         }
+    });
+}
+
+#[test]
+fn stomp_headers_are_the_properties_of_amqp091() {
+    each(|world| {
+        set_up(world);
+        let stomp = world.stomp(&as_user("ann", "a"));
+        let headers = "timestamp:1700000000 content-encoding:gzip app-id:shop user-id:ann amqp-message-id:m priority:3";
+        let frame = format!("SEND destination:/queue/q {headers}|x");
+        stomp.expect(world, &frame, "");
+
+        let mut rabbit = Rabbit::enter(world, "ann", "a", "");
+        rabbit.drain(world, "q", "x");
+        let properties =
+            packhorse_amqp091::Properties::decode(&mut &rabbit.properties[..]).unwrap();
+        assert_eq!(properties.timestamp, Some(1_700_000_000));
+        assert_eq!(properties.content_encoding.unwrap(), b"gzip");
+        assert_eq!(properties.app_id.unwrap(), b"shop");
+        assert_eq!(properties.priority, Some(3));
+        assert_eq!(properties.headers, None);
+
+        stomp.expect(world, "SUBSCRIBE id:0 destination:/queue/q", "");
+        let received = stomp.expect(world, &frame, "x");
+        for header in headers.split(' ').chain(["redelivered:false"]) {
+            let (name, value) = header.split_once(':').unwrap();
+            assert_eq!(received[0].get(name), value);
+        }
+
+        stomp.expect_refusal(world, "SEND destination:/queue/q user-id:bob", "user-id");
+    });
+}
+
+#[test]
+fn commas_and_wildcards_can_be_part_of_a_stomp_name() {
+    each(|world| {
+        set_up(world);
+        let mut rabbit = Rabbit::enter(world, "ann", "a", "");
+        rabbit.expect(world, "queue x.*; queue x.1; send - x.1 other", "");
+
+        let stomp = world.stomp(&as_user("ann", "a"));
+        for to in [
+            "/queue/a,b",
+            "/amq/queue/a,b",
+            "/topic/a,b",
+            "/queue/x.*",
+            "/amq/queue/x.*",
+        ] {
+            stomp.expect(world, &format!("SUBSCRIBE id:0 destination:{to}"), "");
+            stomp.expect(world, &format!("SEND destination:{to}|x"), "x");
+            stomp.expect(world, "UNSUBSCRIBE id:0", "");
+        }
+        assert!(!world.exists("vhost:a.b"));
+    });
+}
+
+#[test]
+fn an_amqp10_consumer_gets_the_deaths_as_annotations() {
+    each(|world| {
+        set_up(world);
+        let mut rabbit = Rabbit::enter(world, "ann", "a", "");
+        rabbit.expect(world, "queue q x-dead-letter-exchange=; send - q x", "");
+        let client = enter(world, "ann", "vhost:a");
+        let receiver = world[client].receiver("/queues/q", 3);
+        world.run();
+        for at in 0..2 {
+            world[client].reject(receiver, at, "failed", "");
+            world.run();
+        }
+
+        let letter = &world[client].links[receiver].got[2];
+        assert_eq!(letter.annotation("x-first-death-queue").unwrap(), "q");
+        let deaths = letter.view().message_annotation("x-opt-deaths").unwrap();
+        let Some(codec::Data::Map(death)) = deaths.as_array().unwrap().iter().next() else {
+            panic!("{deaths:?}")
+        };
+        assert_eq!(death.get("count").unwrap().as_u64(), Some(2));
+        assert_eq!(death.get("reason").unwrap().as_symbol(), Some("rejected"));
+    });
+}
+
+#[test]
+fn undeliverable_here_rejects_in_a_host_or_with_the_setting() {
+    for (host, setting, dead) in [("a", false, "1/0"), ("/", true, "1/0"), ("/", false, "0/0")] {
+        each(|world| {
+            let mut options = packhorse_broker::Options::default();
+            options.amqp_rabbitmq_outcomes = setting;
+            world.set_options(&options);
+            set_up(world);
+            let mut rabbit = Rabbit::enter(world, "root", host, "");
+            let route = "x-dead-letter-exchange= x-dead-letter-routing-key=dead";
+            rabbit.expect(
+                world,
+                &format!("queue dead; queue q {route}; send - q x"),
+                "",
+            );
+
+            let client = enter(world, "root", &format!("vhost:{host}"));
+            let receiver = world[client].receiver("/queues/q", 1);
+            world.run();
+            world[client].modify(receiver, 0, true, true, &[]);
+            world.run();
+            rabbit.expect(world, "count dead", dead);
+        });
+    }
+}
+
+#[test]
+fn an_applications_annotations_are_headers_in_amqp091() {
+    each(|world| {
+        set_up(world);
+        let mut annotations = Vec::new();
+        message::write_annotations(&mut annotations, |map| {
+            for name in ["x-tenant", "x-opt-jms-type"] {
+                codec::put_symbol(map.next(), name);
+                codec::put_string(map.next(), "t");
+            }
+        });
+        let client = enter(world, "ann", "vhost:a");
+        let sender = world[client].sender("q");
+        world.run();
+        codec::put_descriptor(&mut annotations, message::Section::Data.code().into());
+        codec::put_binary(&mut annotations, b"x");
+        world[client].send(sender, annotations);
+        world.run();
+
+        let mut rabbit = Rabbit::enter(world, "ann", "a", "");
+        rabbit.drain(world, "q", "x");
+        assert_eq!(
+            rabbit.headers,
+            packhorse_amqp091::Table::encode([("x-tenant", "t".into())])
+        );
     });
 }
