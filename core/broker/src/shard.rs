@@ -115,6 +115,7 @@ impl<S: Store> Shard<S> {
         cx.stomp_rabbitmq_topics = options.stomp_rabbitmq_topics;
         cx.stomp_bare_topics = options.stomp_bare_topics;
         cx.amqp_rabbitmq_outcomes = options.amqp_rabbitmq_outcomes;
+        cx.artemis_addresses = options.artemis_addresses;
         cx.classic_cron = options.classic_cron;
         cx.prefixes = options.prefixes.clone();
         cx.crashed_queue = options.crashed_queue;

@@ -41,6 +41,9 @@ pub struct Options {
     /// Whether AMQP 1.0's `undeliverable-here` rejects a message of a classic or quorum queue, also
     /// for clients of the virtual host `/`.
     pub amqp_rabbitmq_outcomes: bool,
+    /// Whether `::` in a new name always separates an address from its queue, and a sender cannot
+    /// create a queue with the name of a topic, or the reverse.
+    pub artemis_addresses: bool,
     /// Whether the cron entries of new schedules are read as ActiveMQ Classic reads them.
     pub classic_cron: bool,
     /// The prefixes that are removed from the addresses of clients.
@@ -72,6 +75,7 @@ impl Default for Options {
             stomp_rabbitmq_topics: false,
             stomp_bare_topics: false,
             amqp_rabbitmq_outcomes: false,
+            artemis_addresses: false,
             classic_cron: false,
             prefixes: AddressPrefixes::default(),
             tracing: false,

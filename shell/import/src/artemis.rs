@@ -51,13 +51,27 @@ pub(crate) fn translate(core: Element<'_>, out: &mut Output<'_>) {
     addresses::translate(core, &layout, out);
     diverts::translate(core, &layout, out);
 
+    let defaults_to_anycast = defaults_to_anycast(core);
     for acceptor in acceptors {
-        addressing(acceptor, &layout, out);
+        addressing(acceptor, &layout, defaults_to_anycast, out);
     }
 }
 
+/// Returns whether a new address is anycast if its client states no routing type.
+fn defaults_to_anycast(core: Element<'_>) -> bool {
+    let settings = core.all("address-settings/address-setting");
+    settings.iter().any(|setting| {
+        setting.is("match", "#") && setting.is("default-address-routing-type", "ANYCAST")
+    })
+}
+
 /// Makes an acceptor's protocols read addresses as on Artemis, and reports where they cannot.
-fn addressing(acceptor: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
+fn addressing(
+    acceptor: Element<'_>,
+    layout: &Layout,
+    defaults_to_anycast: bool,
+    out: &mut Output<'_>,
+) {
     let Some(url) = acceptor.text() else { return };
     let protocols = url.url().options.remove("protocols");
     let accepts = |name: &str| {
@@ -65,6 +79,13 @@ fn addressing(acceptor: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
             .as_ref()
             .is_none_or(|list| list.text.to_ascii_uppercase().contains(name))
     };
+
+    out.section("queues")
+        .insert("artemis_addresses".into(), true.into());
+    if (accepts("AMQP") || accepts("STOMP")) && !defaults_to_anycast {
+        let why = "a new address for which an AMQP or STOMP client states no routing type becomes a queue, and not multicast, so its consumers compete and wildcard subscriptions get nothing; create such topics first";
+        acceptor.omit_part("protocols", why);
+    }
 
     if accepts("STOMP") {
         out.section("stomp")

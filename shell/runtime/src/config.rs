@@ -228,6 +228,7 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.stomp_rabbitmq_topics = effective.flag("stomp.rabbitmq_topics");
     options.stomp_bare_topics = effective.flag("stomp.bare_topics");
     options.amqp_rabbitmq_outcomes = effective.flag("amqp.rabbitmq_outcomes");
+    options.artemis_addresses = effective.flag("queues.artemis_addresses");
     options.tracing = crate::monitoring::is_tracing(effective);
     options.max_queues = effective.number("limits.max_queues") as u32;
     options.expiry_queue =

@@ -152,6 +152,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "queues.delivery_limit", Kind::Number(U32), Value::Number(broker().delivery_limit.into()), "Delivery attempts before a message is dead-lettered; 0 for no limit";
     "queues.dead_letter", Kind::Text, Value::Text(broker().dead_letter_queue), "Default dead-letter queue, created when first needed";
     "queues.expiry", Kind::Text, text(packhorse_broker::Options::default().expiry_queue.as_str()), "Default expiry queue, created when first needed";
+    "queues.artemis_addresses", Kind::Flag, Value::Flag(false), "Read new names as Artemis does: ADDRESS::QUEUE is never a literal name, and a sender cannot create a queue with the name of a topic, or the reverse";
     "queues.anycast_prefixes", Kind::List, Value::List(Vec::new()), "Prefixes that mark a client's address as a queue and are removed, such as jms.queue.";
     "queues.multicast_prefixes", Kind::List, Value::List(Vec::new()), "Prefixes that mark a client's address as a topic and are removed, such as jms.topic.";
     "queues.classic_cron", Kind::Flag, Value::Flag(false), "Read the cron entries of new schedules as ActiveMQ Classic does";

@@ -8,7 +8,7 @@ use super::{Stop, refuse};
 use packhorse_artemis::Filter;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::NewAnycastQueue;
-use packhorse_model::QueueName;
+use packhorse_model::{Address, QueueName};
 use packhorse_session::links::{Broker, is_wildcard_queue};
 
 pub(super) fn has_wildcards(address: &str) -> bool {
@@ -50,6 +50,13 @@ pub(super) fn create_queue(
 
     let user = shared.session.peer.user.clone();
     if !needs_rule(broker, new) {
+        // The JMS client creates the queue before it sends.
+        if new.is_auto_created && broker.find_existing(&user, &new.name, None).is_topic {
+            let name = QueueName::new(&new.name).map_err(Error::from)?;
+            broker
+                .addresses()
+                .check_routing_type(&Address::Queue(name))?;
+        }
         broker.create_destination(replies.receipt(), &user, &format!("queue://{}", new.name))?;
         return Ok(Reply::After(1));
     }

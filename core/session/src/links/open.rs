@@ -18,7 +18,9 @@ use packhorse_engine::mail::{
     Subscription,
 };
 use packhorse_engine::topology::{Route, ServiceName, check_new_name, check_not_service};
-use packhorse_model::{Address, Outcome, Pattern, ProducerId, QueueId, Temporary, is_system_queue};
+use packhorse_model::{
+    Address, Outcome, Pattern, ProducerId, QueueId, QueueName, Temporary, is_system_queue,
+};
 use packhorse_queue::{Actor, ConsumerId, ConsumerOptions};
 use std::sync::Arc;
 
@@ -100,6 +102,8 @@ pub(super) struct Opening {
     subscription: Option<QueueId>,
     /// The link has named its queue as `ADDRESS::QUEUE`.
     is_qualified: bool,
+    /// The address on which a consumer creates its queue.
+    anycast_address: Option<QueueName>,
     spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
@@ -122,6 +126,9 @@ impl Addresses<'_> {
         };
         if let Some(queue) = self.qualified_queue(text) {
             return Ok(queue);
+        }
+        if let Some(unbound) = self.unbound_queue(text, bare_is_topic) {
+            return self.address_of_unbound(unbound);
         }
 
         let address = self.topology.link_address(text, bare_is_topic)?;
@@ -273,9 +280,21 @@ impl Broker<'_> {
         let addresses = self.addresses();
         let is_qualified = address.is_some_and(|text| addresses.is_qualified(text));
         let named = address.and_then(|text| addresses.named_subscription(text, bare_is_topic));
-        let address = address
-            .map(|text| addresses.link_address(text, bare_is_topic, named.as_ref(), role))
-            .transpose()?;
+        let may_create_queue = named.is_none() && spec.right() == Right::Receive;
+        let mut anycast_address = None;
+        let address = match address {
+            Some(text)
+                if may_create_queue
+                    && let Some(new) = addresses.new_anycast_queue(text, bare_is_topic) =>
+            {
+                anycast_address = Some(new.address);
+                Some(Address::Queue(new.queue))
+            }
+            Some(text) => {
+                Some(addresses.link_address(text, bare_is_topic, named.as_ref(), role)?)
+            }
+            None => None,
+        };
 
         // Check before claiming the name. The claim closes an older link of that name, which a link
         // that cannot open must not do.
@@ -305,6 +324,7 @@ impl Broker<'_> {
             exchange,
             subscription,
             is_qualified,
+            anycast_address,
             spec,
             name,
             peer,
@@ -548,6 +568,7 @@ impl Broker<'_> {
             user,
             address,
             subscription,
+            anycast_address,
             spec,
             ..
         } = &self.links.opening[&link];
@@ -580,21 +601,25 @@ impl Broker<'_> {
         };
         let Some(route) = route else {
             self.addresses().check_auto_create(user, address)?;
+            if matches!(spec, LinkSpec::Producer(spec) if !spec.bridges) {
+                self.addresses().check_routing_type(address)?;
+            }
             if !spec.is_producer() && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));
             }
 
-            // A new wildcard queue first needs the rule that gives it its messages.
+            // A new queue with wildcards or on another address first needs the rule that gives it
+            // its messages.
             if let (Address::Queue(name), LinkSpec::Consumer(spec)) = (address, spec)
-                && !spec.subscription.bridges
-                && is_wildcard_queue(name.as_str())
+                && (anycast_address.is_some()
+                    || (!spec.subscription.bridges && is_wildcard_queue(name.as_str())))
                 && self.addresses().anycast_queue(name.as_str()).is_none()
             {
                 let request = NewAnycastQueue {
                     link,
                     tag: None,
                     user: user.clone(),
-                    address: name.clone(),
+                    address: anycast_address.as_ref().unwrap_or(name).clone(),
                     queue: name.clone(),
                     selector: None,
                     has_rule: false,

@@ -359,6 +359,14 @@ impl Broker<'_> {
     ) -> Result<(), Error> {
         let relay = from.relay.as_mut().expect("the producer is a relay");
         let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
+
+        // The agent's messages, such as scheduled ones, may have been confirmed already.
+        if let Addressee::One(Recipient::Missing(address)) = &addressee
+            && from.link.connection != packhorse_engine::mail::AGENT
+        {
+            self.addresses().check_routing_type(address)?;
+        }
+
         from.route.default_durable = match &addressee {
             Addressee::One(Recipient::Found(route)) | Addressee::Qualified(route) => {
                 route.default_durable

@@ -9,7 +9,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::SubscriptionKey;
 use packhorse_engine::options::Unprefixed;
 use packhorse_engine::topology::{AnycastQueue, Route, check_publishable};
-use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
+use packhorse_model::{Address, Host, Pattern, QueueId, QueueKind, QueueName};
 
 /// The durable subscription that `TOPIC::NAME` stands for.
 pub(super) struct NamedSubscription {
@@ -17,6 +17,12 @@ pub(super) struct NamedSubscription {
     key: SubscriptionKey,
     /// `None` if the topic has no such subscription.
     queue: Option<QueueId>,
+}
+
+/// The parts of `ADDRESS::QUEUE`, for a queue that no anycast rule has put on that address.
+pub(super) struct UnboundQueue {
+    pub(super) address: QueueName,
+    pub(super) queue: QueueName,
 }
 
 /// Returns whether a queue is meant to get the messages of all queues that match its name. The
@@ -97,6 +103,94 @@ impl<'a> Addresses<'a> {
         Some(Address::Queue(queue.name.clone()))
     }
 
+    /// Splits `ADDRESS::QUEUE` if it can only mean an anycast queue, and is not a
+    /// [`Addresses::qualified_queue`].
+    pub(super) fn unbound_queue(&self, text: &str, bare_is_topic: bool) -> Option<UnboundQueue> {
+        if !self.cx.artemis_addresses {
+            return None;
+        }
+
+        let (whole, is_topic) = match self.strip_prefix(text) {
+            Some(Unprefixed { name, is_topic }) => (name, Some(is_topic)),
+            None => split_scheme(text),
+        };
+        let (address, queue) = whole.split_once("::")?;
+        let has_other_meaning = is_topic.unwrap_or(bare_is_topic)
+            || whole.starts_with('/')
+            || Host::of(address) != Host::of(queue)
+            || self.topology.directory().by_name(whole).is_some()
+            || self.qualified_queue(whole).is_some();
+        if has_other_meaning {
+            return None;
+        }
+
+        Some(UnboundQueue {
+            address: QueueName::new(address).ok()?,
+            queue: QueueName::new(queue).ok()?,
+        })
+    }
+
+    /// Returns whether a queue needs a new anycast rule. Any other is reached by its name alone.
+    fn needs_rule(&self, unbound: &UnboundQueue) -> bool {
+        unbound.address != unbound.queue
+            && self
+                .topology
+                .directory()
+                .by_name(unbound.queue.as_str())
+                .is_none()
+    }
+
+    /// Returns the address of a queue, or fails if it would have to be put on its address first.
+    pub(super) fn address_of_unbound(&self, unbound: UnboundQueue) -> Result<Address, Error> {
+        if self.needs_rule(&unbound) {
+            let UnboundQueue { address, queue } = unbound;
+            let text = format!("the address \"{address}\" has no queue \"{queue}\"");
+            return Err(self.cx.not_found(text));
+        }
+        Ok(Address::Queue(unbound.queue))
+    }
+
+    /// Returns the anycast queue that a consumer of `text` is to create. It creates none that would
+    /// take the place of a topic, or a share of other queues' dead letters.
+    pub(super) fn new_anycast_queue(
+        &self,
+        text: &str,
+        bare_is_topic: bool,
+    ) -> Option<UnboundQueue> {
+        let unbound = self.unbound_queue(text, bare_is_topic)?;
+        let may_create = self.needs_rule(&unbound)
+            && !self.is_only_topic(unbound.address.as_str())
+            && !self
+                .topology
+                .is_dead_letter_queue(&self.cx.config, &unbound.address);
+        may_create.then_some(unbound)
+    }
+
+    /// Fails if a sender would create a destination whose name is that of the other kind, because
+    /// nobody would get its messages.
+    pub fn check_routing_type(&self, address: &Address) -> Result<(), Error> {
+        if !self.cx.artemis_addresses {
+            return Ok(());
+        }
+
+        let directory = self.topology.directory();
+        let name = address.name().as_str();
+        let (has_other_kind, routing_type) = match address {
+            Address::Queue(_) => (directory.topic(name).is_some(), "ANYCAST"),
+            Address::Topic(_) => (directory.by_name(name).is_some(), "MULTICAST"),
+        };
+        let is_forwarded = self.topology.forwarding().of(address).next().is_some();
+        if !has_other_kind || is_forwarded || directory.by_address(address).is_some() {
+            return Ok(());
+        }
+
+        let kind = address.kind();
+        let text = format!(
+            "\"{name}\" exists, but does not support {routing_type} routing; to use it as a {kind} too, create that first"
+        );
+        Err(self.cx.not_found(text))
+    }
+
     /// Returns the subscription that `TOPIC::NAME` names. One that does not exist is returned only
     /// if the text cannot mean anything else.
     pub(super) fn named_subscription(
@@ -129,10 +223,12 @@ impl<'a> Addresses<'a> {
 
         let has_topic = self.topology.directory().topic(address).is_some();
         let means_subscription = match scheme_is_topic {
-            // `A::A` also spells the queue `A`.
-            _ if address == name && scheme_is_topic != Some(true) && !bare_is_topic => false,
+            // `A::A` also spells the queue `A`, which comes first.
+            _ if address == name && scheme_is_topic != Some(true) && !bare_is_topic => {
+                queue.is_some() && self.topology.directory().by_name(name).is_none()
+            }
             _ if queue.is_some() => true,
-            Some(is_topic) => is_topic && has_topic,
+            Some(is_topic) => is_topic && (has_topic || self.cx.artemis_addresses),
             None => bare_is_topic || has_topic,
         };
         if !means_subscription {

@@ -63,6 +63,7 @@ fn translate_divert<'a>(
     let name = divert.require("name")?.text;
     let from = divert.require("address")?.text;
     let to = divert.require("forwarding-address")?;
+    let redirect = divert.is("exclusive", "true");
     if layout.is_misread(&from) {
         divert.omit(OWN_SYNTAX);
         return None;
@@ -97,7 +98,7 @@ fn translate_divert<'a>(
             from: format!("{kind}://{from}"),
             to: targets,
             selector: selector.clone(),
-            redirect: divert.is("exclusive", "true"),
+            redirect,
         };
         define(divert, rule, out);
         has_rule |= out.defines("forward", &name);

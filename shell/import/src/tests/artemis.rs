@@ -113,12 +113,16 @@ fn the_prefixes_of_all_acceptors_are_joined() {
         <acceptor>tcp://127.0.0.1:2?protocols=AMQP</acceptor></acceptors></core>"#)
     .unwrap();
 
-    let expected = toml! { queues = { anycast_prefixes = ["jms.queue.", "q."] } };
+    let expected =
+        toml! { queues = { anycast_prefixes = ["jms.queue.", "q."], artemis_addresses = true } };
     assert_eq!(
         parse(&translation.configuration)["queues"],
         expected["queues"]
     );
-    assert_eq!(omitted(&translation), [(3, "<acceptor> anycastPrefix")]);
+    assert_eq!(
+        omitted(&translation),
+        [(3, "<acceptor> anycastPrefix"), (3, "<acceptor> protocols")]
+    );
 }
 
 #[test]
@@ -394,6 +398,8 @@ fn protocols_that_read_addresses_differently_are_reported() {
     let run = |protocol: &str| {
         run(format!(
             "<core><acceptors><acceptor>tcp://127.0.0.1:1?protocols={protocol}</acceptor></acceptors>
+            <address-settings><address-setting match='#'>
+            <default-address-routing-type>ANYCAST</default-address-routing-type></address-setting></address-settings>
             <addresses><address name='a.b'><anycast/><multicast/></address></addresses></core>"
         ))
         .unwrap()

@@ -211,3 +211,85 @@ fn a_queue_that_has_a_prefix_in_its_name_stays_reachable() {
         assert_eq!(peek(world, "jms.queue.q"), "1");
     });
 }
+
+fn use_artemis_addresses(world: &mut World) {
+    let mut options = packhorse_broker::Options::default();
+    options.artemis_addresses = true;
+    world.set_options(&options);
+}
+
+#[test]
+fn a_consumer_creates_both_parts_of_a_qualified_name() {
+    each(|world| {
+        use_artemis_addresses(world);
+        world.declare("DLQ.q");
+        for (source, target) in [
+            ("/topic/t::s", "/topic/t"),
+            ("/queue/a::q", "/queue/a"),
+            ("b::r", "b"),
+            ("/queue/c::c", "c"),
+            ("/queue/DLQ::DLQ.q", "DLQ.q"),
+        ] {
+            let stomp = world.stomp("");
+            stomp.expect(world, &format!("SUBSCRIBE id:0 destination:{source}"), "");
+            stomp.expect(world, &format!("SEND destination:{target}|x"), "x");
+        }
+
+        let stomp = world.stomp("");
+        for frame in [
+            "SEND destination:/queue/a::new",
+            "SUBSCRIBE id:0 destination:/queue/DLQ::new",
+        ] {
+            stomp.expect_refusal(world, frame, "has no queue");
+        }
+    });
+}
+
+#[test]
+fn creating_a_qualified_queue_needs_the_rights_on_its_address() {
+    each(|world| {
+        use_artemis_addresses(world);
+        world.set_users(users(&[("ann", "mine=all")]));
+        let stomp = world.stomp("login:ann passcode:secret");
+        stomp.expect(
+            world,
+            "SUBSCRIBE id:0 destination:/queue/orders::mine",
+            "ERROR",
+        );
+        assert!(!world.exists("mine"));
+    });
+}
+
+#[test]
+fn a_sender_does_not_create_the_other_kind_of_an_address() {
+    each(|world| {
+        use_artemis_addresses(world);
+        world.declare("q");
+        let mut core = subscribe_twice(world);
+        let implied = QueueSpec {
+            auto_created: true,
+            ..QueueSpec::anycast("t")
+        };
+        core.create_queue(world, implied).fails(NO_QUEUE, "ANYCAST");
+        core.send(world, &message("topic://q", 1))
+            .fails(NO_QUEUE, "MULTICAST");
+
+        let c = world.client("app");
+        let link = world[c].sender("queue://t");
+        world.run();
+        assert!(world[c].links[link].why.contains("ANYCAST"));
+
+        core.create_queue(world, QueueSpec::anycast("t")).ok();
+    });
+}
+
+#[test]
+fn a_subscription_can_have_the_name_of_its_topic() {
+    each(|world| {
+        let mut core = Core::connect(world);
+        core.create_queue(world, QueueSpec::subscription("t", "t"))
+            .ok();
+        core.fill(world, "topic://t", [1]);
+        assert_eq!(world.take("queue://t::t"), [(1, 0)]);
+    });
+}

@@ -12,6 +12,9 @@
       </divert>
     </diverts>
     <address-settings>
+      <address-setting match="#">
+        <default-address-routing-type>ANYCAST</default-address-routing-type>
+      </address-setting>
       <address-setting match="work">
         <dead-letter-address>dead</dead-letter-address>
         <max-delivery-attempts>1</max-delivery-attempts>
