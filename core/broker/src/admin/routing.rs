@@ -87,6 +87,7 @@ impl Executor<'_> {
                     .map_err(|why| invalid("invalid-argument", why))?;
                 (name, QueueAction::Declare(queue, settings))
             }
+            RoutingCommand::QueueTouch(name) => (name, QueueAction::Inspect),
             RoutingCommand::QueuePurge(name) => (name, QueueAction::Purge),
             RoutingCommand::QueueDelete {
                 name,

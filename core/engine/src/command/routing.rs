@@ -145,8 +145,8 @@ pub struct ImportPlan {
 
 /// A command about forwarding rules, virtual hosts, exchanges or queue declarations.
 ///
-/// Only `QueueDeclare`, `QueuePurge`, `QueueDelete` and `Policies` are open to users who are not
-/// administrators. Changes are answered when they are durable, and in force on the reachable nodes.
+/// Only the commands on one queue and `Policies` are open to users who are not administrators.
+/// Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RoutingCommand {
@@ -189,6 +189,9 @@ pub enum RoutingCommand {
     Declarations(Vec<String>),
     /// Does what `queue.declare` does. Answered by [`RoutingReply::Done`].
     QueueDeclare(String, QueueDeclaration),
+    /// Does what a passive `queue.declare` does: postpones the queue's expiry. Answered by
+    /// [`RoutingReply::Done`].
+    QueueTouch(String),
     /// Does what `queue.purge` does, on all nodes. Answered by [`RoutingReply::Done`].
     QueuePurge(String),
     /// Does what `queue.delete` does, on all nodes. Answered by [`RoutingReply::Done`].

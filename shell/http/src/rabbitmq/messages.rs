@@ -271,8 +271,14 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
         )
     })?;
 
+    let ready = read_ready(call, queue, count).await?;
+
+    // Like `basic.get`, this is a use of the queue. A failure to record that must not hide messages.
+    let touch = RoutingCommand::QueueTouch(queue.into());
+    _ = forwards::ask_as(call.app(), &call.caller, touch).await;
+
     let mut messages = Vec::new();
-    for (message, sequence) in read_ready(call, queue, count).await? {
+    for (message, sequence) in ready {
         if removes {
             let request = routes::delete_message(queue, &sequence);
             match call.client.execute(request).await {
