@@ -55,6 +55,8 @@ struct Translator<'a> {
     result: Translation,
     /// The kind and full name of all that was translated.
     defined: BTreeSet<(&'static str, String)>,
+    /// The same for the queues and exchanges that the broker already has.
+    present: BTreeSet<(&'static str, String)>,
     /// The file has a quorum queue, or a host in which that is the default type.
     has_quorum_queues: bool,
     /// The hosts whose default queue type is quorum.
@@ -114,8 +116,36 @@ pub fn translate_into(
     vhost: Option<&str>,
     check: Check<'_>,
 ) -> Result<Translation, String> {
-    let mut root: Value = serde_json::from_str(&source::decode(file)?)
+    let root: Value = serde_json::from_str(&source::decode(file)?)
         .map_err(|error| format!("invalid JSON: {error}"))?;
+    translate_root(root, vhost, BTreeSet::new(), check)
+}
+
+/// As [`translate`], for a broker that has `exported` its definitions. The file's bindings may refer
+/// to those queues and exchanges too.
+///
+/// # Errors
+/// As [`translate`].
+pub fn translate_onto(
+    root: Value,
+    exported: &Value,
+    check: Check<'_>,
+) -> Result<Translation, String> {
+    let mut present = BTreeSet::new();
+    for (kind, key) in [("queue", "queues"), ("exchange", "exchanges")] {
+        for item in list(&exported[key]) {
+            present.insert((kind, full_name(item, "name")));
+        }
+    }
+    translate_root(root, None, present, check)
+}
+
+fn translate_root(
+    mut root: Value,
+    vhost: Option<&str>,
+    present: BTreeSet<(&'static str, String)>,
+    check: Check<'_>,
+) -> Result<Translation, String> {
     if let Some(key) = TRANSLATED
         .iter()
         .find(|key| !root[key].is_array() && !root[key].is_null())
@@ -134,6 +164,7 @@ pub fn translate_into(
         check,
         result: Translation::default(),
         defined: BTreeSet::new(),
+        present,
         has_quorum_queues: false,
         quorum_hosts: BTreeSet::new(),
     };
@@ -338,6 +369,13 @@ impl Translator<'_> {
             self.report_quorum_arguments(&what, &queue["arguments"]);
         }
 
+        if matches!(text(&queue["name"]), "DLQ" | "Expiry") {
+            let why = "by default, the broker keeps its own dead letters under this name, so the \
+                       queue may get those of other queues, and ignore its limits on length and \
+                       time; to avoid that, change queues.dead_letter or queues.expiry";
+            self.omit(&what, why);
+        }
+
         if let Some(max @ 11..) = queue["arguments"]["x-max-priority"].as_u64() {
             let why = format!(
                 "x-max-priority is {max}, but the priorities from 8 on share three ranks; to keep \
@@ -468,7 +506,8 @@ impl Translator<'_> {
         for (kind, name) in [("exchange", &source), (kind, &destination)] {
             let is_predefined =
                 kind == "exchange" && users::PREDEFINED.contains(&FullName::parse(name).local());
-            if !is_predefined && !self.defined.contains(&(kind, name.clone())) {
+            let end = (kind, name.clone());
+            if !is_predefined && !self.defined.contains(&end) && !self.present.contains(&end) {
                 return self.omit(&what, &format!("{kind} {name:?} is not imported"));
             }
         }

@@ -10,9 +10,10 @@ use crate::routes;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use packhorse_access::Role;
 use packhorse_api::nodes::items;
 use packhorse_broker::RABBITMQ_VERSION;
-use packhorse_import::rabbitmq::{Translation, single_host, translate};
+use packhorse_import::rabbitmq::{Translation, single_host, translate_onto};
 use packhorse_model::{SortedSet, Temporary};
 use serde_json::{Value, json};
 use user_updates::UserUpdates;
@@ -122,6 +123,10 @@ pub(super) async fn export(call: &Call) -> Result<Value, Problem> {
 }
 
 pub(super) async fn export_host(call: &Call, name: &str) -> Result<Value, Problem> {
+    if call.role() != Some(Role::Viewer) {
+        call.require_admin()?;
+    }
+
     let mut root = export_lists(call, Some(name)).await?;
     for key in LISTS {
         let list = root[key].as_array_mut().into_iter().flatten();
@@ -211,10 +216,11 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     }
     single_host::expand(&mut root, host).map_err(invalid)?;
     keep_host_settings(call, &mut root).await?;
-    unchanged::remove(call, &mut root, host).await?;
+    let present = export_lists(call, host).await?;
+    unchanged::remove(call, &mut root, &present, host).await?;
     let updates = UserUpdates::take(call, &mut root).await?;
 
-    let run = move || translate(root.to_string().as_bytes(), &crate::check_definitions);
+    let run = move || translate_onto(root, &present, &crate::check_definitions);
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
     let Translation {
         definitions,

@@ -3,20 +3,21 @@
 //! RabbitMQ's format cannot express all rights and settings. Applying such an entry would replace
 //! them with its approximation.
 
-use super::{Call, export_lists, host_of, hosts, permissions, text, users};
+use super::{Call, hosts, permissions, text, users};
 use crate::problem::Problem;
 use packhorse_access::Role;
 use packhorse_api::nodes::items;
-use packhorse_model::{SortedSet, host_prefix};
+use packhorse_model::SortedSet;
 use serde_json::Value;
 
 /// `host` is the only virtual host of the file, if that is known.
 pub(super) async fn remove(
     call: &Call,
     root: &mut Value,
+    exported: &Value,
     host: Option<&str>,
 ) -> Result<(), Problem> {
-    remove_routing(root, &export_lists(call, host).await?);
+    remove_routing(root, exported);
     remove_equal(root, "users", &users::list(call).await?);
 
     // The permissions of an administrator or a viewer follow from a role, which the file may end.
@@ -41,25 +42,13 @@ pub(super) async fn remove(
 
 fn remove_routing(root: &mut Value, present: &Value) {
     remove_equal(root, "policies", items(&present["policies"]));
+    remove_equal(root, "queues", items(&present["queues"]));
     remove_equal(root, "bindings", items(&present["bindings"]));
 
     // Without its limits, a host in the file would lose them.
     let mut parameters = items(&present["parameters"]).to_vec();
     parameters.retain(|parameter| parameter["component"] != hosts::LIMITS);
     remove_equal(root, "parameters", &parameters);
-
-    // The importer leaves out a binding whose queue is not in the file.
-    let bound: SortedSet<_> = items(&root["bindings"])
-        .iter()
-        .map(|binding| full_name(binding, "destination"))
-        .collect();
-    let mut queues = items(&present["queues"]).to_vec();
-    queues.retain(|queue| !bound.contains(&full_name(queue, "name")));
-    remove_equal(root, "queues", &queues);
-}
-
-fn full_name(item: &Value, field: &str) -> String {
-    host_prefix(host_of(item)) + text(&item[field])
 }
 
 /// Removes the entries of the list `key` that are among `present`.
