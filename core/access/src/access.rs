@@ -5,7 +5,7 @@ use crate::{
     shell_word,
 };
 use packhorse_model::{FullName, Host, Pattern};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -48,6 +48,8 @@ pub struct Access {
     usage: BTreeMap<String, Usage>,
     /// Some login can only be checked with the password itself.
     pub(crate) needs_passwords: bool,
+    /// The prefixes of the hosts in which a regular expression gives some user `receive`.
+    hosts_with_regex_readers: BTreeSet<String>,
 }
 
 impl Access {
@@ -72,11 +74,18 @@ impl Access {
                 .flat_map(|(_, user)| &user.password)
                 .any(is_imported);
 
+        let hosts_with_regex_readers = all_users()
+            .flat_map(|(_, user)| user.regex_permissions.iter())
+            .filter(|permission| permission.rights.contains(Right::Receive))
+            .map(|permission| permission.host.prefix().to_owned())
+            .collect();
+
         Access {
             users,
             policy,
             usage,
             needs_passwords,
+            hosts_with_regex_readers,
         }
     }
 
@@ -160,6 +169,19 @@ impl Access {
     pub fn has_tag(&self, principal: &Principal, tag: &str) -> bool {
         let account = self.account(principal).ok().flatten();
         account.is_some_and(|user| user.tags.iter().any(|own| own == tag))
+    }
+
+    /// Returns whether a tag lets the principal see the definitions and statistics of the virtual
+    /// host with this prefix. As in RabbitMQ, it also needs a permission there, if only an empty one.
+    pub fn may_inspect_host(&self, principal: &Principal, prefix: &str) -> bool {
+        let tags = ["management", "policymaker", "monitoring"];
+        tags.iter().any(|tag| self.has_tag(principal, tag))
+            && self.authorize_host(principal, prefix).is_ok()
+    }
+
+    /// Returns whether a regular expression gives some user `receive` in a virtual host.
+    pub fn has_regex_readers(&self, host: Host<'_>) -> bool {
+        self.hosts_with_regex_readers.contains(host.prefix())
     }
 
     /// Returns whether a check of the principal's rights may run a regular expression.

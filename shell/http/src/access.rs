@@ -128,9 +128,8 @@ async fn serve(
     let access = app.node.access();
     let only_watches = match access.role(caller.principal()) {
         Some(Role::Viewer) => true,
-        Some(Role::User) => {
-            route.is_some_and(|route| rules::may_monitor(&access, caller.principal(), route))
-        }
+        Some(Role::User) => route
+            .is_some_and(|route| rules::shows_foreign_names(&access, caller.principal(), route)),
         _ => false,
     };
     if is_report && !is_forwarded && only_watches {

@@ -239,6 +239,9 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
         [sort @ ("policies" | OPERATOR_POLICIES), rest @ ..] if rest.len() < 2 => {
             policies::list(call, host, *sort == OPERATOR_POLICIES).await?
         }
+        ["queues", "detailed"] if call.scope(host).await.is_err() => {
+            queues::list(call, None).await?
+        }
         ["queues"] | ["queues", _] => queues::list(call, host).await?,
         ["exchanges"] | ["exchanges", _] => exchanges::list(call, host).await?,
         ["bindings"] | ["bindings", _] => exchanges::all_bindings(call, host).await?,

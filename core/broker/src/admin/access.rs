@@ -6,7 +6,7 @@ use packhorse_access::{Right, Role};
 use packhorse_engine::command::{Command, MessageCommand, NetworkCommand, Refusal};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Closure, Principal};
-use packhorse_model::{QueueName, Temporary};
+use packhorse_model::{Host, QueueName, Temporary};
 
 impl Executor<'_> {
     /// Fails if the node is closed to this command, or if `user` lacks a right that it needs.
@@ -146,14 +146,17 @@ impl Executor<'_> {
             .authorize_dead_letter_role(self.cx, user, &name)
     }
 
-    /// Returns whether a user may see a queue's statistics, which any right allows.
+    /// Returns whether a user may see a queue's statistics, which any right or a tag allows.
     pub(super) fn is_visible(&self, user: &Principal, queue: &str) -> bool {
         // This includes the hosts from which the administrator is excluded.
         if self.cx.access.role(user) == Some(Role::Admin) {
             return true;
         }
 
-        self.may_see_temporary(user, queue)
-            .unwrap_or_else(|| !self.cx.access.rights(user, queue).is_empty())
+        self.may_see_temporary(user, queue).unwrap_or_else(|| {
+            let access = &self.cx.access;
+            !access.rights(user, queue).is_empty()
+                || access.may_inspect_host(user, Host::of(queue).prefix())
+        })
     }
 }

@@ -3,7 +3,8 @@
 //! The users who have declared a queue are its *declarers*. Its dead-letter route is allowed while
 //! any of them may send there. For a declarer who has been removed, the last known rights apply.
 //! Removing a user therefore neither blocks that user's queues nor lets them route to more
-//! destinations.
+//! destinations. A user without any permission in the queue's virtual host counts as removed,
+//! because provisioning tools delete the permissions first.
 
 use super::forwarding::Rules;
 use super::{Search, Topology};
@@ -51,6 +52,12 @@ impl StoredUser {
             user => Some(user),
         }
     }
+
+    /// Returns the user, unless it was removed or has no permission left in `host`.
+    pub(super) fn active_in(&self, access: &Access, host: Host<'_>) -> Option<Principal> {
+        self.principal(access)
+            .filter(|user| access.authorize_host(user, host.prefix()).is_ok())
+    }
 }
 
 wire_struct! {
@@ -87,9 +94,13 @@ impl Declarer {
 
     /// Returns whether the user may send dead letters to a queue that their routing key names.
     pub fn may_send_to(&self, access: &Access, queue: &str) -> bool {
-        match self.user.principal(access) {
+        let host = Host::of(queue);
+        match self.user.active_in(access, host) {
             Some(user) => access.rights(&user, queue).contains(Right::Send),
-            None => self.targets.iter().any(|pattern| pattern.covers(queue)),
+            None => self
+                .targets
+                .iter()
+                .any(|pattern| Host::of(pattern.as_str()) == host && pattern.covers(queue)),
         }
     }
 }
@@ -116,11 +127,11 @@ impl Declarers {
         queue: &str,
         declared: &DeclaredQueue,
     ) -> bool {
-        let Some(principal) = user.principal(access) else {
+        let host = Host::of(queue);
+        let Some(principal) = user.active_in(access, host) else {
             return self.revoked.contains(user);
         };
 
-        let host = Host::of(queue);
         // The default exchange has the empty name, and takes the routing key as a queue's name.
         match declared.dead_letter_route() {
             None | Some(("", None)) => false,
@@ -145,7 +156,7 @@ impl Declarers {
         let mut revoked = Vec::new();
 
         for declarer in &mut all {
-            if let Some(user) = declarer.user.principal(access)
+            if let Some(user) = declarer.user.active_in(access, Host::of(queue))
                 && let Some(present) = Declarer::new(access, &user, queue, declared)
             {
                 declarer.targets = present.targets;

@@ -262,7 +262,11 @@ fn fallback_queue(broker: &Broker<'_>, origin: &Origin<'_>) -> Result<QueueName,
         .topology
         .is_taken_by_application(&broker.cx.config, &default);
 
-    if is_private || is_taken {
+    // An expression that was written for RabbitMQ may match the name `DLQ`. It was never meant to
+    // reveal the messages of other queues.
+    let may_leak = broker.cx.access.has_regex_readers(origin.host);
+
+    if is_private || is_taken || may_leak {
         Ok(QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?)
     } else {
         Ok(QueueName::new(&default)?)

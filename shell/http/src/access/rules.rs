@@ -27,6 +27,12 @@ pub(super) fn may_monitor(access: &Access, user: &Principal, route: &str) -> boo
     MONITORING_ROUTES.contains(&route) && access.has_tag(user, MONITORING_TAG)
 }
 
+/// Returns whether a route can show a user the names of other users' temporary destinations.
+pub(super) fn shows_foreign_names(access: &Access, user: &Principal, route: &str) -> bool {
+    let lists_bindings = route.starts_with("/api/bindings") || route.starts_with("/api/exchanges");
+    lists_bindings || may_monitor(access, user, route)
+}
+
 /// Fails if a user's tag keeps it out of the API.
 pub(super) fn check_http_access(access: &Access, user: &Principal) -> Result<(), Problem> {
     if access.role(user) != Some(Role::User) || !access.has_tag(user, NO_HTTP_TAG) {

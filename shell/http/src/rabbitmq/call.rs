@@ -80,6 +80,11 @@ impl Call {
             .trim_ascii()
         {
             [] => Map::new(),
+            [b'-', b'-', ..] => {
+                let detail =
+                    "multipart/form-data is not supported; send the JSON itself as the body";
+                return Err(Problem::bad("invalid-body", detail));
+            }
             text => serde_json::from_slice(text).map_err(|error| {
                 let detail = format!("the body is not a JSON object: {error}");
                 Problem::bad("invalid-body", detail)
@@ -112,6 +117,13 @@ impl Call {
     /// Refuses other roles early, for a request that works before it calls the service.
     pub(super) fn require_admin(&self) -> Result<(), Problem> {
         require_admin(self.app(), &self.caller)
+    }
+
+    /// Returns whether the user may see the exchanges and bindings of the host with this prefix.
+    pub(super) fn may_inspect(&self, prefix: &str) -> bool {
+        let access = self.app().node.access();
+        matches!(self.role(), Some(Role::Viewer | Role::Admin))
+            || access.may_inspect_host(self.caller.principal(), prefix)
     }
 
     /// Reads the body of a request that sets a limit.

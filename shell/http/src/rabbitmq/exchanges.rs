@@ -1,17 +1,22 @@
 //! `/api/exchanges` and `/api/bindings`.
 
-use super::{Call, queues};
+use super::{Call, hosts, queues};
 use crate::exchanges::{self, binding_shape, read_arguments, show_arguments};
+use crate::forwards::ask;
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::{Draft, body_field, encode};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use packhorse_access::Role;
 use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
-use packhorse_broker::{BindingDefinition, ExchangeDefinition, PolicyCommand, RoutingCommand};
-use packhorse_model::{DuplicateId, FullName, Host, host_prefix};
+use packhorse_broker::{
+    BindingDefinition, ExchangeDefinition, PolicyCommand, RoutingCommand, RoutingReply,
+};
+use packhorse_model::{DuplicateId, FullName, Host, SortedSet};
 use serde_json::{Value, json};
+
+/// Exchanges per lookup, which a shard answers in one turn.
+const PAGE_EXCHANGES: usize = 1_000;
 
 /// The virtual host, the source, `q` or `e`, and the destination.
 type Ends<'a> = [&'a str; 4];
@@ -60,31 +65,65 @@ fn show(exchange: &Exchange) -> Value {
     })
 }
 
-async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Exchange>, Problem> {
-    let mut all = call
-        .list(routes::list_exchanges(), prefix.unwrap_or_default())
-        .await?;
-    all.retain(|exchange| {
-        prefix.is_none_or(|prefix| FullName::parse(&exchange.name).is_in(prefix))
-    });
-    Ok(all)
+fn not_inspectable() -> Problem {
+    let detail = "reading exchanges and bindings needs the role viewer or admin, or the tag \
+                  management and a permission in their virtual host";
+    Problem::new(StatusCode::FORBIDDEN, "forbidden", detail)
+}
+
+/// Returns the prefix of `host`, or else those of all hosts whose exchanges the user may see.
+async fn inspectable_hosts(call: &Call, host: Option<&str>) -> Result<SortedSet<String>, Problem> {
+    let mut prefixes = SortedSet::new();
+    for vhost in hosts::fetch(call, host).await? {
+        if call.may_inspect(&vhost.prefix) {
+            prefixes.insert(vhost.prefix);
+        }
+    }
+
+    if prefixes.is_empty() {
+        return Err(not_inspectable());
+    }
+    Ok(prefixes)
+}
+
+async fn fetch(call: &Call, prefixes: &SortedSet<String>) -> Result<Vec<Exchange>, Problem> {
+    let mut found = Vec::new();
+    let mut after = prefixes.iter().next().cloned().unwrap_or_default();
+
+    loop {
+        let command = RoutingCommand::ExchangeList(after, PAGE_EXCHANGES);
+        let RoutingReply::Exchanges(mut page) = ask(call.app(), command).await? else {
+            return Err(Problem::unexpected_reply());
+        };
+        let Some(last) = page.last() else {
+            return Ok(found);
+        };
+        after = last.name.clone();
+
+        page.retain(|exchange| prefixes.contains(Host::of(&exchange.name).prefix()));
+        found.extend(page.into_iter().map(exchanges::shape));
+        if prefixes
+            .iter()
+            .all(|prefix| after > *prefix && !after.starts_with(prefix))
+        {
+            return Ok(found);
+        }
+    }
 }
 
 pub(super) async fn list(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
-    let prefix = call.scope(host).await?;
-    let declared = fetch(call, prefix.as_deref()).await?;
+    let prefixes = inspectable_hosts(call, host).await?;
+    let declared = fetch(call, &prefixes).await?;
 
     // Each virtual host also has a default exchange, whose name is empty.
     let mut shown = Vec::new();
-    for vhost in crate::vhosts::all(call.app()).await? {
-        if host.is_none_or(|host| vhost.name == host) {
-            shown.push(show(&Exchange {
-                name: host_prefix(&vhost.name),
-                kind: "direct".into(),
-                durable: true,
-                ..Exchange::default()
-            }));
-        }
+    for prefix in prefixes {
+        shown.push(show(&Exchange {
+            name: prefix,
+            kind: "direct".into(),
+            durable: true,
+            ..Exchange::default()
+        }));
     }
 
     shown.extend(declared.iter().map(show));
@@ -166,14 +205,14 @@ fn implicit_binding(queue: String) -> BindingDefinition {
 }
 
 async fn query(call: &Call, command: RoutingCommand) -> Result<Vec<BindingDefinition>, Problem> {
-    if !matches!(call.role(), Some(Role::Viewer | Role::Admin)) {
-        return Err(Problem::new(
-            StatusCode::FORBIDDEN,
-            "forbidden",
-            "a list of bindings needs the role viewer or admin",
-        ));
+    match &command {
+        RoutingCommand::BindingList(name, _) | RoutingCommand::BindingsTo(name, _)
+            if call.may_inspect(Host::of(name).prefix()) =>
+        {
+            exchanges::bindings(call.app(), command).await
+        }
+        _ => Err(not_inspectable()),
     }
-    exchanges::bindings(call.app(), command).await
 }
 
 pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<Value>, Problem> {
@@ -185,7 +224,7 @@ pub(super) async fn all_bindings(call: &Call, host: Option<&str>) -> Result<Vec<
             .map(|queue| implicit_binding(queue.name)),
     );
 
-    for exchange in fetch(call, prefix.as_deref()).await? {
+    for exchange in fetch(call, &inspectable_hosts(call, host).await?).await? {
         all.extend(exchanges::bindings_from(call.app(), &exchange.name).await?);
     }
     Ok(all.iter().map(show_binding).collect())

@@ -9,10 +9,15 @@ use crate::permissions::{run_as, users};
 use crate::world::{World, each};
 use packhorse_access::Regex;
 use packhorse_broker::{Command, ForwardingRule, PolicyCommand, RoutingCommand, TopicCommand};
-use packhorse_model::Host;
+use packhorse_model::{Host, PRIVATE_DEAD_LETTER_QUEUE};
 
-/// Sets the users. The policymaker `ann` has `permissions`, and `rex` has regular expressions.
+/// Sets the users. The policymaker `ann` has `permissions`.
 fn set_users(world: &mut World, permissions: &str) {
+    set_users_with_regexes(world, permissions, &[]);
+}
+
+/// As [`set_users`]. The policymaker `rex` has all rights on `expressions`.
+fn set_users_with_regexes(world: &mut World, permissions: &str, expressions: &[&str]) {
     let mut all = users(&[
         ("admin", "admin"),
         ("viewer", "viewer"),
@@ -25,7 +30,7 @@ fn set_users(world: &mut World, permissions: &str) {
         let user = all.get_mut(name).unwrap();
         user.set_tags(vec!["policymaker".into()]).unwrap();
     }
-    for expression in ["^app-.*", r"^(?!amq\.|secret|app)"] {
+    for expression in expressions {
         let rex = all.get_mut("rex").unwrap();
         let regex = Regex::new(expression).unwrap();
         rex.grant_regex(Host::DEFAULT, regex, "all".parse().unwrap())
@@ -38,7 +43,8 @@ fn set_users(world: &mut World, permissions: &str) {
 fn a_policy_needs_an_administrator_or_a_policymaker_with_the_rights_for_all_that_it_does() {
     each(|world| {
         world.ask(put_host("h", None));
-        set_users(world, "app.#=all log.#=receive");
+        let expressions = ["^app-.*", r"^(?!amq\.|secret|app)"];
+        set_users_with_regexes(world, "app.#=all log.#=receive", &expressions);
         set(world, "general # max-length=5");
 
         for (user, policy, outcome) in [
@@ -298,4 +304,18 @@ fn a_policymakers_limit_spares_foreign_addresses_and_exclusive_queues() {
             assert_eq!(length_limit(world, "app.foreign"), Some(5));
         });
     }
+}
+
+#[test]
+fn an_expression_that_matches_dlq_reveals_no_unroutable_letters() {
+    each(|world| {
+        set_users_with_regexes(world, "", &["^(?!secret)"]);
+        set(world, "p secret dead-letter-exchange=amq.direct");
+        let mut c = Rabbit::connect_as(world, "admin");
+        c.expect(world, "queue DLQ; queue secret", "");
+
+        reject(world, &mut c, "secret", "x");
+        c.drain(world, "DLQ", "");
+        assert_eq!(world.counts(PRIVATE_DEAD_LETTER_QUEUE).0, 1);
+    });
 }

@@ -13,7 +13,7 @@ use crate::topology::{RouteChange, StoredUser, Topology, command_in_host};
 use packhorse_access::Role;
 use packhorse_catalog::{Command, Disposal, Key, Kind};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{SortedMap, host_prefix};
+use packhorse_model::{Host, SortedMap, host_prefix};
 
 /// A new queue is matched against every policy of its virtual host.
 const MAX_POLICIES_PER_HOST: usize = 2_000;
@@ -160,10 +160,13 @@ impl PolicyEditor<'_> {
         Ok(PolicyReply::List(definitions))
     }
 
-    /// Looks up the policies of the names on which the user has any right.
+    /// Looks up the policies of the names that the user may see.
     fn applied(&self, names: &[String], find: impl Fn(&str) -> AppliedPolicies) -> PolicyReply {
         let visible = |name: &String| {
-            if self.cx.access.rights(self.user, name).is_empty() {
+            let access = &self.cx.access;
+            if access.rights(self.user, name).is_empty()
+                && !access.may_inspect_host(self.user, Host::of(name).prefix())
+            {
                 AppliedPolicies::default()
             } else {
                 find(name)

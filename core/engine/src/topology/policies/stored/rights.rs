@@ -30,7 +30,8 @@ fn is_policymaker(access: &Access, user: &Principal, prefix: &str) -> bool {
 }
 
 pub(super) fn may_read(access: &Access, user: &Principal, prefix: &str) -> bool {
-    access.role(user) == Some(Role::Viewer) || is_policymaker(access, user, prefix)
+    matches!(access.role(user), Some(Role::Admin | Role::Viewer))
+        || access.may_inspect_host(user, prefix)
 }
 
 fn not_a_policymaker(user: &Principal, action: &str, vhost: &str) -> Error {
@@ -266,20 +267,22 @@ impl Topology {
         Some((policy, policy.author.as_ref()?))
     }
 
+    /// Returns the policymaker whose rights decide whether a queue's letters may go to `target`. One
+    /// who can reach neither end gains nothing from the route, and had the rights when it was set.
+    fn active_author(&self, access: &Access, source: QueueId, target: &str) -> Option<Principal> {
+        let (policy, author) = self.author_of(source)?;
+        author
+            .active_in(access, Host::of(&policy.prefix))
+            .or_else(|| author.active_in(access, Host::of(target)))
+    }
+
     /// Returns whether the author of a queue's policy could receive the queue's messages itself.
-    fn may_author_receive(&self, access: &Access, source: QueueId) -> bool {
-        let Some((_, author)) = self.author_of(source) else {
-            return true;
-        };
+    fn may_author_receive(&self, access: &Access, author: &Principal, source: QueueId) -> bool {
         let Some(queue) = self.directory.by_id(source) else {
             return false;
         };
-        // A removed author had the right on all that the policy applies to.
-        let Some(author) = author.principal(access) else {
-            return true;
-        };
 
-        let may_receive = |name: &str| access.rights(&author, name).contains(Right::Receive);
+        let may_receive = |name: &str| access.rights(author, name).contains(Right::Receive);
         // An anycast queue holds the messages of its address.
         let anycast = self.forwarding().anycast_queue(queue.name.as_str());
         may_receive(queue.address())
@@ -298,23 +301,21 @@ impl Topology {
         let Some(source) = self.directory.by_name(queue) else {
             return true;
         };
-        let may_receive = self.may_author_receive(access, source.id);
-        let Some(author) = self
-            .author_of(source.id)
-            .and_then(|(_, author)| author.principal(access))
-        else {
-            return may_receive;
+        let host = Host::of(queue);
+        let target = match exchange {
+            "" => host.qualify(key.unwrap_or("#")),
+            _ => host.qualify(exchange),
+        };
+        let Some(author) = self.active_author(access, source.id, &target) else {
+            return true;
         };
 
-        let host = Host::of(queue);
         let may_send = if exchange.is_empty() {
-            let targets = host.qualify(key.unwrap_or("#"));
-            self.may_send_to_queue(access, &author, &targets)
+            self.may_send_to_queue(access, &author, &target)
         } else {
-            let exchange = host.qualify(exchange);
-            access.authorize_route(&author, &exchange).is_ok()
+            access.authorize_route(&author, &target).is_ok()
         };
-        may_send && may_receive
+        may_send && self.may_author_receive(access, &author, source.id)
     }
 
     /// Returns whether a user may send to a queue, and to its address if it is an anycast queue.
@@ -333,16 +334,17 @@ impl Topology {
         setting: &str,
         target: &str,
     ) -> bool {
-        let Some((policy, author)) = self.author_of(source) else {
+        let Some((policy, _)) = self.author_of(source) else {
             return true;
         };
         if policy.settings.get(setting).is_none() {
             return true;
         }
 
-        let may_send = author
-            .principal(access)
-            .is_none_or(|user| self.may_send_to_queue(access, &user, target));
-        may_send && self.may_author_receive(access, source)
+        self.active_author(access, source, target)
+            .is_none_or(|author| {
+                self.may_send_to_queue(access, &author, target)
+                    && self.may_author_receive(access, &author, source)
+            })
     }
 }
