@@ -1,5 +1,6 @@
 //! Messages of AMQP 0-9-1, which are stored as AMQP 1.0 content (`docs/formats/exchanges.md`).
 
+mod annotations;
 mod death_annotation;
 mod deaths;
 mod incoming;

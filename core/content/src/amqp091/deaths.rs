@@ -1,7 +1,7 @@
 //! The header `x-death`, which lists where and why a message was dead-lettered.
 
 use super::incoming::put_annotations;
-use super::{Envelope, death_annotation, extras, keys};
+use super::{Envelope, annotations, death_annotation, extras, keys};
 use crate::amqp10;
 use crate::classic::copy_entries;
 use packhorse_amqp10::codec::{self, ValueWriter};
@@ -9,9 +9,9 @@ use packhorse_amqp10::message::{MessageView, Section};
 use packhorse_amqp091::{Array, Properties, Table, Value};
 use packhorse_model::Reason;
 
-const HEADER: &str = "x-death";
+pub(super) const HEADER: &str = "x-death";
 /// Older entries are dropped, so that the headers keep fitting into a frame.
-const MAX_ENTRIES: usize = 64;
+pub(super) const MAX_ENTRIES: usize = 64;
 /// For the same reason, an entry lists only so many keys of the header `CC`, and none that is too
 /// long to match.
 const MAX_COPY_KEYS: usize = 16;
@@ -145,7 +145,7 @@ impl Death<'_> {
         let old = extras(&view).unwrap_or(Properties {
             delivery_mode: shown.delivery_mode,
             priority: shown.priority,
-            ..Properties::default()
+            ..annotations::properties_of(&view, view.properties().group_id)
         });
 
         // Every death replaces `x-death` and the `x-last-death-*` headers, and drops the duplicate

@@ -1,22 +1,17 @@
 //! From stored content to a content header.
 
-use super::{DIRECT_REPLY_TO, EXCHANGE, EXTRAS, Envelope, ROUTING_KEY, extras};
+use super::{DIRECT_REPLY_TO, EXCHANGE, Envelope, ROUTING_KEY, annotations, extras};
 use crate::amqp10::{DUPLICATE_ID, jms_correlation_id};
 use crate::openwire::property_text;
 use crate::replay::{REPLAYED, replay_of};
 use crate::view::Outgoing;
 use packhorse_amqp10::codec::{Data, MessageId};
-use packhorse_amqp10::message::MessageView;
 use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::Temporary;
 
 /// The maximum length of a short string in AMQP 0-9-1.
-const MAX_SHORT_BYTES: usize = 255;
-const DELIVERY_COUNT: &str = "x-delivery-count";
-/// Limits on the annotations that become headers. The headers must fit into one frame, and each
-/// annotation takes a search for its name.
-const MAX_ANNOTATIONS: usize = 32;
-const MAX_ANNOTATION_BYTES: usize = 2048;
+pub(super) const MAX_SHORT_BYTES: usize = 255;
+pub(super) const DELIVERY_COUNT: &str = "x-delivery-count";
 
 /// Memory that the conversions of successive messages share.
 #[derive(Debug, Default)]
@@ -25,7 +20,8 @@ pub struct Buffers {
     pub(super) other: Vec<u8>,
 }
 
-fn put_header(name: &str, data: Data<'_>, out: &mut Vec<u8>) {
+/// Passes the field value for a simple AMQP 1.0 value to `put`.
+pub(super) fn with_value(data: Data<'_>, put: impl FnOnce(Value<'_>)) {
     let value = match data {
         Data::Boolean(value) => Value::Bool(value),
         Data::Byte(value) => Value::I8(value),
@@ -46,11 +42,11 @@ fn put_header(name: &str, data: Data<'_>, out: &mut Vec<u8>) {
         other => {
             let text = property_text(other);
             let value = text.as_deref().map_or(Value::Void, Value::from);
-            value.put_entry(name, out);
+            put(value);
             return;
         }
     };
-    value.put_entry(name, out);
+    put(value);
 }
 
 /// Appends the routing key by which the default exchange reaches a reply-to address.
@@ -63,32 +59,6 @@ fn put_reply_to(address: &str, out: &mut Vec<u8>) {
         out.extend(DIRECT_REPLY_TO.bytes().chain([b'.']));
     }
     out.extend_from_slice(name.as_bytes());
-}
-
-/// Returns whether an annotation is the application's own, and has a name that a header can have.
-fn is_application_annotation(name: &str) -> bool {
-    const INTERNAL: [&str; 3] = ["x-opt-jms-", "x-opt-packhorse-", "x-opt-delivery-"];
-
-    !matches!(name, EXCHANGE | ROUTING_KEY | EXTRAS | DELIVERY_COUNT)
-        && name.starts_with("x-")
-        && name.len() <= MAX_SHORT_BYTES
-        && !INTERNAL.iter().any(|prefix| name.starts_with(prefix))
-}
-
-/// Appends the application's annotations that have simple values, unless a header has their name.
-fn put_annotation_headers(view: &MessageView<'_>, table: &mut Vec<u8>) {
-    let max_length = table.len() + MAX_ANNOTATION_BYTES;
-    let annotations = view.message_annotations().unwrap_or_default();
-    for (name, value) in annotations.iter().take(MAX_ANNOTATIONS) {
-        if let Some(name) = name.as_text()
-            && is_application_annotation(name)
-            && !matches!(value.data(), Data::List(_) | Data::Map(_) | Data::Array(_))
-            && table.len() + name.len() + value.as_bytes().len() <= max_length
-            && Table(table).get(name).is_none()
-        {
-            put_header(name, value.data(), table);
-        }
-    }
 }
 
 /// Replaces `table` with a message's headers: its application properties, the `unmapped` headers
@@ -110,11 +80,11 @@ fn put_headers(message: &Outgoing<'_>, unmapped: Table<'_>, table: &mut Vec<u8>)
             _ => false,
         };
         if name.len() <= MAX_SHORT_BYTES && !is_outdated {
-            put_header(name, value.data(), table);
+            with_value(value.data(), |value| value.put_entry(name, table));
         }
     }
     table.extend_from_slice(unmapped.0);
-    put_annotation_headers(view, table);
+    annotations::put_headers(view, table);
     if let Some(replay) = replay {
         Value::from(replay).put_entry(REPLAYED, table);
     }
@@ -141,7 +111,7 @@ pub fn describe<'a>(
     let extras = extras(view).unwrap_or_else(|| Properties {
         delivery_mode: Some(if delivery.head.persistent() { 2 } else { 1 }),
         priority: delivery.head.stated_priority(),
-        ..Properties::default()
+        ..annotations::properties_of(view, stored.group_id)
     });
 
     put_headers(message, extras.headers.unwrap_or_default(), table);

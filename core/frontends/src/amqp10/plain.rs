@@ -24,7 +24,7 @@ use packhorse_engine::mail::{
     CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription,
 };
 use packhorse_engine::options::Bridge;
-use packhorse_model::{Outcome, QueueId, QueueName, SortedMap, SortedSet};
+use packhorse_model::{FullName, Host, Outcome, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_session::links::{
     Broker, ConsumerSpec, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement,
 };
@@ -67,6 +67,8 @@ struct SharedSession {
 pub(super) struct Plain {
     prefix: String,
     is_rabbitmq: bool,
+    /// The virtual host that the bridge has entered on its peer, unless that is `/`.
+    virtual_host: Option<String>,
     links: SortedMap<Key, BridgeLink>,
     by_token: SortedMap<u64, Key>,
     /// The links that need a visit at the end of a turn, each with the earliest monotonic time.
@@ -87,7 +89,11 @@ impl Plain {
         } else {
             "/queues/"
         };
+        let hostname = bridge.hostname.as_deref().unwrap_or_default();
+        let virtual_host = hostname.strip_prefix("vhost:").filter(|name| *name != "/");
+
         Plain {
+            virtual_host: virtual_host.map(String::from),
             prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(),
             is_rabbitmq,
             ..Plain::default()
@@ -121,7 +127,12 @@ impl Plain {
         }
     }
 
+    /// Returns the peer's address for a queue. In its own virtual host, a queue has its local name.
     fn address(&self, name: &str) -> String {
+        let full_name = FullName::parse(name);
+        let is_in_host = self.virtual_host.as_deref() == Some(&*full_name.host().name());
+        let name = if is_in_host { full_name.local() } else { name };
+
         match self.prefix.as_str() {
             "/queues/" => format!("/queues/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)),
             prefix => format!("{prefix}{name}"),
@@ -167,10 +178,23 @@ impl Plain {
         let Some(&(_, role)) = self.by_token.get(&token) else {
             return Ok(());
         };
+        let virtual_host = self.virtual_host.clone();
         let Some(link) = self.wake(token) else {
             return Ok(());
         };
         link.stall = None;
+
+        if let Some(host) = virtual_host
+            && broker.has_host(&host)
+            && Host::of(&link.name).is_default()
+        {
+            let prefix = packhorse_model::host_prefix(&host);
+            let text = format!(
+                "a bridge connects the peer's virtual host '{host}' to the queue \"{0}\" of the host '/'; for this broker's host '{host}', include \"{prefix}{0}\" instead",
+                link.name
+            );
+            broker.log(Level::Warn, peer.origin.connection, text);
+        }
 
         let queue = Destination {
             address: Some(link.name.as_str()),

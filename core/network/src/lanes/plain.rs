@@ -165,7 +165,14 @@ pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, se
         .names()
         .filter_map(|text| QueueName::new(text).ok());
     for name in names.filter(|name| session.terms.covers(name)) {
-        if topology.directory().by_name(name.as_str()).is_none() {
+        if topology.directory().by_name(name.as_str()).is_some() {
+            continue;
+        }
+
+        // No consumer would read a queue that has `ADDRESS::QUEUE` as its name.
+        if cx.artemis_addresses && name.as_str().contains("::") {
+            cx.outbox.warn(format!("a bridge cannot pull \"{name}\"; include an anycast queue by its name, without its address"));
+        } else {
             topology.require(cx, name, Waiter::Nobody);
         }
     }

@@ -105,3 +105,39 @@ fn in_both_directions_messages_follow_the_local_consumers() {
         assert_eq!(mesh.consume(A, "q", 0), fresh(0..5));
     });
 }
+
+#[test]
+fn a_bridge_pulls_a_virtual_host_into_the_host_of_that_name() {
+    meshes(2, |mesh| {
+        for node in [A, B] {
+            mesh[node].ask(crate::amqp091::virtual_hosts::put_host("shop", None));
+        }
+        mesh[B].fill("vhost:shop.q", 0..3);
+
+        mesh.bridge(A, B, |bridge| {
+            bridge.protocol = BridgeProtocol::Amqp;
+            bridge.direction = BridgeDirection::Pull;
+            bridge.hostname = Some("vhost:shop".into());
+            bridge.include = vec!["vhost:shop.q".into()];
+        });
+        mesh.pass(1_000);
+        assert_eq!(mesh.depths("vhost:shop.q"), [3, 0]);
+    });
+}
+
+#[test]
+fn a_bridge_creates_no_queue_for_a_qualified_name() {
+    meshes(2, |mesh| {
+        let mut options = packhorse_broker::Options::default();
+        options.artemis_addresses = true;
+        mesh[A].set_options(&options);
+
+        mesh.bridge(A, B, |bridge| {
+            bridge.protocol = BridgeProtocol::Amqp;
+            bridge.direction = BridgeDirection::Pull;
+            bridge.include = vec!["a::q".into(), "other".into()];
+        });
+        mesh.pass(1_000);
+        assert_eq!(crate::addresses::names(&mut mesh[A]), ["other"]);
+    });
+}

@@ -400,6 +400,26 @@ fn an_amqp10_consumer_gets_the_deaths_as_annotations() {
         };
         assert_eq!(death.get("count").unwrap().as_u64(), Some(2));
         assert_eq!(death.get("reason").unwrap().as_symbol(), Some("rejected"));
+
+        // A message that a bridge has pulled from RabbitMQ has only the annotation.
+        let mut pulled = Vec::new();
+        message::write_annotations(&mut pulled, |map| {
+            codec::put_symbol(map.next(), "x-opt-deaths");
+            codec::put_value(map.next(), &deaths);
+        });
+        codec::put_descriptor(&mut pulled, message::Section::Data.code().into());
+        codec::put_binary(&mut pulled, b"x");
+        let sender = world[client].sender("pulled");
+        world.run();
+        world[client].send(sender, pulled);
+        world.run();
+
+        rabbit.drain(world, "pulled", "x");
+        let history = packhorse_amqp091::Table(&rabbit.headers).get("x-death");
+        let Some(packhorse_amqp091::Value::Table(death)) = history.unwrap().items().next() else {
+            panic!("{history:?}")
+        };
+        assert_eq!(death.get("count").unwrap().as_integer(), Some(2));
     });
 }
 
@@ -435,7 +455,7 @@ fn an_applications_annotations_are_headers_in_amqp091() {
         set_up(world);
         let mut annotations = Vec::new();
         message::write_annotations(&mut annotations, |map| {
-            for name in ["x-tenant", "x-opt-jms-type"] {
+            for name in ["x-tenant", "x-opt-jms-type", "x-basic-type"] {
                 codec::put_symbol(map.next(), name);
                 codec::put_string(map.next(), "t");
             }
@@ -450,6 +470,9 @@ fn an_applications_annotations_are_headers_in_amqp091() {
 
         let mut rabbit = Rabbit::enter(world, "ann", "a", "");
         rabbit.drain(world, "q", "x");
+        let properties =
+            packhorse_amqp091::Properties::decode(&mut &rabbit.properties[..]).unwrap();
+        assert_eq!(properties.message_type.unwrap(), b"t");
         assert_eq!(
             rabbit.headers,
             packhorse_amqp091::Table::encode([("x-tenant", "t".into())])
