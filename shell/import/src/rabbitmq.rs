@@ -27,6 +27,9 @@ const TRANSLATED: [&str; 9] = [
     "global_parameters",
 ];
 
+/// Ends the omission of a binding without its queue or exchange.
+const MISSING_END: &str = "is not imported";
+
 /// Stands for a password hash in what Packhorse shows and exports in RabbitMQ's format.
 pub const HIDDEN_HASH: &str = "(hidden)";
 
@@ -48,6 +51,13 @@ pub struct Translation {
     pub definitions: String,
     /// What was left out or changed, each with the reason.
     pub omissions: Vec<String>,
+}
+
+impl Translation {
+    /// Returns whether a binding was left out for lack of its queue or exchange.
+    pub fn lacks_binding_ends(&self) -> bool {
+        self.omissions.iter().any(|why| why.ends_with(MISSING_END))
+    }
 }
 
 struct Translator<'a> {
@@ -116,18 +126,17 @@ pub fn translate_into(
     vhost: Option<&str>,
     check: Check<'_>,
 ) -> Result<Translation, String> {
-    let root: Value = serde_json::from_str(&source::decode(file)?)
-        .map_err(|error| format!("invalid JSON: {error}"))?;
-    translate_root(root, vhost, BTreeSet::new(), check)
+    translate_onto(file, vhost, &Value::Null, check)
 }
 
-/// As [`translate`], for a broker that has `exported` its definitions. The file's bindings may refer
-/// to those queues and exchanges too.
+/// As [`translate_into`], for a broker that has `exported` its definitions. The file's bindings may
+/// refer to those queues and exchanges too.
 ///
 /// # Errors
-/// As [`translate`].
+/// As [`translate_into`].
 pub fn translate_onto(
-    root: Value,
+    file: &[u8],
+    vhost: Option<&str>,
     exported: &Value,
     check: Check<'_>,
 ) -> Result<Translation, String> {
@@ -137,15 +146,9 @@ pub fn translate_onto(
             present.insert((kind, full_name(item, "name")));
         }
     }
-    translate_root(root, None, present, check)
-}
 
-fn translate_root(
-    mut root: Value,
-    vhost: Option<&str>,
-    present: BTreeSet<(&'static str, String)>,
-    check: Check<'_>,
-) -> Result<Translation, String> {
+    let mut root: Value = serde_json::from_str(&source::decode(file)?)
+        .map_err(|error| format!("invalid JSON: {error}"))?;
     if let Some(key) = TRANSLATED
         .iter()
         .find(|key| !root[key].is_array() && !root[key].is_null())
@@ -508,7 +511,7 @@ impl Translator<'_> {
                 kind == "exchange" && users::PREDEFINED.contains(&FullName::parse(name).local());
             let end = (kind, name.clone());
             if !is_predefined && !self.defined.contains(&end) && !self.present.contains(&end) {
-                return self.omit(&what, &format!("{kind} {name:?} is not imported"));
+                return self.omit(&what, &format!("{kind} {name:?} {MISSING_END}"));
             }
         }
 

@@ -66,14 +66,27 @@ fn export(destination: &Destination, online: &Online) -> CommandResult {
 }
 
 /// Reads a file of definitions as TOML. RabbitMQ's JSON is translated first.
-fn read_document(file: &Path, vhost: Option<&str>) -> Result<String, End> {
+fn read_document(file: &Path, vhost: Option<&str>, online: &Online) -> Result<String, End> {
     let document = input::read_text(file, input::Limit::DEFINITIONS)?;
     if !packhorse_import::rabbitmq::is_json(document.as_bytes()) {
         crate::commands::import::check_no_vhost(file, vhost)?;
         return Ok(document);
     }
 
-    let translation = crate::commands::import::from_rabbitmq(file, document.as_bytes(), vhost)?;
+    let translate = |exported: &Value| {
+        crate::commands::import::from_rabbitmq(file, document.as_bytes(), vhost, exported)
+    };
+    let mut translation = translate(&Value::Null)?;
+
+    // The broker may have those ends already. If it does not say, the warnings below remain.
+    if translation.lacks_binding_ends()
+        && let Ok(body) = download(online, &Method::GET, "/api/definitions")
+        && let Ok(body) = read_to_string(body)
+        && let Ok(exported) = serde_json::from_str::<Value>(&body)
+    {
+        translation = translate(&exported)?;
+    }
+
     for omission in &translation.omissions {
         errln!("packhorse: warning: {}", escape(omission));
     }
@@ -82,7 +95,7 @@ fn read_document(file: &Path, vhost: Option<&str>) -> Result<String, End> {
 }
 
 fn import(file: &Path, vhost: Option<&str>, dry_run: bool, online: &Online) -> CommandResult {
-    let document = read_document(file, vhost)?;
+    let document = read_document(file, vhost, online)?;
     let reply = operation::begin(
         online,
         Method::POST,

@@ -45,8 +45,9 @@ pub(crate) fn from_rabbitmq(
     file: &Path,
     content: &[u8],
     vhost: Option<&str>,
+    exported: &serde_json::Value,
 ) -> Result<rabbitmq::Translation, End> {
-    rabbitmq::translate_into(content, vhost, &packhorse_http::check_definitions)
+    rabbitmq::translate_onto(content, vhost, exported, &packhorse_http::check_definitions)
         .map_err(|why| refused(file, &why))
 }
 
@@ -114,7 +115,12 @@ fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
     let rabbitmq::Translation {
         definitions,
         omissions,
-    } = from_rabbitmq(&import.file, content, import.vhost.as_deref())?;
+    } = from_rabbitmq(
+        &import.file,
+        content,
+        import.vhost.as_deref(),
+        &serde_json::Value::Null,
+    )?;
     // Only the owner may read the file, because it can hold password hashes.
     let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
 

@@ -220,7 +220,14 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     unchanged::remove(call, &mut root, &present, host).await?;
     let updates = UserUpdates::take(call, &mut root).await?;
 
-    let run = move || translate_onto(root, &present, &crate::check_definitions);
+    let run = move || {
+        translate_onto(
+            root.to_string().as_bytes(),
+            None,
+            &present,
+            &crate::check_definitions,
+        )
+    };
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
     let Translation {
         definitions,

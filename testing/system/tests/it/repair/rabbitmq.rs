@@ -360,3 +360,16 @@ fn an_import_writes_the_setting_for_stomp_topics_but_replaces_no_configuration()
     let kept = std::fs::read(rig.dir.path().join("packhorse.toml")).unwrap();
     assert!(kept.is_empty());
 }
+
+#[test]
+fn the_command_binds_a_queue_that_only_the_broker_has() {
+    let rig = Rig::start();
+    rig.run("queue create q");
+    let file =
+        json!({ "bindings": [{ "vhost": "/", "source": "amq.fanout", "destination": "q" }] });
+    rig.write("bindings.json", file.to_string());
+    rig.run("definitions import bindings.json");
+
+    let route = rig.json("exchange explain amq.fanout --routing-key k");
+    assert_eq!(route["queues"], json!(["q"]));
+}
