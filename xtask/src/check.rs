@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         packages.insert("packhorse-system-tests".into());
     }
 
-    let mut steps = vec!["fmt", "clippy"];
+    let mut steps = vec!["fmt", "clippy", "clippy-plain"];
     if packages.is_empty() {
         println!("no crate has changed; name a crate to run its tests");
     } else {

@@ -2,6 +2,7 @@
 //!
 //! A step returns its counts and, on failure, the text to show. The `test` module selects and times the steps.
 
+mod background;
 mod build;
 mod console;
 mod harnesses;
@@ -10,9 +11,9 @@ mod unit;
 
 use crate::record::Record;
 use crate::workspace::{self, Metadata};
-use crate::{codegen, command, dist, readme, tidy};
+use crate::{codegen, command, dist, readme, rustc_wrapper, tidy};
 use build::Built;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -37,6 +38,14 @@ pub(crate) const CARGO_TEST: Step = Step {
     what: "the results of the README's test command",
     quick: true,
     run: unit::count_cargo_test,
+};
+
+/// The counts depend on the compiler and the C library, so a complete run checks them only on request.
+pub(crate) const INSTRUCTIONS: Step = Step {
+    name: "instructions",
+    what: "instruction counts, within 3 %",
+    quick: false,
+    run: harnesses::instructions,
 };
 
 /// The steps of a complete run, in order.
@@ -73,7 +82,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "clippy",
-        what: "lints, with and without test features",
+        what: "lints of the test builds",
         quick: true,
         run: build::clippy,
     },
@@ -99,7 +108,7 @@ pub(crate) const STEPS: &[Step] = &[
         name: "failpoints",
         what: "scenarios that inject faults",
         quick: false,
-        run: unit::failpoints,
+        run: failpoints,
     },
     Step {
         name: "sim",
@@ -155,7 +164,13 @@ pub(crate) const STEPS: &[Step] = &[
         quick: false,
         run: console::chart,
     },
-    // A complete run begins this step early, at low priority.
+    // A complete run begins the following steps early, in the background.
+    Step {
+        name: "clippy-plain",
+        what: "lints without test features",
+        quick: true,
+        run: build::clippy_plain,
+    },
     Step {
         name: "crash-points",
         what: "journal recovery after crashes",
@@ -196,12 +211,7 @@ pub(crate) const ON_REQUEST: &[Step] = &[
         quick: false,
         run: unit::long_scenarios,
     },
-    Step {
-        name: "instructions",
-        what: "instruction counts, within 3 %",
-        quick: false,
-        run: harnesses::instructions,
-    },
+    INSTRUCTIONS,
     Step {
         name: "semver",
         what: "the publishable crates keep their released API",
@@ -257,7 +267,8 @@ pub(crate) struct Context {
     passed_on: Vec<String>,
     built: OnceLock<Result<Built, String>>,
     installing: Option<JoinHandle<()>>,
-    crash_points: Option<JoinHandle<Vec<Result<command::Finished, String>>>>,
+    /// The jobs that were started early, by name.
+    background: BTreeMap<&'static str, background::Running>,
     /// Whether the harnesses run a short sample. A step that was named runs at its larger size.
     pub(crate) sample: bool,
     /// Whether all steps run, so that the work of later ones can begin early.
@@ -283,7 +294,7 @@ impl Context {
             passed_on,
             built: OnceLock::new(),
             installing: None,
-            crash_points: None,
+            background: BTreeMap::new(),
             sample: false,
             is_complete: false,
             include_ignored: true,
@@ -401,9 +412,27 @@ fn build_all(context: &mut Context) -> Result<Outcome, String> {
     context.built()?;
     if context.is_complete {
         harnesses::install_clients(context)?;
-        context.crash_points = Some(harnesses::begin_crash_points(context)?);
+        harnesses::CRASH_POINTS.start(context)?;
     }
     Ok(Outcome::one())
+}
+
+fn failpoints(context: &mut Context) -> Result<Outcome, String> {
+    let outcome = unit::failpoints(context);
+
+    // Clippy holds cargo's lock on the build directory, which no later step needs.
+    if context.is_complete && rustc_wrapper::can_lint() {
+        build::CLIPPY_PLAIN.start(context)?;
+    }
+    outcome
+}
+
+/// Starts the work of the step [`INSTRUCTIONS`] in the background.
+pub(crate) fn start_instructions(context: &mut Context) -> Result<(), String> {
+    if !command::is_installed("valgrind") {
+        return Ok(());
+    }
+    harnesses::INSTRUCTIONS.start(context)
 }
 
 /// The number before a word, in `12 passed; 0 failed` and in `12 passed, 0 failed`; 0 if the word is not there.

@@ -3,7 +3,7 @@
 //! Must not do: know how a step works. That is `steps`.
 
 use crate::command;
-use crate::steps::{self, CARGO_TEST, Context, ON_REQUEST, Outcome, STEPS, Step};
+use crate::steps::{self, CARGO_TEST, Context, INSTRUCTIONS, ON_REQUEST, Outcome, STEPS, Step};
 use crate::workspace::{self, Metadata};
 use std::fs;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ cargo xtask test [--quick] [STEP…] [-- ARGS…]
 
 Without STEP, runs every test and a short sample of each harness. A named step runs its harness at a larger size.
 
-  --quick   only the steps up to readme, and crash-points
+  --quick   only the steps up to readme, clippy-plain and crash-points
   --list    list the steps
   ARGS      arguments for the program of a single named step, such as a test filter for `unit`
 
@@ -29,6 +29,7 @@ For CI, so that the last line counts everything:
 
   --after LOG     count the results in this output of `cargo test`, and do not repeat its tests
   --failed NAME   count an earlier step as failed; may be repeated
+  --instructions  also compare the instruction counts, in the background
 ";
 
 /// The error of a run whose failures have been printed already.
@@ -48,6 +49,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 
     let mut arguments = arguments.to_vec();
     let cargo_test_log = command::take(&mut arguments, "--after")?;
+    let counts_instructions = command::take_flag(&mut arguments, "--instructions");
     let mut done = Vec::new();
     while let Some(name) = command::take(&mut arguments, "--failed")? {
         done.push(Done {
@@ -69,6 +71,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         let output = fs::read(&log).map_err(|error| format!("cannot read {log}: {error}"))?;
         context.cargo_test_output = String::from_utf8_lossy(&output).into_owned();
         plan.steps.insert(0, &CARGO_TEST);
+    }
+    if counts_instructions {
+        steps::start_instructions(&mut context)?;
+        plan.steps.push(&INSTRUCTIONS);
     }
 
     for step in plan.steps {

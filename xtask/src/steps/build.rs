@@ -3,6 +3,7 @@
 //! Every call selects the whole workspace with its development dependencies. Cargo then resolves the same features each
 //! time and compiles each dependency once.
 
+use super::background::Job;
 use super::{Context, Outcome};
 use crate::{command, crash, rustc_wrapper};
 use serde_json::Value;
@@ -23,7 +24,7 @@ pub(super) const WORKSPACE: [&str; 3] = [
 /// Adds fault injection to the `packhorse` binary. No crate under `core/` has to be compiled again for it.
 const FAULT_INJECTION: [&str; 2] = ["--features", "packhorse/planted,packhorse/failpoints"];
 
-/// Reports the lints that the test builds have found, and lints the configurations that they lack.
+/// Reports the lints that the test builds have found.
 pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
     if !rustc_wrapper::can_lint() {
         return context.missing("clippy", "rustup component add clippy");
@@ -31,22 +32,36 @@ pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
     for built in [context.built()?, &Built::with_fault_injection(context)?] {
         built.warnings.clone().map_or(Ok(()), Err)?;
     }
-    // `--examples` keeps the development dependencies selected.
-    let as_released = vec!["--workspace", "--bin", "packhorse", "--examples"];
-    let benchmark_clients = vec![
-        "--manifest-path",
-        "testing/bench/clients/Cargo.toml",
-        "--target-dir",
-        "target",
-    ];
-    for targets in [as_released, benchmark_clients] {
-        let arguments = [
-            &["clippy", "--quiet"],
-            &targets[..],
-            &["--", "-D", "warnings"],
-        ]
-        .concat();
-        context.cargo("clippy", &arguments)?.succeeded()?;
+    Ok(Outcome::one())
+}
+
+/// Lints the configurations that the test builds lack.
+pub(super) const CLIPPY_PLAIN: Job = Job {
+    name: "clippy-plain",
+    commands: |context| {
+        let clippy = |targets: [&str; 4]| {
+            let mut cargo = command::cargo(&context.root);
+            cargo
+                .args(["clippy", "--quiet"])
+                .args(targets)
+                .args(["--", "-D", "warnings"]);
+            cargo
+        };
+
+        // `--examples` keeps the development dependencies selected.
+        let as_released = ["--workspace", "--bin", "packhorse", "--examples"];
+        let manifest = "testing/bench/clients/Cargo.toml";
+        let benchmark_clients = ["--manifest-path", manifest, "--target-dir", "target"];
+        Ok(vec![clippy(as_released), clippy(benchmark_clients)])
+    },
+};
+
+pub(super) fn clippy_plain(context: &mut Context) -> Result<Outcome, String> {
+    if !rustc_wrapper::can_lint() {
+        return context.missing("clippy", "rustup component add clippy");
+    }
+    for finished in CLIPPY_PLAIN.finish(context)? {
+        finished.succeeded()?;
     }
     Ok(Outcome::one())
 }

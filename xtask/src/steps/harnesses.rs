@@ -1,12 +1,12 @@
 //! The steps that start a harness: crash points, the simulator, process crashes, planted faults and foreign clients.
 
+use super::background::Job;
 use super::build::Built;
 use super::{Context, Outcome, joined, summary};
 use crate::command::{self, Finished};
 use crate::{crash, interop, sim};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
 
@@ -46,26 +46,26 @@ fn remove_stale(path: &Path) -> Result<(), String> {
     }
 }
 
-/// The runs of a sample of crash points: their logs and arguments.
-const CRASH_POINTS: [(&str, &[&str]); 2] = [
-    ("crash-points", &["--seed", "1"]),
-    (
-        "crash-points-2",
-        &["--workload", "everything", "--seed", "2"],
-    ),
-];
-
-/// Starts the sample on the CPU time that other steps leave unused. It needs one core for minutes, and reads no clock.
-pub(super) fn begin_crash_points(
-    context: &mut Context,
-) -> Result<JoinHandle<Vec<Result<Finished, String>>>, String> {
-    let program = program(context, "crash_points")?;
-    let logs = context.logs.clone();
-    let run = move |(log, arguments)| {
-        command::run(command::low_priority(&program).args(arguments), &logs, log)
-    };
-    Ok(thread::spawn(move || CRASH_POINTS.map(run).into()))
+/// Waits for a job whose commands each print a summary, and adds those up.
+fn summaries(job: &Job, context: &mut Context) -> Result<Outcome, String> {
+    let runs = job.finish(context)?;
+    joined(runs.into_iter().inspect(print_table).map(summary).collect())
 }
+
+/// A sample of crash points, which needs one core for minutes.
+pub(super) const CRASH_POINTS: Job = Job {
+    name: "crash-points",
+    commands: |context| {
+        let program = program(context, "crash_points")?;
+
+        let mut basic = Command::new(&program);
+        basic.args(["--seed", "1"]);
+
+        let mut everything = Command::new(&program);
+        everything.args(["--workload", "everything", "--seed", "2"]);
+        Ok(vec![basic, everything])
+    },
+};
 
 pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
     if !context.sample {
@@ -77,16 +77,7 @@ pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
         )?);
     }
 
-    let sample = match context.crash_points.take() {
-        Some(begun) => begun,
-        None => begin_crash_points(context)?,
-    };
-    let runs = sample.join().expect("running a command does not panic");
-    joined(
-        runs.into_iter()
-            .map(|run| summary(run.inspect(print_table)?))
-            .collect(),
-    )
+    summaries(&CRASH_POINTS, context)
 }
 
 pub(super) fn client(context: &mut Context) -> Result<Outcome, String> {
@@ -183,19 +174,23 @@ pub(super) fn planted(context: &mut Context) -> Result<Outcome, String> {
 }
 
 /// Uses a release build of its own, because the counts of a development build are meaningless.
+pub(super) const INSTRUCTIONS: Job = Job {
+    name: "instructions",
+    commands: |context| {
+        let mut cargo = command::cargo(&context.root);
+        cargo
+            .args(["run", "--release", "--quiet"])
+            .args(["--package", "packhorse-instructions"])
+            .env("CARGO_INCREMENTAL", "0");
+        Ok(vec![cargo])
+    },
+};
+
 pub(super) fn instructions(context: &mut Context) -> Result<Outcome, String> {
-    if Command::new("valgrind").arg("--version").output().is_err() {
+    if !command::is_installed("valgrind") {
         return context.missing("valgrind", "apt-get install valgrind");
     }
-    let mut cargo = command::cargo(&context.root);
-    cargo.args([
-        "run",
-        "--release",
-        "--quiet",
-        "--package",
-        "packhorse-instructions",
-    ]);
-    summary(run(context, &mut cargo, "instructions")?)
+    summaries(&INSTRUCTIONS, context)
 }
 
 /// Starts installing the foreign clients on the CPU time that the following steps leave unused.
