@@ -2,6 +2,7 @@
 
 mod access;
 mod branches;
+mod bridge_hosts;
 mod declare;
 mod explain;
 mod forced;
@@ -345,6 +346,9 @@ impl Executor<'_> {
                 Ok(None)
             }
             Command::Network(command) => {
+                if let NetworkCommand::BridgePut(bridge) = &command {
+                    bridge_hosts::check(self.topology, bridge)?;
+                }
                 self.cx.outbox.send(
                     REGISTRY,
                     Body::Peers(PeersMail::Command(id, Box::new(command))),

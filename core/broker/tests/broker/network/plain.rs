@@ -1,8 +1,8 @@
 //! Bridges over plain AMQP. The peer is a Packhorse broker that is treated like any other product.
 
 use super::{A, B, fresh, limit, send};
-use crate::world::{Mesh, Msg, mesh, meshes};
-use packhorse_broker::{BridgeDirection, BridgeProtocol, Command};
+use crate::world::{Mesh, Msg, address, mesh, meshes};
+use packhorse_broker::{Bridge, BridgeDirection, BridgeProtocol, Command, NetworkCommand};
 
 fn bridge(mesh: &mut Mesh, direction: BridgeDirection) {
     mesh.bridge(A, B, |bridge| {
@@ -122,6 +122,25 @@ fn a_bridge_pulls_a_virtual_host_into_the_host_of_that_name() {
         });
         mesh.pass(1_000);
         assert_eq!(mesh.depths("vhost:shop.q"), [3, 0]);
+    });
+}
+
+#[test]
+fn a_bridge_creates_no_queue_in_the_default_host_for_that_of_a_virtual_host() {
+    meshes(2, |mesh| {
+        mesh[A].ask(crate::amqp091::virtual_hosts::put_host("shop", None));
+        mesh[A].fill("vhost:shop.q", [0]);
+
+        let mut bridge = Bridge::new("b", address(B));
+        bridge.protocol = BridgeProtocol::Amqp;
+        bridge.direction = BridgeDirection::Pull;
+        bridge.hostname = Some("vhost:shop".into());
+        bridge.include = vec!["q".into()];
+        let put = || NetworkCommand::BridgePut(Box::new(bridge.clone()));
+        assert_eq!(mesh.ask(A, put()).err(), Some("invalid-bridge"));
+
+        mesh[A].declare("q");
+        assert_eq!(mesh.ask(A, put()).err(), None);
     });
 }
 
