@@ -185,7 +185,13 @@ impl Jms {
             ..BrokerInfo::default()
         };
         bridge.tell(world, info);
-        bridge.ok(world, login("bridge"));
+
+        // A node admits a generated client id without its cluster.
+        let login = ConnectionInfo {
+            client_id: Some("ID:classic-40001-1700000000000-1:1".into()),
+            ..login("bridge")
+        };
+        bridge.tell(world, login);
         bridge
     }
 

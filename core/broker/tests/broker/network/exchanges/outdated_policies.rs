@@ -1,7 +1,7 @@
 //! A node that has missed a change of the policies destroys no message by the former ones.
 
 use super::{A, C, Client, clusters, heal, isolate, run};
-use crate::openwire::client::{Jms, message};
+use crate::openwire::client::{Jms, OK, message};
 use crate::policies::{deletion, length_limit, put};
 use crate::world::Mesh;
 
@@ -159,8 +159,9 @@ fn a_message_from_a_network_connector_does_not_get_a_deleted_retry_delay() {
         cut_off_c(mesh);
         mesh.execute(A, deletion("p"));
         let mut connector = Jms::network_connector(&mut mesh[C]);
-        connector.ok(&mut mesh[C], message("q", 1));
-        mesh.pass(2_000);
+        let send = connector.request(&mut mesh[C], message("q", 1));
+        mesh.pass(15_000);
+        assert_eq!(connector.result(&mut mesh[C], send), OK);
 
         heal(mesh);
         assert_eq!(depth(mesh, "q"), 1);
