@@ -601,7 +601,17 @@ impl Broker<'_> {
         };
         let Some(route) = route else {
             self.addresses().check_auto_create(user, address)?;
-            if matches!(spec, LinkSpec::Producer(spec) if !spec.bridges) {
+            let may_misroute = match spec {
+                LinkSpec::Producer(spec) => !spec.bridges,
+                // A new queue would take what senders of the plain name mean for the topic.
+                LinkSpec::Consumer(spec) => {
+                    !spec.subscription.bridges
+                        && anycast_address.is_none()
+                        && matches!(address, Address::Queue(_))
+                        && !is_wildcard_queue(address.name().as_str())
+                }
+            };
+            if may_misroute {
                 self.addresses().check_routing_type(address)?;
             }
             if !spec.is_producer() && address.name().is_temporary() {

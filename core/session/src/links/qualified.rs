@@ -166,8 +166,8 @@ impl<'a> Addresses<'a> {
         may_create.then_some(unbound)
     }
 
-    /// Fails if a sender would create a destination whose name is that of the other kind, because
-    /// nobody would get its messages.
+    /// Fails if a client would create a destination whose name is that of the other kind, because
+    /// the existing consumers would not get its messages.
     pub fn check_routing_type(&self, address: &Address) -> Result<(), Error> {
         if !self.cx.artemis_addresses {
             return Ok(());

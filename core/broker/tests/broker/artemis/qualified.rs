@@ -261,7 +261,7 @@ fn creating_a_qualified_queue_needs_the_rights_on_its_address() {
 }
 
 #[test]
-fn a_sender_does_not_create_the_other_kind_of_an_address() {
+fn a_client_does_not_create_the_other_kind_of_an_address() {
     each(|world| {
         use_artemis_addresses(world);
         world.declare("q");
@@ -278,6 +278,9 @@ fn a_sender_does_not_create_the_other_kind_of_an_address() {
         let link = world[c].sender("queue://t");
         world.run();
         assert!(world[c].links[link].why.contains("ANYCAST"));
+
+        let stomp = world.stomp("");
+        stomp.expect_refusal(world, "SUBSCRIBE id:0 destination:/queue/t", "ANYCAST");
 
         core.create_queue(world, QueueSpec::anycast("t")).ok();
     });
