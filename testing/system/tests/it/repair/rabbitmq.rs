@@ -110,13 +110,19 @@ fn imported_users_see_and_change_only_what_they_may() {
     );
     assert_eq!(queue["message_stats"]["publish_details"]["rate"], 0.0);
     assert_eq!(ask("guest", "GET queues").0, 401);
+
+    // The tag `management` shows the bindings of the user's own hosts.
+    let bindings = ask("ann", "GET bindings").1;
+    assert_eq!(bindings, ask("admin", "GET bindings/shop").1);
+    assert_eq!(bindings[0]["vhost"], "shop");
+
     for (line, status) in [
         ("GET nodes", 200),
         ("GET connections/", 200),
         ("GET queues/%2F/secret", 200),
         ("GET queues/none", 404),
-        ("GET bindings", 200),
-        ("GET queues/shop/orders/bindings", 200),
+        ("GET bindings/%2F", 200),
+        ("GET queues/%2F/secret/bindings", 200),
         ("POST queues/shop/orders/get", 200),
         ("POST exchanges/%2F/amq.topic/publish", 200),
         ("PUT queues/shop/q", 201),
