@@ -9,8 +9,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const POLICIES: u32 = 1_000;
-/// Times that each figure is measured.
-const SAMPLES: usize = 5;
+/// Pairs of passes. Single passes differ by a tenth, which is more than the target allows.
+const COST_SAMPLES: usize = 16;
+/// Times that each change is made.
+const STALL_SAMPLES: usize = 5;
 /// The difference between the two brokers that counts as noise.
 const MAX_COST_RATIO: f64 = 1.05;
 const MAX_STALL_MS: f64 = 5.0;
@@ -47,9 +49,18 @@ async fn compare_costs(
     cpu_us_per_message(options, governed).await?;
 
     let mut ratios = Vec::new();
-    for _ in 0..SAMPLES {
-        let without = cpu_us_per_message(options, plain).await?;
-        let with = cpu_us_per_message(options, governed).await?;
+    for sample in 0..COST_SAMPLES {
+        // Each broker goes first equally often, in case the order matters.
+        let without;
+        let with;
+        if sample % 2 == 0 {
+            without = cpu_us_per_message(options, plain).await?;
+            with = cpu_us_per_message(options, governed).await?;
+        } else {
+            with = cpu_us_per_message(options, governed).await?;
+            without = cpu_us_per_message(options, plain).await?;
+        }
+
         results.add(Part::Policies, "CPU µs per message, no policy", without);
         results.add(Part::Policies, "CPU µs per message, 1,000 policies", with);
         ratios.push(with / without);
@@ -66,7 +77,7 @@ async fn compare_costs(
 /// command that changes nothing, which shows the delays that the machine causes by itself.
 async fn measure_stalls(options: &Options, broker: &Broker, results: &mut Results) -> Result<()> {
     let mut stalls_ms = CHANGES.map(|_| Vec::new());
-    for _ in 0..SAMPLES {
+    for _ in 0..STALL_SAMPLES {
         for ((label, words), samples) in CHANGES.into_iter().zip(&mut stalls_ms) {
             let change = command(options, broker, words)?;
             let began = Instant::now();
