@@ -764,8 +764,6 @@ fn the_document_describes_what_is_served() {
                 described.retain(|field| !field.starts_with("retained"));
                 // Only a consistent-hash exchange can have these.
                 described.retain(|field| !field.starts_with("hash_"));
-                // Only an exchange that was declared with such arguments has this.
-                described.retain(|field| field != "ignored_arguments");
                 // A cluster adds these fields.
                 described.retain(|field| {
                     given.contains(field)

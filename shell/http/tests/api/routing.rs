@@ -25,7 +25,10 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         RoutingCommand::BindingsTo(..) => RoutingReply::Bindings(Vec::new()),
         RoutingCommand::Declarations(names) => RoutingReply::Declarations(vec![None; names.len()]),
         RoutingCommand::ExchangeGet(_) | RoutingCommand::ExchangeDelete(_) => {
-            RoutingReply::Exchange(Default::default(), false)
+            let mut exchange = packhorse_broker::ExchangeDefinition::default();
+            let team = packhorse_broker::Argument::Text("sales".into());
+            exchange.ignored_arguments.insert("team".into(), team);
+            RoutingReply::Exchange(exchange, false)
         }
         RoutingCommand::Policies(command) => RoutingReply::Policies(play_policies(command)),
         _ => RoutingReply::Bindings(vec![Default::default()]),
@@ -54,6 +57,7 @@ pub(crate) fn body(method: &str, path: &str) -> Option<&'static str> {
     match method {
         "put" if path.contains("/forwards/") => Some(r#"{"from": "a", "to": "b"}"#),
         "put" if path.contains("/policies/") => Some(r#"{"match": "a"}"#),
+        "put" if path.contains("/exchanges/") => Some(r#"{"ignored_arguments": {"team": "a"}}"#),
         "post" if path.contains("/exchanges/") => Some(r#"{"destination": "q"}"#),
         _ => None,
     }
