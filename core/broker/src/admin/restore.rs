@@ -300,7 +300,7 @@ impl Executor<'_> {
         if has_own_queue && rules.anycast_queue(address.as_str()).is_none() {
             job.notes.push(format!(
                 "messages that were sent to the address while it had no anycast queue stay in queue \"{address}\""
-));
+            ));
         }
         Ok(())
     }
