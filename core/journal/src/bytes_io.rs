@@ -156,6 +156,14 @@ pub(crate) fn zeros(n: usize) -> Bytes {
     Bytes::from_static(&ZERO).slice(..n)
 }
 
+/// Returns `length` zeros in shared pieces.
+pub(crate) fn zero_pieces(length: u64) -> Vec<Bytes> {
+    (0..length as usize)
+        .step_by(ZEROS)
+        .map(|at| zeros(ZEROS.min(length as usize - at)))
+        .collect()
+}
+
 /// The maximum length that [`zeros`] can return.
 pub(crate) const ZEROS: usize = 256 * 1024;
 

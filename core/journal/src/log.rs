@@ -52,8 +52,9 @@ use space::{Allocation, DiskSpace};
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is
 /// smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
-/// The flush of a block of this size takes about as long in fresh space as in pre-written space.
-const LARGE_BLOCK_BYTES: u64 = 64 << 10;
+/// With this many recent bytes unconsumed, the shards are unlikely to keep new bodies in memory
+/// until their delivery.
+const LAG_BYTES: u64 = 32 << 20;
 
 /// The state that recovery hands to a new log.
 pub(crate) struct InitialState {
@@ -467,10 +468,12 @@ impl Log {
         } else {
             PageBatch::default()
         };
-        let block = self
+        let mut block = self
             .writer
             .build(&plan, &pages, self.segments.active(), now);
         let offset = self.segments.append(block.header.padded());
+        let zeros = self.segments.pre_write();
+        self.writer.append_zeros(&mut block, zeros);
 
         self.index.place_pages(pages.drafts, block.pages);
         // Resolve again, because the new pages may hold entries that this block relocates.
@@ -519,11 +522,6 @@ impl Log {
         if plan.batches > 0 {
             self.reclaimer.on_batch(now_us);
             self.review_soon(now_us);
-        }
-
-        // Retained messages keep their segments from being reused, so pre-writing would write every
-        // byte twice.
-        if plan.length >= LARGE_BLOCK_BYTES && self.space.has_retained() {
             self.supply.pause_fill(now_us);
         }
 
@@ -1127,6 +1125,16 @@ impl Log {
     /// Returns the bytes that are submitted and not yet durable.
     pub fn unflushed_bytes(&self) -> u64 {
         self.writer.unflushed_bytes()
+    }
+
+    /// Returns whether consumers lag so far behind that new bodies will probably be read back. The
+    /// driver should then keep what it writes in the page cache.
+    pub fn expects_reads(&self) -> bool {
+        let active = self.segments.active().id;
+        let (_, active_bytes) = self.index.occupancy(active);
+        let (_, previous_bytes) = self.index.occupancy(active - 1);
+
+        active_bytes + previous_bytes >= LAG_BYTES.min(self.supply.segment_bytes() / 2)
     }
 
     /// Returns how much more the log can take.

@@ -130,10 +130,6 @@ impl SpaceMonitor {
         self.available / 2 < self.watermark || self.missing_margin() > 0
     }
 
-    pub(crate) fn has_retained(&self) -> bool {
-        self.has_retained
-    }
-
     pub(crate) fn set_has_retained(&mut self, has_retained: bool) {
         self.has_retained = has_retained;
     }

@@ -1,5 +1,5 @@
-//! Prepares the next segment before the log needs it, and pre-writes spare files in the background.
-//! A flush into space that was written before is twice as fast as one into fresh space.
+//! Prepares the next segment before the log needs it, and pre-writes spare files while the log is
+//! idle. A flush into space that was written before is twice as fast as one into fresh space.
 //!
 //! A segment is allocated completely before it is used, so a full disk fails an operation here and
 //! never a flush.
@@ -9,7 +9,7 @@
 mod reserve;
 
 use crate::block::UNIT;
-use crate::bytes_io::{Rng, ZEROS, zeros};
+use crate::bytes_io::{Rng, zero_pieces};
 use crate::index::Place;
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult};
 use crate::segment::SegmentHeader;
@@ -19,8 +19,7 @@ use std::collections::VecDeque;
 
 /// Zeros per write while a start waits for its segment.
 const ZERO_STEP: u64 = 1 << 20;
-/// Zeros per write to a spare. A flush of the log waits behind one such write, so it sets the tail
-/// latency.
+/// Zeros per write to a spare. The first flush after a pause may wait behind one such write.
 const FILL_STEP: u64 = 256 << 10;
 /// The least interval between those writes, which gives 50 MB/s.
 const FILL_PACE_US: u64 = 5_000;
@@ -42,6 +41,8 @@ pub(crate) struct Segment {
     pub(crate) size: u64,
     /// Where the next block goes.
     pub(crate) offset: u64,
+    /// The end of the space that is pre-written. The rest is only allocated.
+    pub(crate) pre_written: u64,
 }
 
 impl Segment {
@@ -207,6 +208,13 @@ impl Supply {
                 to: FileName::Pool(number),
             });
             self.recycled.push(number);
+
+            // A file that has been written is the better spare.
+            if self.spare_count() > max_spares as u64
+                && let Some(name) = self.take_unwritten_spare()
+            {
+                self.discard(name);
+            }
         } else {
             self.discard(FileName::Segment(id));
         }
@@ -307,11 +315,16 @@ impl Supply {
             steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
         }
 
+        let is_pre_written = match spare {
+            Some(name) => matches!(name, FileName::Pool(_)),
+            None => pre_write.is_some(),
+        };
         let segment = Segment {
             id,
             salt,
             size,
             offset: UNIT,
+            pre_written: if is_pre_written { size } else { UNIT },
         };
         (segment, steps)
     }
@@ -427,9 +440,11 @@ impl Supply {
         }
     }
 
-    /// Writes no zeros for a moment.
+    /// Leaves the disk to the log for a moment, unless pre-writing is the only source of spares.
     pub(crate) fn pause_fill(&mut self, now_us: u64) {
-        self.fill_paused_until_us = now_us + FILL_PAUSE_US;
+        if self.knows_free_space() {
+            self.fill_paused_until_us = now_us + FILL_PAUSE_US;
+        }
     }
 
     /// Returns the next step of pre-writing a spare file with zeros, if one is due.
@@ -683,14 +698,6 @@ impl Job {
         self.running = true;
         Some(step)
     }
-}
-
-/// `length` zeros in shared pieces.
-fn zero_pieces(length: u64) -> Vec<Bytes> {
-    (0..length as usize)
-        .step_by(ZEROS)
-        .map(|at| zeros(ZEROS.min(length as usize - at)))
-        .collect()
 }
 
 #[cfg(test)]

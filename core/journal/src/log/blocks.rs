@@ -8,6 +8,7 @@ use super::InitialState;
 use super::pages::PageBatch;
 use super::shards::Shards;
 use crate::block::{self, BlockHeader, HEADER};
+use crate::bytes_io::zero_pieces;
 use crate::checkpoint::LogPosition;
 use crate::index::Place;
 use crate::record::{Encoded, Record, Records, stop_meta};
@@ -46,6 +47,8 @@ struct InFlight {
     bytes: u64,
     started_us: u64,
     is_flushed: bool,
+    /// Its write includes zeros in the place of the next block, which they could overwrite.
+    is_pre_writing: bool,
     /// The last ticket of each shard in it.
     tickets: Vec<(u16, Ticket)>,
     /// Files of large messages that may be deleted once it is durable.
@@ -56,8 +59,11 @@ struct InFlight {
 /// How many flushes are running. At most two overlap.
 enum Flushes {
     None,
-    One { started_us: u64 },
-    Two,
+    One {
+        started_us: u64,
+    },
+    /// No further flush may begin.
+    Saturated,
 }
 
 /// The size and batches of the next block, before pages are added.
@@ -267,8 +273,8 @@ impl Writer {
         let Some(oldest) = running.next() else {
             return Flushes::None;
         };
-        if running.next().is_some() {
-            return Flushes::Two;
+        if oldest.is_pre_writing || running.next().is_some() {
+            return Flushes::Saturated;
         }
         Flushes::One {
             started_us: oldest.started_us,
@@ -292,7 +298,7 @@ impl Writer {
                 self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES
             }
             Flushes::One { .. } => self.waiting_bytes >= OVERLAP_BYTES,
-            Flushes::Two => false,
+            Flushes::Saturated => false,
         };
 
         is_due_at_once
@@ -439,6 +445,7 @@ impl Writer {
             bytes: plan.batch_bytes,
             started_us: now.mono_us,
             is_flushed: false,
+            is_pre_writing: false,
             tickets,
             unlinks: Vec::new(),
             end: place(header.padded()),
@@ -453,6 +460,18 @@ impl Writer {
             pages,
             overhead_bytes: header.padded() - plan.batch_bytes,
         }
+    }
+
+    /// Extends the write of the block that was just built with zeros. The next block then waits
+    /// until that write has ended.
+    pub(super) fn append_zeros(&mut self, block: &mut Block, bytes: u64) {
+        if bytes == 0 {
+            return;
+        }
+
+        block.pieces.extend(zero_pieces(bytes));
+        let in_flight = self.in_flight.back_mut().expect("a block was just built");
+        in_flight.is_pre_writing = true;
     }
 
     /// Keeps files of large messages until the last block is durable. Returns them if it is durable

@@ -6,6 +6,14 @@ use crate::compaction::COLD_END;
 use crate::supply::{Segment, Supply};
 use packhorse_model::SortedMap;
 
+/// The flush of a block of this size takes about as long in fresh space as in pre-written space.
+const LARGE_BLOCK_BYTES: u64 = 64 << 10;
+/// While blocks are smaller, one that reaches fresh space pre-writes enough for this many more.
+const PRE_WRITTEN_BLOCKS: u64 = 8;
+const MIN_PRE_WRITE_BYTES: u64 = 64 << 10;
+/// A small segment is pre-written in at least this many steps.
+const MIN_PRE_WRITE_STEPS: u64 = 16;
+
 /// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the
 /// supply's next segment active.
 pub(super) struct Segments {
@@ -17,6 +25,8 @@ pub(super) struct Segments {
     blocked_bytes: Option<u64>,
     /// The log should roll although the active segment has space.
     wants_roll: bool,
+    /// A moving average of the size of a block.
+    usual_block_bytes: u64,
 }
 
 impl Segments {
@@ -28,6 +38,7 @@ impl Segments {
             total_bytes,
             blocked_bytes: None,
             wants_roll: false,
+            usual_block_bytes: UNIT,
         }
     }
 
@@ -93,7 +104,27 @@ impl Segments {
     pub(super) fn append(&mut self, bytes: u64) -> u64 {
         let offset = self.active.offset;
         self.active.offset += bytes;
+        self.usual_block_bytes = (self.usual_block_bytes * 7 + bytes) / 8;
         offset
+    }
+
+    /// Returns how many zeros to write after the block that was just appended, and counts that
+    /// space as pre-written.
+    ///
+    /// A flush into fresh space must also update the file system's metadata. The zeros spare the
+    /// following blocks that cost, and need no flush of their own.
+    pub(super) fn pre_write(&mut self) -> u64 {
+        let active = &mut self.active;
+        if active.offset <= active.pre_written || self.usual_block_bytes >= LARGE_BLOCK_BYTES {
+            return 0;
+        }
+
+        let wanted = MIN_PRE_WRITE_BYTES.max(PRE_WRITTEN_BLOCKS * self.usual_block_bytes);
+        let limit = active.free_bytes().min(active.size / MIN_PRE_WRITE_STEPS);
+        let zeros = wanted.min(limit) / UNIT * UNIT;
+
+        active.pre_written = active.offset + zeros;
+        zeros
     }
 
     /// Adds a segment for compaction, and asks the log to roll past it.

@@ -62,12 +62,6 @@ impl DiskSpace {
         self.monitor.as_ref().is_some_and(SpaceMonitor::is_tight)
     }
 
-    pub(super) fn has_retained(&self) -> bool {
-        self.monitor
-            .as_ref()
-            .is_some_and(SpaceMonitor::has_retained)
-    }
-
     fn is_low(&self) -> bool {
         self.monitor.as_ref().is_some_and(SpaceMonitor::is_low)
     }

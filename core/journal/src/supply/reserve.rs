@@ -58,13 +58,17 @@ impl Supply {
         (free_bytes + next).saturating_sub(missing)
     }
 
-    /// Takes a spare file, a pre-written one if possible. The one being pre-written goes last, so
-    /// that the work is not wasted.
+    /// Takes a spare file, a pre-written one if possible.
     pub(super) fn take_spare(&mut self) -> Option<FileName> {
-        if let Some(number) = self.pool.pop_front() {
-            return Some(FileName::Pool(number));
+        match self.pool.pop_front() {
+            Some(number) => Some(FileName::Pool(number)),
+            None => self.take_unwritten_spare(),
         }
+    }
 
+    /// Takes a spare file that is only allocated. The one being pre-written goes last, so that the
+    /// work is not wasted.
+    pub(super) fn take_unwritten_spare(&mut self) -> Option<FileName> {
         if self.knows_free_space()
             && let Fill::Filling {
                 number,

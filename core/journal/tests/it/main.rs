@@ -10,6 +10,7 @@ mod file_damage;
 mod fixture;
 mod full_disk;
 mod pages;
+mod pre_writing;
 mod recovery;
 mod repair;
 mod small;
