@@ -1,5 +1,9 @@
 //! Runs the journal's disk operations on the files of a data directory.
 
+mod block;
+
+pub(crate) use block::{Block, DirectSegment};
+
 use crate::descriptors::Descriptors;
 use crate::head::HeadFile;
 use crate::read_only::{ReadOnlyFiles, other};
@@ -14,8 +18,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 /// The system's limit on the slices of one vectored write.
 const MAX_SLICES: usize = 1024;
@@ -36,6 +40,24 @@ pub fn watch(probe: Probe) {
     PROBE.get_or_init(|| probe);
 }
 
+/// Runs an operation between the two calls of the hook for fault injection.
+#[cfg(feature = "failpoints")]
+fn watched(op: &DiskOp, run: impl FnOnce() -> io::Result<IoDone>) -> IoResult {
+    let Some(probe) = PROBE.get() else {
+        return run().map_err(io_error);
+    };
+
+    probe(op, false)?;
+    let done = run().map_err(io_error)?;
+    probe(op, true)?;
+    Ok(done)
+}
+
+#[cfg(not(feature = "failpoints"))]
+fn watched(_: &DiskOp, run: impl FnOnce() -> io::Result<IoDone>) -> IoResult {
+    run().map_err(io_error)
+}
+
 /// The files of a data directory. Operations on different files may run at once.
 #[derive(Debug)]
 pub struct Files {
@@ -44,13 +66,6 @@ pub struct Files {
     head: Mutex<HeadFile>,
     /// Whether spare segments are filled past the page cache.
     fills_directly: AtomicBool,
-}
-
-/// The open files that a shard needs for direct writes to one segment.
-pub(crate) struct DirectSegment {
-    pub(crate) name: FileName,
-    pub(crate) file: File,
-    head: Option<Arc<File>>,
 }
 
 /// Converts an error for the journal, which tells a full disk and a missing file from other
@@ -79,14 +94,26 @@ impl Files {
 
     /// Runs one operation to its end.
     pub fn run(&self, op: DiskOp) -> IoResult {
-        #[cfg(feature = "failpoints")]
-        if let Some(probe) = PROBE.get() {
-            probe(&op, false)?;
-            let done = self.run_unwatched(op.clone())?;
-            return probe(&op, true).map(|()| done);
-        }
+        watched(&op, || self.try_run(&op))
+    }
 
-        self.run_unwatched(op)
+    /// Writes a block through the page cache while another thread does the same.
+    ///
+    /// The kernel reports a failed writeback only once for each open file. The segment is opened
+    /// again, because a shared descriptor could hide the error from the thread whose block is lost.
+    pub(crate) fn write_overlapping(&self, block: &DiskOp) -> IoResult {
+        let Block {
+            name,
+            offset,
+            pieces,
+        } = Block::of(block);
+
+        watched(block, || {
+            let file = self.descriptors.open(&name.to_string(), OFlags::WRONLY)?;
+            write_all(&file, offset, pieces)?;
+            flush(name, &file)?;
+            Ok(IoDone::Done)
+        })
     }
 
     /// Returns a reader of the same directory that shares no cached descriptor.
@@ -181,12 +208,8 @@ impl Files {
         }
     }
 
-    fn run_unwatched(&self, op: DiskOp) -> IoResult {
-        self.try_run(op).map_err(io_error)
-    }
-
-    fn try_run(&self, op: DiskOp) -> io::Result<IoDone> {
-        match op {
+    fn try_run(&self, op: &DiskOp) -> io::Result<IoDone> {
+        match *op {
             DiskOp::CreateDir { dir: Dir::Root } => crate::lock::make_dir(self.descriptors.path())?,
             DiskOp::CreateDir { dir } => {
                 match rustix::fs::mkdirat(self.descriptors.root()?, dir.path(), Mode::RWXU) {
@@ -204,9 +227,9 @@ impl Files {
             DiskOp::Write {
                 name,
                 offset,
-                pieces,
+                ref pieces,
                 sync,
-            } => self.write(name, offset, &pieces, sync)?,
+            } => self.write(name, offset, pieces, sync)?,
             DiskOp::Sync { name } => packhorse_os::sync_data(&*self.descriptors.file(name)?)?,
             DiskOp::Uncache { name } => {
                 packhorse_os::evict_cached_pages(&*self.descriptors.file(name)?)

@@ -11,6 +11,7 @@ mod flushers;
 mod maintenance;
 mod pressure;
 mod scrub;
+mod writes;
 
 pub use backup::{Backup, BackupRefusal};
 use direct::{DirectWriter, DirectWrites};
@@ -19,6 +20,7 @@ use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
 use pressure::Pressure;
 pub use scrub::{Scrub, ScrubReport};
+use writes::WriteGate;
 
 use crate::files::Files;
 use crate::lock::Lock;
@@ -137,6 +139,7 @@ struct Shared {
     flush: Condvar,
     /// Ends a flusher's polling. It is written under the lock.
     flush_wanted: AtomicBool,
+    write_gate: WriteGate,
     pressure: Pressure,
     /// The side thread sleeps on this.
     side: Condvar,
@@ -406,6 +409,7 @@ impl DiskStore {
             }),
             flush: Condvar::new(),
             flush_wanted: AtomicBool::new(false),
+            write_gate: WriteGate::default(),
             side: Condvar::new(),
             read: Condvar::new(),
             progress: Condvar::new(),
@@ -487,9 +491,15 @@ impl DiskStore {
             store.direct = Some(writer);
         }
 
+        self.bypass_page_cache(on_fallback);
+        Ok(())
+    }
+
+    /// Lets the store's threads write blocks with direct I/O, which needs no io_uring. If the system
+    /// refuses such a write, `on_fallback` gets the reason and they return to the page cache.
+    pub fn bypass_page_cache(&self, on_fallback: fn(&io::Error)) {
         self.shared.files.prepare_direct_writes();
         self.shared.lock().direct.enable(on_fallback);
-        Ok(())
     }
 
     /// Makes everything durable that was submitted, takes a checkpoint, and stops.

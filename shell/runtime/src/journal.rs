@@ -141,7 +141,7 @@ fn choose_flush_path(
 ) -> Result<(), ExitReason> {
     let on_fallback = |error: &std::io::Error| {
         tracing::warn!(
-            "the journal is flushed by threads from now on, because a direct write was refused: {error}"
+            "the journal is flushed by threads through the page cache from now on, because a direct write was refused: {error}"
         );
     };
 
@@ -164,6 +164,9 @@ fn choose_flush_path(
         },
     };
 
+    if store.suits_direct_writes() {
+        store.bypass_page_cache(on_fallback);
+    }
     tracing::info!("the journal is flushed by threads, because {reason}");
     Ok(())
 }

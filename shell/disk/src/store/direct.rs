@@ -1,11 +1,10 @@
 //! A shard writes small blocks itself, through io_uring and past the page cache
 //! (`docs/decisions/0050-direct-flushes.md`).
 //!
-//! A direct write never runs beside a flusher's write. The kernel cannot drop the stale pages of a
-//! direct write from its cache while they share a folio with dirty ones.
+//! A shard's write never runs beside a flusher's.
 
 use super::{Shared, State};
-use crate::files::{DirectSegment, io_error};
+use crate::files::{Block, DirectSegment, io_error};
 use packhorse_journal::{DiskOp, FileName, IoDone, IoId, Lane};
 use packhorse_model::{Now, Planted, ShardId, planted};
 use packhorse_os::WriteRing;
@@ -14,8 +13,7 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::{Arc, MutexGuard};
 
-/// With more than this waiting, a flusher takes the block. Waking it then costs less than the copy,
-/// and a backlog stays in the page cache for its consumers.
+/// With more than this waiting, a flusher takes the block. Waking it then costs less than the copy.
 const MAX_WAITING_BYTES: u64 = 96 << 10;
 /// The size of a ring's buffer. It exceeds [`MAX_WAITING_BYTES`] because a block also has a header,
 /// padding and sometimes pages of the index.
@@ -27,7 +25,7 @@ pub(super) type Fallback = fn(&io::Error);
 /// What shards and flushers share about direct writes.
 #[derive(Default)]
 pub(super) struct DirectWrites {
-    /// `None` while only the flushers write.
+    /// `None` while all blocks go through the page cache.
     fallback: Option<Fallback>,
     /// The segment that a flusher has last written to.
     segment: Option<Arc<DirectSegment>>,
@@ -46,7 +44,7 @@ impl DirectWrites {
         self.fallback.is_some()
     }
 
-    fn disable(&mut self, why: &io::Error) {
+    pub(super) fn disable(&mut self, why: &io::Error) {
         self.segment = None;
         if let Some(fallback) = self.fallback.take() {
             fallback(why);
@@ -64,37 +62,40 @@ impl DirectWrites {
     pub(super) fn take_declined(&mut self) -> Option<(IoId, DiskOp)> {
         self.declined.take()
     }
-
-    /// Returns the segment of a block, if the flusher that writes it must open that for the shards.
-    pub(super) fn unopened(&self, block: &DiskOp) -> Option<FileName> {
-        let DiskOp::Write { name, .. } = block else {
-            return None;
-        };
-
-        let is_newer = self.segment.as_ref().is_none_or(|open| open.name < *name);
-        if self.is_enabled() && is_newer {
-            Some(*name)
-        } else {
-            None
-        }
-    }
 }
 
-/// Opens a segment for the shards. This can block, so a flusher does it.
-pub(super) fn open_segment(shared: &Shared, name: FileName) {
-    let opened = shared.files.open_direct(name).map(Arc::new);
+/// Returns the segment for direct writes, or `None` if those are disabled. A new segment is opened,
+/// also for the shards. This can block, so a flusher does it.
+pub(super) fn segment(shared: &Shared, name: FileName) -> Option<Arc<DirectSegment>> {
+    let state = shared.lock();
+    if !state.direct.is_enabled() {
+        return None;
+    }
+    if let Some(open) = &state.direct.segment
+        && open.name == name
+    {
+        return Some(open.clone());
+    }
+    drop(state);
+
+    let opened = match shared.files.open_direct(name) {
+        Ok(opened) => Arc::new(opened),
+        Err(error) => {
+            shared.lock().direct.disable(&error);
+            return None;
+        }
+    };
 
     let mut state = shared.lock();
     let direct = &mut state.direct;
-    let unused = match opened {
-        Ok(new) if direct.is_enabled() => direct.segment.replace(new),
-        Ok(new) => Some(new),
-        Err(error) => return direct.disable(&error),
-    };
-
-    // Closing a file can block too, so the lock is released first.
-    drop(state);
-    drop(unused);
+    let is_newer = direct.segment.as_ref().is_none_or(|open| open.name < name);
+    if direct.is_enabled() && is_newer {
+        let replaced = direct.segment.replace(opened.clone());
+        // Closing a file can block too, so the lock is released first.
+        drop(state);
+        drop(replaced);
+    }
+    Some(opened)
 }
 
 /// One shard's ring.
@@ -173,15 +174,9 @@ impl DirectWriter {
 
     /// Submits the write to the ring.
     fn begin(&mut self, running: Running) {
-        let DiskOp::Write { offset, pieces, .. } = &running.block else {
-            unreachable!("a block is one write")
-        };
-
+        let Block { offset, pieces, .. } = Block::of(&running.block);
         let sync = !planted(Planted::SkipFlush);
-        match self
-            .ring
-            .write(&running.segment.file, *offset, pieces, sync)
-        {
+        match self.ring.write(&running.segment.file, offset, pieces, sync) {
             Ok(()) => self.running = Some(running),
             Err(error) => self.decline(running, Some(error)),
         }
@@ -261,12 +256,9 @@ impl Drop for DirectWriter {
 
 /// Returns the length of a block, if it fits into a ring's buffer and belongs in the open segment.
 fn direct_length(block: &DiskOp, segment: &DirectSegment) -> Option<usize> {
-    let DiskOp::Write { name, pieces, .. } = block else {
-        return None;
-    };
-
-    let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-    if *name != segment.name || length > BUFFER_BYTES {
+    let block = Block::of(block);
+    let length = block.length();
+    if block.name != segment.name || length > BUFFER_BYTES {
         return None;
     }
     Some(length)

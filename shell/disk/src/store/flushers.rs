@@ -1,7 +1,7 @@
-//! The two threads that write blocks through the page cache, and that keep the time for delayed
-//! blocks.
+//! The two threads that write blocks, and that keep the time for delayed blocks.
 
-use super::{POISONED, Shared, State, direct};
+use super::writes::BlockWriter;
+use super::{POISONED, Shared, State};
 use packhorse_journal::{DiskOp, IoId, Lane};
 use packhorse_model::{Now, ShardId};
 use packhorse_wait::BusyPoll;
@@ -96,6 +96,7 @@ pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
 /// of a large transaction, polls after a flush, or sleeps.
 pub(super) fn run(shared: &Shared, index: usize) {
     let mut wakes = Vec::new();
+    let mut writer = BlockWriter::default();
     let mut has_flushed = false;
     let mut state = shared.lock();
 
@@ -113,7 +114,14 @@ pub(super) fn run(shared: &Shared, index: usize) {
                 shared.flush.notify_one();
             }
 
-            write_block(shared, state, id, block, &mut wakes);
+            state.flushers.writing += 1;
+            let expects_reads = state.log.expects_reads();
+            drop(state);
+            let result = writer.write(shared, block, expects_reads);
+
+            state = shared.lock();
+            state.flushers.writing -= 1;
+            shared.report(state, Lane::Flush, id, result, &mut wakes);
             state = shared.lock();
             has_flushed = true;
         } else if state.log.is_behind() {
@@ -144,31 +152,6 @@ fn next_block(state: &mut State, now: Now) -> Option<(IoId, DiskOp)> {
     }
 
     state.log.next_io(Lane::Flush, now)
-}
-
-/// Writes a block without the lock, and reports the result.
-fn write_block(
-    shared: &Shared,
-    mut state: MutexGuard<'_, State>,
-    id: IoId,
-    block: DiskOp,
-    wakes: &mut Vec<ShardId>,
-) {
-    let unopened = state.direct.unopened(&block);
-    state.flushers.writing += 1;
-    drop(state);
-
-    let result = shared.files.run(block);
-    // The segment is opened before the report, while it cannot be reclaimed.
-    if result.is_ok()
-        && let Some(name) = unopened
-    {
-        direct::open_segment(shared, name);
-    }
-
-    let mut state = shared.lock();
-    state.flushers.writing -= 1;
-    shared.report(state, Lane::Flush, id, result, wakes);
 }
 
 /// Polls without the lock until a flush is wanted or the time for polling is over.

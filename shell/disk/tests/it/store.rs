@@ -679,13 +679,19 @@ fn a_directory_of_another_version_is_refused() {
 #[test]
 #[ignore = "needs io_uring on ext4 or XFS"]
 fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
+    check_mixed_blocks(|s| s.store.bypass_page_cache(|why| panic!("{why}")));
+    check_mixed_blocks(|s| {
+        s.store
+            .enable_direct_writes(&mut s.shards, |why| panic!("{why}"))
+            .expect("needs io_uring");
+    });
+}
+
+fn check_mixed_blocks(enable_direct_writes: fn(&mut Open)) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut s = open(dir.path());
     assert!(s.store.suits_direct_writes(), "needs ext4 or XFS");
-    let enabled = s
-        .store
-        .enable_direct_writes(&mut s.shards, |why| panic!("{why}"));
-    assert!(enabled.is_ok(), "needs io_uring");
+    enable_direct_writes(&mut s);
 
     let content = |sequence: u64| {
         vec![
