@@ -12,6 +12,7 @@ use packhorse_journal::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume,
 };
 use packhorse_model::{Planted, planted};
+use rustix::buffer::spare_capacity;
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -351,18 +352,19 @@ impl BlockingDisk for Files {
 
 /// Reads up to `length` bytes; fewer only at the end of the file.
 pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes> {
-    let mut buffer = vec![0; length as usize];
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+    let length = length as usize;
+    let mut buffer = Vec::with_capacity(length);
+    while buffer.len() < length {
+        let position = offset + buffer.len() as u64;
+        match rustix::io::pread(file, spare_capacity(&mut buffer), position) {
             Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
         }
     }
 
-    buffer.truncate(filled);
+    // The capacity may exceed what was asked for.
+    buffer.truncate(length);
     Ok(Bytes::from(buffer))
 }
 
