@@ -5,6 +5,9 @@
 //! any part can be read and verified alone. A file has one disk operation running at a time, so its
 //! operations take effect in order.
 //!
+//! A file is durable when both its content and its name are. One sync of the directory covers the
+//! names of all files that were created before it began.
+//!
 //! Must not know: entries, references.
 
 use crate::bytes_io::{crc, put_u32, put_u64};
@@ -36,7 +39,7 @@ enum Stage {
     New,
     /// The file accepts content.
     Open,
-    /// The content is written and synced, but the directory is not.
+    /// The content is written and synced.
     Synced,
 }
 
@@ -58,6 +61,9 @@ struct File {
     unit: u64,
     /// Content bytes handed to the disk.
     written: u64,
+    /// The files that existed when this file's sync of the directory began, including itself.
+    covered: Vec<LargeId>,
+    has_durable_name: bool,
     ended: bool,
     aborted: bool,
 }
@@ -174,9 +180,20 @@ impl LargeFiles {
                 continue;
             };
             file.running = Some(op.clone());
+            if matches!(op, DiskOp::SyncDir { .. }) {
+                self.file(id).covered = self.created_files();
+            }
             return Some((id, op));
         }
         None
+    }
+
+    fn created_files(&self) -> Vec<LargeId> {
+        self.files
+            .iter()
+            .filter(|(_, file)| file.stage != Stage::New)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Bytes that have arrived and have not been handed to the disk.
@@ -201,14 +218,14 @@ impl LargeFiles {
         self.files.values().filter_map(File::retry_at_us).min()
     }
 
-    /// Takes the result of an operation. Returns the event for the file's shard, if any. An error
+    /// Takes the result of an operation. Returns the events, each with its shard. An error
     /// ends the log.
     pub(crate) fn on_io(
         &mut self,
         id: LargeId,
         result: IoResult,
         now_us: u64,
-    ) -> Result<Option<(u16, Event)>, IoError> {
+    ) -> Result<Vec<(u16, Event)>, IoError> {
         let file = self
             .files
             .get_mut(&id)
@@ -223,14 +240,13 @@ impl LargeFiles {
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
                 file.retry = Some((running, now_us + RETRY_US));
                 self.waiting_for_space += 1;
-                return Ok(None);
+                return Ok(Vec::new());
             }
             Err(error) if error.kind == IoErrorKind::NoSpace => {}
             Err(error) => return Err(error),
             Ok(_) => {}
         }
 
-        let shard = file.shard;
         // An aborted file is forgotten once it is deleted. Until then it counts as open, so that
         // its next operation is the deletion.
         if file.aborted {
@@ -240,31 +256,51 @@ impl LargeFiles {
                 file.stage = Stage::Open;
                 self.ready.push_back(id);
             }
-            return Ok(None);
+            return Ok(Vec::new());
         }
 
-        let event = match running {
-            DiskOp::Create { .. } => {
-                file.stage = Stage::Open;
-                None
+        let mut events = Vec::new();
+        match running {
+            DiskOp::Create { .. } => file.stage = Stage::Open,
+            DiskOp::Write { sync: false, .. } => {
+                let written = file.written;
+                events.push((file.shard, Event::LargeWritten { id, written }));
             }
-            DiskOp::Write { sync: false, .. } => Some(Event::LargeWritten {
-                id,
-                written: file.written,
-            }),
             DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. } => {
                 file.stage = Stage::Synced;
-                None
+                events.extend(self.try_complete(id));
             }
             DiskOp::SyncDir { .. } => {
-                let length = file.written;
-                self.files.remove(&id);
-                return Ok(Some((shard, Event::LargeSynced { id, length })));
+                for covered in std::mem::take(&mut file.covered) {
+                    if let Some(file) = self.files.get_mut(&covered) {
+                        file.has_durable_name = true;
+                        events.extend(self.try_complete(covered));
+                    }
+                }
             }
             _ => unreachable!("only an aborted file has another operation"),
-        };
-        self.ready.push_back(id);
-        Ok(event.map(|event| (shard, event)))
+        }
+
+        if self.is_incomplete(id) {
+            self.ready.push_back(id);
+        } else {
+            self.ready.retain(|id| self.files.contains_key(id));
+        }
+        Ok(events)
+    }
+
+    /// Forgets a file if it is durable and has no work left. Returns the event for its shard.
+    fn try_complete(&mut self, id: LargeId) -> Option<(u16, Event)> {
+        let file = self.file(id);
+        let is_durable = file.stage == Stage::Synced && file.has_durable_name;
+        let has_work = file.aborted || file.running.is_some() || file.retry.is_some();
+        if !is_durable || has_work {
+            return None;
+        }
+
+        let file = self.files.remove(&id)?;
+        let length = file.written;
+        Some((file.shard, Event::LargeSynced { id, length }))
     }
 }
 
@@ -281,7 +317,7 @@ impl File {
             return Some(DiskOp::Unlink { name });
         }
 
-        // Content is synced first and the directory last. Only then may a batch refer to the file.
+        // The directory comes last, because another file's sync may cover this name meanwhile.
         Some(match self.stage {
             Stage::New => DiskOp::Create { name, length: 0 },
             Stage::Open if !self.waiting.is_empty() => self.write(id, store),
@@ -404,34 +440,44 @@ pub(crate) fn read_op(id: LargeId, offset: u64, length: u32) -> DiskOp {
 }
 
 /// Verifies the result of [`read_op`] and returns the content, or `None` if it is damaged.
-pub(crate) fn extract(id: LargeId, offset: u64, length: u32, mut bytes: Bytes) -> Option<Bytes> {
+pub(crate) fn extract(id: LargeId, offset: u64, length: u32, bytes: Bytes) -> Option<Bytes> {
+    let length = length as usize;
     let mut unit = offset / UNIT as u64;
     let mut skip = (offset % UNIT as u64) as usize;
-    let mut remaining = length as usize;
-    let mut out = Vec::with_capacity(remaining);
 
-    while remaining > 0 && bytes.len() >= UNIT_HEADER as usize {
-        let unit_length = bytes.get_u32_le() as usize;
-        let checksum = bytes.get_u32_le();
-        if unit_length > UNIT || unit_length > bytes.len() {
+    // The content is moved to the front of the same buffer, over the headers of its units.
+    let mut buffer = Vec::from(bytes);
+    let mut extracted = 0;
+    let mut position = 0;
+
+    while extracted < length && buffer.len() - position >= UNIT_HEADER as usize {
+        let mut rest = &buffer[position..];
+        let unit_length = rest.get_u32_le() as usize;
+        let checksum = rest.get_u32_le();
+        let content = rest.get(..unit_length)?;
+        if unit_length > UNIT || crc(unit_seed(id, unit), content) != checksum {
             return None;
         }
-        let content = bytes.split_to(unit_length);
-        if crc(unit_seed(id, unit), &content) != checksum {
-            return None;
-        }
 
-        let part = content.get(skip..).unwrap_or_default();
-        let part = &part[..part.len().min(remaining)];
-        out.extend_from_slice(part);
-        remaining -= part.len();
+        let start = position + UNIT_HEADER as usize + skip.min(unit_length);
+        position += UNIT_HEADER as usize + unit_length;
+        let count = (position - start).min(length - extracted);
+        buffer.copy_within(start..start + count, extracted);
+        extracted += count;
+
         skip = 0;
         unit += 1;
         if unit_length < UNIT {
             break;
         }
     }
-    Some(Bytes::from(out))
+
+    // A short part must not keep whole units in memory.
+    if extracted < buffer.capacity() / 2 {
+        return Some(Bytes::copy_from_slice(&buffer[..extracted]));
+    }
+    buffer.truncate(extracted);
+    Some(Bytes::from(buffer))
 }
 
 #[cfg(test)]
@@ -455,6 +501,7 @@ mod tests {
                 files
                     .on_io(id, Ok(IoDone::Done), 0)
                     .unwrap()
+                    .into_iter()
                     .map(|(_, event)| event),
             );
         }
@@ -561,6 +608,69 @@ mod tests {
                 [Event::LargeWritten { id, written }]
             );
         }
+    }
+
+    /// Completes a file's running operation, and returns the files that have become durable.
+    fn finish(files: &mut LargeFiles, id: LargeId) -> Vec<u64> {
+        let events = files.on_io(id, Ok(IoDone::Done), 0).unwrap();
+        let synced = |(_, event)| match event {
+            Event::LargeSynced { id, .. } => Some(id.0),
+            _ => None,
+        };
+        events.into_iter().filter_map(synced).collect()
+    }
+
+    /// Runs operations until a sync of the directory begins, and returns its file.
+    fn begin_directory_sync(files: &mut LargeFiles) -> LargeId {
+        loop {
+            let (id, op) = files.next_io(&STORE, 0).unwrap();
+            if matches!(op, DiskOp::SyncDir { .. }) {
+                return id;
+            }
+            assert!(finish(files, id).is_empty());
+        }
+    }
+
+    #[test]
+    fn one_directory_sync_covers_the_files_that_exist() {
+        let mut files = LargeFiles::default();
+        let [first, second, aborted, open] = [1, 2, 3, 4].map(LargeId);
+        for id in [first, second, aborted, open] {
+            files.step(0, LargeOp::Begin { id });
+        }
+        for id in [first, second, aborted] {
+            files.step(0, LargeOp::End { id });
+        }
+
+        assert_eq!(begin_directory_sync(&mut files), first);
+        files.step(0, LargeOp::Abort { id: aborted });
+        assert_eq!(finish(&mut files, first), [1, 2]);
+        assert!(run(&mut files, &mut Vec::new()).is_empty());
+
+        files.step(0, LargeOp::End { id: open });
+        let (_, op) = files.next_io(&STORE, 0).unwrap();
+        assert!(matches!(op, DiskOp::Write { sync: true, .. }));
+        assert_eq!(finish(&mut files, open), [4]);
+        assert!(files.is_idle() && files.files.is_empty());
+    }
+
+    #[test]
+    fn a_file_created_during_a_directory_sync_needs_another() {
+        let mut files = LargeFiles::default();
+        let [early, late] = [1, 2].map(LargeId);
+        files.step(0, LargeOp::Begin { id: late });
+        let (_, creation) = files.next_io(&STORE, 0).unwrap();
+        assert!(matches!(creation, DiskOp::Create { .. }));
+
+        files.step(0, LargeOp::Begin { id: early });
+        files.step(0, LargeOp::End { id: early });
+        assert_eq!(begin_directory_sync(&mut files), early);
+        assert!(finish(&mut files, late).is_empty());
+        assert_eq!(finish(&mut files, early), [1]);
+
+        files.step(0, LargeOp::End { id: late });
+        assert_eq!(begin_directory_sync(&mut files), late);
+        assert_eq!(finish(&mut files, late), [2]);
     }
 
     #[test]

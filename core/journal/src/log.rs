@@ -123,6 +123,8 @@ pub struct Log {
     side_due: bool,
     /// Checkpoints alternate with the side lane's other work.
     is_checkpoint_turn: bool,
+    /// The file of a large message was just created, so a deletion goes next.
+    is_removal_turn: bool,
     failed: Option<Failure>,
 }
 
@@ -148,6 +150,7 @@ impl Log {
             operations: Operations::default(),
             side_due: true,
             is_checkpoint_turn: false,
+            is_removal_turn: false,
             failed: None,
         }
     }
@@ -774,14 +777,8 @@ impl Log {
             return Some((Work::Supply(task), op));
         }
 
-        if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
-            let is_unlink = matches!(op, DiskOp::Unlink { .. });
-            return Some((Work::Large { id, is_unlink }, op));
-        }
-
-        if let Some(id) = self.retention.next_removal(self.space.stops_producers()) {
-            let name = FileName::Large(id.0);
-            return Some((Work::Remove, DiskOp::Unlink { name }));
+        if let Some(io) = self.next_large_io(now_us) {
+            return Some(io);
         }
 
         if let Some((task, op)) = self.supply.next_io(now_us) {
@@ -795,6 +792,30 @@ impl Log {
 
         self.next_checkpoint_io(now)
             .map(|op| (Work::Checkpoint, op))
+    }
+
+    /// Returns the next operation on a large message's file. Writes go before deletions, but each
+    /// new file lets one deletion through. Consumed files would otherwise fill the disk and the page
+    /// cache for as long as producers keep the lane busy.
+    fn next_large_io(&mut self, now_us: u64) -> Option<(Work, DiskOp)> {
+        if std::mem::take(&mut self.is_removal_turn)
+            && let Some(io) = self.next_removal_io()
+        {
+            return Some(io);
+        }
+
+        let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) else {
+            return self.next_removal_io();
+        };
+        self.is_removal_turn = matches!(op, DiskOp::Create { .. });
+        let is_unlink = matches!(op, DiskOp::Unlink { .. });
+        Some((Work::Large { id, is_unlink }, op))
+    }
+
+    fn next_removal_io(&mut self) -> Option<(Work, DiskOp)> {
+        let id = self.retention.next_removal(self.space.stops_producers())?;
+        let name = FileName::Large(id.0);
+        Some((Work::Remove, DiskOp::Unlink { name }))
     }
 
     /// Passes a result to the supply. Unblocks the flush lane if the next segment is now ready, and
@@ -838,7 +859,7 @@ impl Log {
         now_us: u64,
     ) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
-        let event = self.large.on_io(file, result, now_us)?;
+        let events = self.large.on_io(file, result, now_us)?;
 
         if no_space {
             self.supply.release_for_large_files(now_us);
@@ -847,7 +868,7 @@ impl Log {
         // On a monitored disk, the next measurement reports a waiting file as low space, because
         // the log itself can continue. Without a monitor, the disk counts as full until a write
         // succeeds or the file is deleted.
-        let ends_wait = is_unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
+        let ends_wait = is_unlink || matches!(events[..], [(_, Event::LargeWritten { .. })]);
         if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
             self.space.set_full(
                 Allocation::LargeFile,
@@ -856,7 +877,7 @@ impl Log {
             );
         }
 
-        if let Some((shard, event)) = event {
+        for (shard, event) in events {
             self.shards.send(shard, event);
         }
         Ok(())

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Effect, Sim, SimDisk, SimFault, SimStore, Trouble, Verb};
-use packhorse_journal::{DiskOp, IoErrorKind, JournalError, Options};
+use packhorse_journal::{DiskOp, FileName, IoErrorKind, JournalError, Options};
 use packhorse_model::{
     ContentFormat, Head, HeadFlags, LargeId, Now, QueueId, QueueName, QueueSettings, ShardId,
 };
@@ -531,4 +531,43 @@ fn enqueueing_a_large_message_before_it_is_durable_panics() {
     });
 
     handle.submit(batch);
+}
+
+#[test]
+fn a_stream_of_large_messages_does_not_starve_deletions() {
+    let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
+    let mut handle = sim.handle(ShardId(0));
+    let id = LargeId(1);
+    handle.large(LargeOp::Begin { id });
+    handle.large(LargeOp::End { id });
+    sim.settle();
+
+    let mut batch = Batch::default();
+    enqueue(&mut batch, 0);
+    if let Some(Op::Enqueue { content, .. }) = batch.ops_mut().last_mut() {
+        *content = Stored::Large { id, length: 0 };
+    }
+    handle.submit(batch);
+    sim.settle();
+
+    let mut batch = Batch::default();
+    batch.acknowledge(QUEUE, 0);
+    batch.require_flush();
+    handle.submit(batch);
+    for id in (2..1000).map(LargeId) {
+        handle.large(LargeOp::Begin { id });
+    }
+
+    let mut is_deleted = false;
+    for _ in 0..900 {
+        sim.step(&mut |_, _, op| {
+            is_deleted |= matches!(
+                op,
+                DiskOp::Unlink {
+                    name: FileName::Large(1)
+                }
+            );
+        });
+    }
+    assert!(is_deleted);
 }
