@@ -53,6 +53,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     /// Returns when `accept` must be called without an event, in monotonic µs.
+    #[inline]
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         if self.ready || !self.suspended.is_empty() {
             Some(self.not_before_us)
@@ -86,11 +87,16 @@ impl Acceptor {
     }
 
     /// Closes the listeners while the host may not serve, and opens them again afterwards.
+    #[inline]
     pub(crate) fn follow_host(&mut self, now: Now, host: &impl Host, registry: &Registry) {
-        if host.may_serve() {
-            self.resume(now, host, registry);
-        } else {
+        if self.listeners.is_empty() && self.suspended.is_empty() {
+            return;
+        }
+
+        if !host.may_serve() {
             self.suspend(now);
+        } else if !self.suspended.is_empty() {
+            self.resume(now, host, registry);
         }
     }
 
@@ -106,7 +112,7 @@ impl Acceptor {
 
     /// Reopens the suspended listeners. It stops at the first failure, because a listener is known
     /// by its position.
-    #[inline]
+    #[cold]
     fn resume(&mut self, now: Now, host: &impl Host, registry: &Registry) {
         while let Some(Suspended { address, bound }) = self.suspended.pop_front() {
             let listener = match bound {

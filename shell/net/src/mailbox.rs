@@ -8,8 +8,15 @@ use packhorse_broker::{Command, Mail, Security};
 use packhorse_model::{ConnectionId, ShardId};
 use std::io;
 use std::os::fd::RawFd;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+
+/// The shard is running, and will look at its mailbox's state before it sleeps.
+const AWAKE: u8 = 0;
+/// The shard waits in its poll, or is about to. Only then does a wake-up need a system call.
+const ASLEEP: u8 = 1;
+/// A turn is due.
+const WOKEN: u8 = 2;
 
 /// A message to a shard's reactor.
 pub enum Post {
@@ -46,8 +53,8 @@ pub struct Accepted {
 pub struct Mailbox {
     posts: Mutex<Vec<Post>>,
     waker: Waker,
-    /// Whether a wake-up is pending, in which case another needs no system call.
-    woken: AtomicBool,
+    /// [`AWAKE`], [`ASLEEP`] or [`WOKEN`].
+    state: AtomicU8,
     turns: AtomicU64,
 }
 
@@ -66,7 +73,7 @@ impl Mailbox {
 
     /// Makes the shard run a turn, for example because the store has results for it.
     pub fn wake(&self) {
-        if !self.woken.swap(true, Ordering::AcqRel) {
+        if self.state.swap(WOKEN, Ordering::AcqRel) == ASLEEP {
             // This fails only if the waker's counter overflows, and then the reactor is already
             // awake.
             let _ = self.waker.wake();
@@ -78,13 +85,24 @@ impl Mailbox {
         self.turns.load(Ordering::Relaxed)
     }
 
-    /// Swaps all posts into `empty`. The flag is cleared first, so that any later post wakes the
-    /// shard again.
+    /// Announces that the shard will sleep. Returns false if a turn is due instead.
+    #[inline]
+    pub(crate) fn try_sleep(&self) -> bool {
+        let previous = self.state.fetch_max(ASLEEP, Ordering::AcqRel);
+        previous != WOKEN
+    }
+
+    /// Swaps all posts into `empty`. The state is reset first, so that any later post causes
+    /// another turn.
+    #[inline]
     pub(crate) fn take(&self, empty: &mut Vec<Post>) {
         debug_assert!(empty.is_empty());
-        self.turns.fetch_add(1, Ordering::Relaxed);
-        self.woken.store(false, Ordering::Release);
-        std::mem::swap(&mut *self.lock(), empty);
+        // Only the shard writes this counter.
+        self.turns.store(self.turns() + 1, Ordering::Relaxed);
+
+        if self.state.swap(AWAKE, Ordering::AcqRel) == WOKEN {
+            std::mem::swap(&mut *self.lock(), empty);
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Post>> {
@@ -133,7 +151,7 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
         mailboxes.push(Arc::new(Mailbox {
             posts: Mutex::default(),
             waker,
-            woken: false.into(),
+            state: AWAKE.into(),
             turns: 0.into(),
         }));
         polls.push(poll);
@@ -146,4 +164,33 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
         admission: admission.clone(),
     };
     Ok((0..shards).zip(polls).map(door).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn has_event(door: &mut Door) -> bool {
+        let mut events = mio::Events::with_capacity(1);
+        door.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+        !events.is_empty()
+    }
+
+    #[test]
+    fn a_post_keeps_a_running_shard_awake_and_wakes_a_sleeping_one() {
+        let mut door = doors(1).unwrap().remove(0);
+        let mailbox = Arc::clone(&door.mailboxes()[0]);
+        let mut posts = Vec::new();
+
+        mailbox.post(Post::Stop);
+        assert!(!has_event(&mut door));
+        assert!(!mailbox.try_sleep());
+        mailbox.take(&mut posts);
+        assert_eq!(posts.len(), 1);
+
+        assert!(mailbox.try_sleep());
+        mailbox.post(Post::Exit);
+        assert!(has_event(&mut door));
+    }
 }

@@ -19,9 +19,9 @@ use crate::{Host, Machine};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use packhorse_broker::{Effect, Endpoint, Input, Lost};
-use packhorse_model::{ConnectionId, Now, ShardId};
+use packhorse_model::{ConnectionId, IdMap, Now, ShardId};
 use packhorse_wait::BusyPoll;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,6 +42,8 @@ const TURN_BYTES: usize = 256 << 10;
 const TURN_TIME: Duration = Duration::from_millis(1);
 /// Slices in one vectored write.
 const SLICES: usize = 64;
+/// Most writes have fewer slices than this, and need not initialize all [`SLICES`].
+const FEW_SLICES: usize = 4;
 /// Maximum output that a closing connection keeps. Any more is discarded.
 const REST_BYTES: usize = 4 << 20;
 /// Maximum input that a closing connection discards before it is dropped.
@@ -77,14 +79,14 @@ struct Lingering {
 pub struct Reactor<M, H> {
     shard: ShardId,
     poll: Poll,
-    busy_poll: BusyPoll,
+    busy_poll: Option<BusyPoll>,
     mailboxes: Arc<[Arc<Mailbox>]>,
     machine: M,
     host: Arc<H>,
     limits: Limits,
     acceptor: Acceptor,
     dealer: Dealer,
-    connections: HashMap<u64, Connection>,
+    connections: IdMap<u64, Connection>,
     /// Connections with input, which are read in round-robin order.
     ready: VecDeque<u64>,
     /// Connections with new output, which are written at the end of the turn.
@@ -111,14 +113,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         Reactor {
             shard: door.shard,
             poll: door.poll,
-            busy_poll: BusyPoll::default(),
+            busy_poll: None,
             mailboxes: Arc::clone(&door.admission.mailboxes),
             machine,
             host,
             limits,
             acceptor: Acceptor::default(),
             dealer: Dealer::new(door.admission, limits.connections),
-            connections: HashMap::new(),
+            connections: IdMap::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
             unblocked: Vec::new(),
@@ -138,7 +140,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     #[must_use]
     pub fn with_busy_poll(self, limit: Duration) -> Reactor<M, H> {
         Reactor {
-            busy_poll: BusyPoll::new(limit),
+            busy_poll: (!limit.is_zero()).then(|| BusyPoll::new(limit)),
             ..self
         }
     }
@@ -156,6 +158,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 self.on_event(event);
             }
 
+            // The clock is read second, so that no post carries a time later than the turn's.
+            self.mailboxes[usize::from(self.shard.0)].take(&mut self.posts);
             let now = self.host.now();
             self.turn(now)?;
             if self
@@ -170,15 +174,19 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// Waits for events or the next deadline. While traffic is dense, it polls briefly before it
     /// sleeps.
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let timeout = self.timeout(self.host.now());
-        if timeout == Some(Duration::ZERO) {
-            return self.poll.poll(events, timeout);
+        let timeout = self.timeout();
+        let mailbox = &self.mailboxes[usize::from(self.shard.0)];
+        if timeout == Some(Duration::ZERO) || !mailbox.try_sleep() {
+            return self.poll.poll(events, Some(Duration::ZERO));
         }
+        let Some(busy_poll) = &mut self.busy_poll else {
+            return self.poll.poll(events, timeout);
+        };
 
         let began = Instant::now();
         let mut result = Ok(());
-        let is_over = self.busy_poll.begin(began)
-            && self.busy_poll.poll(|| {
+        let is_over = busy_poll.begin(began)
+            && busy_poll.poll(|| {
                 result = self.poll.poll(events, Some(Duration::ZERO));
                 result.is_err()
                     || !events.is_empty()
@@ -191,12 +199,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 timeout.map(|timeout| timeout.saturating_sub(began.elapsed())),
             );
         }
-        self.busy_poll.end(Instant::now());
+        busy_poll.end(Instant::now());
         result
     }
 
     /// Returns how long the poll may wait.
-    fn timeout(&self, now: Now) -> Option<Duration> {
+    fn timeout(&self) -> Option<Duration> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
@@ -212,6 +220,11 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         .into_iter()
         .flatten()
         .min()?;
+        if due == 0 {
+            return Some(Duration::ZERO);
+        }
+
+        let now = self.host.now();
         Some(Duration::from_micros(due.saturating_sub(now.mono_us)))
     }
 
@@ -248,7 +261,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// Runs one turn: passes mail and input to the machine, and then carries out its effects.
     fn turn(&mut self, now: Now) -> io::Result<()> {
         self.report_resets(now);
-        self.take_mail(now)?;
+        self.handle_posts(now)?;
         self.acceptor
             .follow_host(now, &*self.host, self.poll.registry());
         self.close_all_if_suspended(now);
@@ -293,6 +306,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// Accepts plain TCP connections, and distributes them over the shards.
     fn accept(&mut self, now: Now) {
+        if !self.acceptor.ready {
+            return;
+        }
+
         let is_crowded = self.dealer.is_crowded();
         let admit = |incoming: Incoming| {
             if let Some(slot) = self.dealer.admit(incoming.peer, &*self.host) {
@@ -344,10 +361,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    fn take_mail(&mut self, now: Now) -> io::Result<()> {
+    fn handle_posts(&mut self, now: Now) -> io::Result<()> {
         let mut posts = std::mem::take(&mut self.posts);
-        self.mailboxes[usize::from(self.shard.0)].take(&mut posts);
-
         for post in posts.drain(..) {
             match post {
                 Post::Listen(listeners) => self.acceptor.serve(listeners, self.poll.registry())?,
@@ -447,15 +462,21 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             return;
         }
 
-        let started = Instant::now();
+        let mut clock = Instant::now();
+        let deadline = clock + TURN_TIME;
         let mut budget = TURN_BYTES;
-        while budget > 0 {
-            let Some(id) = self.ready.pop_front() else {
-                break;
-            };
-            budget -= self.read_one(id, budget, now);
-            if started.elapsed() >= TURN_TIME {
-                break;
+        while budget > 0
+            && clock < deadline
+            && let Some(id) = self.ready.pop_front()
+        {
+            let length = self.read_one(id, budget, now);
+            budget -= length;
+
+            let started = std::mem::replace(&mut clock, Instant::now());
+            if length > 0
+                && let Some(connection) = self.connections.get_mut(&id)
+            {
+                connection.read_size.adapt(length, clock - started);
             }
         }
     }
@@ -484,9 +505,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                             connection: ConnectionId(id),
                             bytes: &self.buffer[..length],
                         };
-                        let started = Instant::now();
                         self.machine.handle(input, now, &mut self.effects);
-                        connection.read_size.adapt(length, started.elapsed());
                     }
                     Some(closing) => {
                         closing.dropped += length;
@@ -613,9 +632,16 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
 
         while connection.transport.is_writable() && connection.broken.is_none() {
-            let mut slices = [IoSlice::new(&[]); SLICES];
-            let count = self.machine.output(ConnectionId(id), &mut slices);
-            let slices = &slices[..count];
+            let mut few = [IoSlice::new(&[]); FEW_SLICES];
+            let mut many;
+            let count = self.machine.output(ConnectionId(id), &mut few);
+            let slices = if count < FEW_SLICES {
+                &few[..count]
+            } else {
+                many = [IoSlice::new(&[]); SLICES];
+                let count = self.machine.output(ConnectionId(id), &mut many);
+                &many[..count]
+            };
             if slices.iter().all(|slice| slice.is_empty())
                 && !connection.transport.has_buffered_output()
             {
@@ -723,6 +749,7 @@ fn lost(id: u64, how: Lost) -> Input<'static> {
 }
 
 /// Queues a connection for reading if it has input and is not queued yet.
+#[inline]
 fn enqueue(ready: &mut VecDeque<u64>, id: u64, connection: &mut Connection) {
     if connection.transport.has_input() && !connection.queued {
         connection.queued = true;

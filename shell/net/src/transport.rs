@@ -58,6 +58,7 @@ impl Transport {
 
     /// Returns whether input may still be buffered, so that `read` must be called without waiting
     /// for an event.
+    #[inline]
     pub(crate) fn has_input(&self) -> bool {
         match self {
             Transport::Tcp(tcp) => tcp.readable,
@@ -67,6 +68,7 @@ impl Transport {
     }
 
     /// Returns whether a write can make progress before the next event.
+    #[inline]
     pub(crate) fn is_writable(&self) -> bool {
         match self {
             Transport::Tcp(tcp) | Transport::Tls(tcp, _) => tcp.writable,
@@ -100,6 +102,7 @@ impl Transport {
 
     /// Returns whether accepted output has yet to reach the socket. A `write`, even of nothing,
     /// moves it on.
+    #[inline]
     pub(crate) fn has_buffered_output(&self) -> bool {
         match self {
             Transport::Tcp(_) => false,
