@@ -9,6 +9,7 @@ mod blocks;
 mod compaction;
 mod loads;
 mod operations;
+mod overlap;
 mod pages;
 mod reads;
 mod reclaim;
@@ -354,6 +355,12 @@ impl Log {
         };
         self.writer
             .is_due(now.mono_us, self.space.lazy_us(), wants_empty_block)
+    }
+
+    /// Returns whether the disk is so slow that flushes overlap as a rule. The driver should then
+    /// meet the flush lane's deadline even while it is writing a block.
+    pub fn staggers_flushes(&self) -> bool {
+        self.writer.is_staggering()
     }
 
     /// Returns whether the side lane may have got work since it last had none.

@@ -5,6 +5,7 @@
 //! flushes. Blocks become durable in order.
 
 use super::InitialState;
+use super::overlap::{Flush, OverlapPolicy};
 use super::pages::PageBatch;
 use super::shards::Shards;
 use crate::block::{self, BlockHeader, HEADER};
@@ -23,9 +24,6 @@ use std::collections::VecDeque;
 const BLOCK_BYTES: u64 = 1 << 20;
 /// A second flush begins beside a running one if this many bytes are waiting.
 const OVERLAP_BYTES: u64 = 256 * 1024;
-/// A second flush also begins if the running one has taken this many times the usual time, and so
-/// is starved or stalled.
-const OVERLAP_AGE: u64 = 4;
 /// After this long without work an empty block follows, which proves to recovery that the last
 /// block was confirmed.
 const IDLE_US: u64 = 1_000_000;
@@ -47,6 +45,8 @@ struct InFlight {
     bytes: u64,
     started_us: u64,
     is_flushed: bool,
+    /// Another flush was running when it began.
+    is_overlapping: bool,
     /// Its write includes zeros in the place of the next block, which they could overwrite.
     is_pre_writing: bool,
     /// The last ticket of each shard in it.
@@ -123,8 +123,7 @@ pub(super) struct Writer {
     is_closing: bool,
 
     last_flush_us: u64,
-    /// A moving average of the time that a flush takes.
-    usual_flush_us: u64,
+    overlap: OverlapPolicy,
     status: StoreStatus,
 }
 
@@ -139,7 +138,6 @@ impl Writer {
             durable_block: initial.next_block - 1,
             durable_end: initial.active.end(),
             last_flush_us: initial.now.mono_us,
-            usual_flush_us: 500,
             ..Writer::default()
         }
     }
@@ -201,6 +199,10 @@ impl Writer {
     /// Returns whether all batches and blocks are durable.
     pub(super) fn is_drained(&self) -> bool {
         self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+
+    pub(super) fn is_staggering(&self) -> bool {
+        self.overlap.is_staggering()
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -313,9 +315,9 @@ impl Writer {
             (Flushes::None, Some(first)) => Some(first.at_us + lazy_us),
             // An idle log ends with an empty block, which proves that the last batch was confirmed.
             (Flushes::None, None) if !self.ends_without_batch => Some(self.last_flush_us + IDLE_US),
-            // A client waits behind an unusually slow flush, so a second one begins beside it.
+            // A client waits behind a slow flush, so a second one begins beside it.
             (Flushes::One { started_us }, Some(_)) if self.waiting_urgent > 0 => {
-                Some(started_us + OVERLAP_AGE * self.usual_flush_us)
+                Some(started_us + self.overlap.delay_us())
             }
             _ => None,
         }
@@ -445,6 +447,7 @@ impl Writer {
             bytes: plan.batch_bytes,
             started_us: now.mono_us,
             is_flushed: false,
+            is_overlapping: !self.in_flight.is_empty(),
             is_pre_writing: false,
             tickets,
             unlinks: Vec::new(),
@@ -502,8 +505,14 @@ impl Writer {
         self.status.flushes += 1;
         self.status.flush_us_total += flush_us;
         self.status.flush_us_max = self.status.flush_us_max.max(flush_us);
-        self.usual_flush_us = (self.usual_flush_us * 7 + flush_us) / 8;
         self.last_flush_us = now_us;
+        if !block.is_pre_writing {
+            self.overlap.on_flushed(&Flush {
+                duration_us: flush_us,
+                bytes: block.bytes,
+                is_overlapping: block.is_overlapping,
+            });
+        }
 
         // Flushes can finish out of order. Recovery stops at the first missing block, so a block is
         // durable only once all earlier ones are flushed too.

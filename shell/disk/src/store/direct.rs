@@ -1,7 +1,7 @@
 //! A shard writes small blocks itself, through io_uring and past the page cache
 //! (`docs/decisions/0050-direct-flushes.md`).
 //!
-//! A shard's write never runs beside a flusher's.
+//! A shard's write never runs beside a flusher's, so staggered flushes are left to the flushers.
 
 use super::{Shared, State};
 use crate::files::{Block, DirectSegment, io_error};
@@ -142,6 +142,7 @@ impl DirectWriter {
 
         if let Some(segment) = &direct.segment
             && is_free
+            && !log.staggers_flushes()
             && log.unflushed_bytes() <= MAX_WAITING_BYTES
             && log.flush_due(now)
         {

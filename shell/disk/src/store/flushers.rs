@@ -87,9 +87,9 @@ pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
     let Some(deadline_us) = log.next_deadline(Lane::Flush) else {
         return false;
     };
-    // A thread that is writing checks the deadline afterwards.
-    let is_writing = flushers.is_writing() || direct.is_running();
-    !is_writing && deadline_us < wake_us
+    // A thread that is writing checks the deadline afterwards, which is soon enough on a fast disk.
+    let can_wait = direct.is_running() || (flushers.is_writing() && !log.staggers_flushes());
+    !can_wait && deadline_us < wake_us
 }
 
 /// The loop of the flusher with this index. In order of priority it writes a block, applies a slice
