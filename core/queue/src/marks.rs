@@ -124,6 +124,7 @@ impl Empty for Ranges {
 
 impl Ranges {
     /// Returns whether a durable mark covers an entry.
+    #[inline]
     fn covers(&mut self, sequence: Sequence) -> bool {
         let range = sequence / RANGE;
         if self.current == Some(range) {
@@ -162,6 +163,7 @@ impl Ranges {
             && end <= floor / RANGE
         {
             self.durable.pop_first();
+            self.current = None;
         }
 
         let count = (upcoming / RANGE + 1).min(RANGES_AT_ONCE);
@@ -286,7 +288,7 @@ impl Marks {
     }
 
     /// Marks a new persistent entry along with its message, if a consumer is waiting for it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn on_stored(
         &mut self,
         entries: &IndexedEntries,
@@ -295,7 +297,12 @@ impl Marks {
     ) {
         let is_awaited =
             entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0;
-        if is_awaited {
+        if !is_awaited {
+            return;
+        }
+
+        let is_marked = self.ranges.pending_in(sequence / RANGE).is_some() || self.covers(sequence);
+        if !is_marked {
             self.mark_many(entries, sequence, 0, turn);
         }
     }
@@ -485,6 +492,27 @@ mod tests {
             pace.observe(ms * 1000)
         });
         assert_eq!(leads, [0, 0, 3, 7, 7, 0]);
+    }
+
+    #[test]
+    fn a_forgotten_range_needs_a_new_mark() {
+        let mut marks = Ranges::default();
+        marks.durable.insert(0, 1);
+        assert!(marks.covers(0));
+
+        let mut turn = Turn {
+            now: packhorse_model::Now {
+                mono_us: 0,
+                wall_ms: 0,
+            },
+            broker_ms: 0,
+            ticket: Ticket(2),
+            batch: &mut packhorse_store::Batch::default(),
+            oldest_resident: 1,
+            short: false,
+        };
+        assert!(marks.write(QueueId(1), RANGE, 0, RANGE, &mut turn));
+        assert!(!marks.covers(0));
     }
 
     #[test]
