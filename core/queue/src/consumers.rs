@@ -396,22 +396,32 @@ impl Consumers {
         }
     }
 
-    /// Appends a delivery to a consumer's chain.
+    /// Appends a delivery to a consumer's chain, and returns its history.
     #[inline(always)]
-    pub(crate) fn attach(&mut self, histories: &mut Histories, index: u32, history: u32) {
-        histories.get_mut(history).consumer = index;
-        histories.link(&mut self.get_mut(index).chain, history);
+    pub(crate) fn attach<'a>(
+        &mut self,
+        histories: &'a mut Histories,
+        index: u32,
+        history: u32,
+    ) -> &'a mut History {
+        let history = histories.link(&mut self.get_mut(index).chain, history);
+        history.consumer = index;
+        history
     }
 
-    /// Takes a delivery out of its consumer's chain.
-    #[inline]
-    pub(crate) fn detach(&mut self, histories: &mut Histories, history: u32) {
-        let index = core::mem::replace(&mut histories.get_mut(history).consumer, NOBODY);
-        histories.unlink(&mut self.get_mut(index).chain, history);
+    /// Takes a delivery out of its consumer's chain, and counts its settlement.
+    #[inline(always)]
+    pub(crate) fn detach(&mut self, histories: &mut Histories, history_index: u32, now_ms: u64) {
+        let history = histories.get_mut(history_index);
+        let index = core::mem::replace(&mut history.consumer, NOBODY);
+
+        let consumer = self.get_mut(index);
+        consumer.pace.record(history.acquired_ms, now_ms);
+        histories.unlink(&mut consumer.chain, history_index);
     }
 
     /// Returns the first ready entry of a level's list that a consumer may get.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn first_ready(
         &mut self,
         index: u32,

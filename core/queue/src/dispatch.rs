@@ -266,20 +266,22 @@ impl<'a, 't> Dispatcher<'a, 't> {
 
 /// Delivers an entry to a consumer. Returns whether the delivery is unsettled.
 fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
+    let consumers = cx.entries.consumers_mut();
     let &Consumer {
         id: consumer,
         pre_settled,
         ..
-    } = cx.entries.consumers().get(index);
-    let consumers = cx.entries.consumers_mut();
+    } = consumers.get(index);
     consumers.use_credit(index);
     if let Some(allowance) = &mut consumers.allowance {
         *allowance = allowance.saturating_sub(1);
     }
-    cx.transition(level, place, Event::Dispatch);
+    cx.entries
+        .transition_inlined(level, place, Event::Dispatch, cx.turn);
 
     let epoch = cx.entries.base.next_epoch();
-    let Slot { sequence, packed } = *cx.entries.slot(level, place);
+    let (slot, histories) = cx.entries.base.split_slot(level, place);
+    let Slot { sequence, packed } = *slot;
     let deliver = |deliveries| {
         Effect::Deliver(Deliver {
             consumer,
@@ -312,23 +314,21 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         cx.entries
             .consumers_mut()
             .count_settlement(index, now_ms, now_ms);
-        cx.transition(level, place, Event::Acknowledge);
+        cx.entries.acknowledge(level, place, cx.turn);
         return false;
     }
 
     if history_index == NONE {
-        history_index = cx.entries.base.histories_mut().add(level, sequence);
-        cx.entries.slot_mut(level, place).packed.history = history_index;
+        history_index = histories.add(level, sequence);
+        slot.packed.history = history_index;
     }
 
-    let history = cx.entries.history_mut(history_index);
+    let (consumers, histories) = cx.entries.split_consumers();
+    let history = consumers.attach(histories, index, history_index);
     history.epoch = epoch;
     history.acquired_ms = cx.turn.broker_ms;
     cx.out
         .push(deliver(planted::hide_redelivery(history.deliveries)));
-
-    let (consumers, histories) = cx.entries.split_consumers();
-    consumers.attach(histories, index, history_index);
     true
 }
 

@@ -72,6 +72,14 @@ struct Level {
     ahead: Option<ReadAhead>,
 }
 
+impl Level {
+    #[cold]
+    #[inline(never)]
+    fn allocate() -> Box<Level> {
+        Box::default()
+    }
+}
+
 type Levels = [Option<Box<Level>>; 10];
 
 impl Empty for Levels {
@@ -470,7 +478,7 @@ impl Entries {
         if at.is_none() {
             self.level_bits |= 1 << level;
         }
-        at.get_or_insert_default()
+        at.get_or_insert_with(Level::allocate)
     }
 
     /// Returns a level's list. Panics if the level does not exist.
@@ -490,6 +498,7 @@ impl Entries {
     }
 
     /// Returns the place of a resident entry, or of its tombstone.
+    #[inline]
     pub(crate) fn find(&self, level: u8, sequence: Sequence) -> Option<Place> {
         self.levels
             .get(usize::from(level))?
@@ -610,17 +619,26 @@ impl Entries {
         self.reader().history_of(slot)
     }
 
+    /// Borrows a slot together with the histories.
+    #[inline(always)]
+    pub(crate) fn split_slot(
+        &mut self,
+        level: u8,
+        place: Place,
+    ) -> (&mut Slot, &mut Lazy<Histories>) {
+        let level = self.levels[usize::from(level)]
+            .as_mut()
+            .expect("a level with an entry");
+        (level.list.slot_mut(place), &mut self.histories)
+    }
+
     /// Returns the history of an entry, which is created if necessary.
     pub(crate) fn ensure_history(&mut self, level: u8, place: Place) -> &mut History {
-        let Slot { sequence, packed } = self.levels[usize::from(level)]
-            .as_mut()
-            .expect("a level with an entry")
-            .list
-            .slot_mut(place);
+        let (Slot { sequence, packed }, histories) = self.split_slot(level, place);
         if packed.history == NONE {
-            packed.history = self.histories.add(level, *sequence);
+            packed.history = histories.add(level, *sequence);
         }
-        self.histories.get_mut(packed.history)
+        histories.get_mut(packed.history)
     }
 
     /// Gives a history to a slot that is not in its list yet, unless there is nothing to record.

@@ -230,27 +230,14 @@ impl Event {
 }
 
 /// Decides what `event` does to an entry in `state`. Nothing else changes a state.
-#[inline]
+#[inline(always)]
 pub fn transition(state: State, event: Event) -> Result<Transition, Illegal> {
-    TABLE[state as usize][event as usize].ok_or(Illegal { state, event })
+    decide(state, event).ok_or(Illegal { state, event })
 }
 
-/// The results of [`decide`], computed at compile time because every message needs several.
-static TABLE: [[Option<Transition>; Event::VARIANTS.len()]; State::ALL.len()] = {
-    let mut table = [[None; Event::VARIANTS.len()]; State::ALL.len()];
-    let mut row = 0;
-    while row < table.len() {
-        let mut column = 0;
-        while column < table[row].len() {
-            table[row][column] = decide(State::ALL[row], Event::VARIANTS[column]);
-            column += 1;
-        }
-        row += 1;
-    }
-    table
-};
-
 /// Returns what `event` does to an entry in `state`, or `None` if the event is illegal there.
+/// Inlined, so that a constant event leaves only the check of the state.
+#[inline(always)]
 const fn decide(state: State, event: Event) -> Option<Transition> {
     use Event as E;
     use State as S;

@@ -110,22 +110,28 @@ impl Empty for Histories {
 
 impl Histories {
     /// Creates a history without a consumer, and returns its index.
+    #[inline(always)]
     pub(crate) fn add(&mut self, level: u8, sequence: Sequence) -> u32 {
         self.live += 1;
+        if self.free == NONE {
+            self.grow();
+        }
+
+        let index = self.free;
         let fresh = History {
             sequence,
             level,
             consumer: NOBODY,
             ..History::default()
         };
+        let reused = core::mem::replace(self.get_mut(index), fresh);
+        self.free = reused.next;
+        index
+    }
 
-        if self.free != NONE {
-            let index = self.free;
-            let reused = core::mem::replace(self.get_mut(index), fresh);
-            self.free = reused.next;
-            return index;
-        }
-
+    /// Puts a new history on the empty free list.
+    #[cold]
+    fn grow(&mut self) {
         if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK) {
             // The first chunk grows on demand, because most queues need few histories.
             let capacity = if self.chunks.is_empty() { 0 } else { CHUNK };
@@ -133,14 +139,14 @@ impl Histories {
         }
 
         let chunk = self.chunks.len() - 1;
-        self.chunks[chunk].push(fresh);
+        self.chunks[chunk].push(History::default());
 
         // Indexes start at 1, so the new history's index is the total number of histories.
-        (chunk * CHUNK + self.chunks[chunk].len()) as u32
+        self.free = (chunk * CHUNK + self.chunks[chunk].len()) as u32;
     }
 
     /// Frees a history that is in no chain, and returns its overlay.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn remove(&mut self, index: u32) -> Option<Box<Overlay>> {
         let free = self.free;
         let history = self.get_mut(index);
@@ -182,21 +188,24 @@ impl Histories {
         self.live
     }
 
-    /// Appends a history to a chain.
-    #[inline]
-    pub(crate) fn link(&mut self, chain: &mut Chain, index: u32) {
+    /// Appends a history to a chain, and returns it.
+    #[inline(always)]
+    pub(crate) fn link(&mut self, chain: &mut Chain, index: u32) -> &mut History {
         let last = chain.last;
-        self.get_mut(index).previous = last;
         if last == NONE {
             chain.first = index;
         } else {
             self.get_mut(last).next = index;
         }
         chain.last = index;
+
+        let history = self.get_mut(index);
+        history.previous = last;
+        history
     }
 
     /// Removes a history from its chain.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn unlink(&mut self, chain: &mut Chain, index: u32) {
         let history = self.get_mut(index);
         let previous = history.previous;

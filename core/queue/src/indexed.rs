@@ -252,6 +252,19 @@ impl IndexedEntries {
         event: Event,
         turn: &mut Turn<'_>,
     ) {
+        self.transition_inlined(level, place, event, turn);
+    }
+
+    /// As [`Self::transition_or_panic`], for the events that every message passes. With a constant
+    /// `event`, the compiler drops the work of all other transitions.
+    #[inline(always)]
+    pub(crate) fn transition_inlined(
+        &mut self,
+        level: u8,
+        place: Place,
+        event: Event,
+        turn: &mut Turn<'_>,
+    ) {
         let change = self.base.apply(level, place, event, &mut self.timers, turn);
         let Change {
             sequence, flags, ..
@@ -294,6 +307,11 @@ impl IndexedEntries {
         }
     }
 
+    /// Removes an acquired entry that is in no consumer's chain.
+    pub(crate) fn acknowledge(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
+        self.transition_inlined(level, place, Event::Acknowledge, turn);
+    }
+
     /// Indexes an entry that has entered its list as ready.
     #[inline(always)]
     pub(crate) fn index_new(&mut self, slot: &Slot, turn: &mut Turn<'_>) {
@@ -315,14 +333,14 @@ impl IndexedEntries {
     }
 
     /// Makes the staged entries ready whose ticket `is_due` accepts.
-    #[inline(always)]
+    #[inline(never)]
     pub(crate) fn release_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
         let mut remaining_levels = self.base.level_bits();
         while remaining_levels != 0 {
             let level = remaining_levels.trailing_zeros() as u8;
             remaining_levels &= remaining_levels - 1;
             while let Some(place) = self.base.pop_staged(level, &is_due) {
-                self.transition_or_panic(level, place, Event::Durable, turn);
+                self.transition_inlined(level, place, Event::Durable, turn);
             }
         }
     }

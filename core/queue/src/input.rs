@@ -395,6 +395,7 @@ impl Answer {
     }
 
     /// Returns whether this is `Settled(true)`.
+    #[inline]
     pub fn settled(self) -> bool {
         self == Answer::Settled(true)
     }

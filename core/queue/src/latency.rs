@@ -92,7 +92,7 @@ impl Latency {
 impl Lazy<Latency> {
     /// Records the entry's age if this transition is its first delivery or its acknowledgement.
     /// `deliveries` counts the entry's earlier deliveries.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn observe(
         &mut self,
         transition: &Transition,

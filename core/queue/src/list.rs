@@ -101,6 +101,7 @@ pub(crate) struct List {
 
 impl List {
     /// Appends an entry, whose sequence number must be higher than all others.
+    #[inline(always)]
     pub(crate) fn push(&mut self, slot: Slot) {
         assert!(
             self.last.is_none_or(|last| last < slot.sequence),
@@ -284,6 +285,7 @@ impl List {
     }
 
     /// Inserts an empty chunk at index `at`, and reuses a spare allocation if there is one.
+    #[inline(never)]
     fn new_chunk(&mut self, at: usize) {
         let slots = self.spare.pop().unwrap_or_else(|| {
             // The first chunk grows on demand, because most queues are short.
@@ -299,10 +301,39 @@ impl List {
     }
 
     /// Returns the place of the slot with this sequence number, which may be a tombstone.
+    #[inline]
     pub(crate) fn find(&self, sequence: Sequence) -> Option<Place> {
+        // In a steady flow, the chunks are full and have no gaps. The distance from the last chunk
+        // then gives the place.
+        let distance = sequence.wrapping_sub(self.chunks.back()?.first());
+        let index = ((self.chunks.len() - 1) * CHUNK).wrapping_add(distance as usize);
+        let guess = Place {
+            chunk: index / CHUNK,
+            slot: index % CHUNK,
+        };
+        if self.is_at(guess, sequence) {
+            return Some(guess);
+        }
+
+        self.search(sequence)
+    }
+
+    #[inline(never)]
+    fn search(&self, sequence: Sequence) -> Option<Place> {
         let place = self.lower_bound(sequence);
-        let slot = self.chunks.get(place.chunk)?.slots.get(place.slot)?;
-        (slot.sequence == sequence).then_some(place)
+        self.is_at(place, sequence).then_some(place)
+    }
+
+    /// Returns the slot at a place that may be outdated or guessed.
+    #[inline(always)]
+    fn get(&self, place: Place) -> Option<&Slot> {
+        self.chunks.get(place.chunk)?.slots.get(place.slot)
+    }
+
+    #[inline(always)]
+    fn is_at(&self, place: Place, sequence: Sequence) -> bool {
+        self.get(place)
+            .is_some_and(|slot| slot.sequence == sequence)
     }
 
     pub(crate) fn slot(&self, place: Place) -> &Slot {
@@ -315,8 +346,7 @@ impl List {
 
     /// Returns the first slot above `sequence`, which may be a tombstone.
     pub(crate) fn after(&self, sequence: Sequence) -> Option<&Slot> {
-        let place = self.lower_bound(sequence.checked_add(1)?);
-        self.chunks.get(place.chunk)?.slots.get(place.slot)
+        self.get(self.lower_bound(sequence.checked_add(1)?))
     }
 
     /// Returns the slots from `sequence` on, including tombstones.
@@ -434,6 +464,7 @@ impl List {
     }
 
     /// Undoes [`List::add_ready`].
+    #[inline(always)]
     pub(crate) fn remove_ready(&mut self, sequence: Sequence, restricted: bool) {
         self.ready -= 1;
         if sequence < self.fresh {
@@ -498,6 +529,17 @@ impl List {
     /// Returns the first ready entry, restricted or not, unless a page may have an earlier one.
     #[inline(always)]
     pub(crate) fn oldest_ready(&mut self) -> Option<(Sequence, Place)> {
+        // In a steady flow, the cursor is already at that entry.
+        if self.returned.is_empty()
+            && self.restricted.is_empty()
+            && self.pages.barrier().is_none()
+            && let Some(slot) = self.get(self.hint)
+            && slot.sequence == self.fresh
+            && slot.packed.state() == State::Available
+        {
+            return Some((self.fresh, self.hint));
+        }
+
         self.first_ready(&mut 0, |_| true)
     }
 
@@ -519,11 +561,7 @@ impl List {
         }
 
         let mut place = self.hint;
-        let hinted = self
-            .chunks
-            .get(place.chunk)
-            .and_then(|chunk| chunk.slots.get(place.slot));
-        if hinted.is_none_or(|slot| slot.sequence != self.fresh) {
+        if !self.is_at(place, self.fresh) {
             place = self.lower_bound(self.fresh);
         }
 
@@ -548,6 +586,7 @@ impl List {
     }
 
     /// Turns a removed entry into a tombstone. Invalidates all places.
+    #[inline(always)]
     pub(crate) fn make_tombstone(&mut self, place: Place) {
         let chunk = &mut self.chunks[place.chunk];
         debug_assert_eq!(
@@ -565,6 +604,7 @@ impl List {
         }
     }
 
+    #[inline(never)]
     fn remove_chunk(&mut self, at: usize) {
         let mut chunk = self.chunks.remove(at).expect("the chunk is there");
         chunk.slots.clear();
@@ -800,13 +840,10 @@ mod tests {
         }
 
         fn first(&mut self) -> Option<Sequence> {
-            let first = self
-                .list
-                .first_ready(&mut 0, |_| true)
-                .map(|(sequence, place)| {
-                    assert_eq!(self.list.find(sequence), Some(place));
-                    sequence
-                });
+            let first = self.list.oldest_ready().map(|(sequence, place)| {
+                assert_eq!(self.list.find(sequence), Some(place));
+                sequence
+            });
             let expected = self
                 .model
                 .iter()

@@ -14,7 +14,7 @@ use crate::entry::{Event, State};
 use crate::eviction::Eviction;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
-use crate::input::{Answer, DeliveryKey, Effect, Input, Turn};
+use crate::input::{Answer, DeliveryKey, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
 use crate::intake::{self, Intake};
 use crate::lanes::{
@@ -45,8 +45,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{
-    BrokerId, Content, Head, LaneId, OnFull, Origin, Overlay, Planted, Policy, QueueId, QueueKind,
-    QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
+    BrokerId, Content, Head, LaneId, OnFull, Origin, Outcome, Overlay, Planted, Policy, QueueId,
+    QueueKind, QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
     Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
@@ -343,7 +343,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Answer {
         match input {
-            Input::Enqueue(message) => return Answer::Entered(self.intake(turn).enqueue(message)),
+            Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
             Input::Durable { up_to } => {
                 self.on_durable(up_to, turn);
                 if self.transactions.awaits().is_some() {
@@ -374,7 +374,7 @@ impl Queue {
 
             // Deliveries.
             Input::Settle { key, outcome } => {
-                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
+                return Answer::Settled(self.settle(key, outcome, turn, out));
             }
             Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
             Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),
@@ -544,6 +544,24 @@ impl Queue {
         Answer::Nothing
     }
 
+    /// Applies [`Input::Enqueue`], and returns the new entry's sequence number.
+    #[inline(never)]
+    pub fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
+        self.intake(turn).enqueue(message)
+    }
+
+    /// Applies [`Input::Settle`]. Returns false if the key is stale.
+    #[inline(never)]
+    pub fn settle(
+        &mut self,
+        key: DeliveryKey,
+        outcome: Outcome,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        self.settlement(turn, out).settle(key, outcome)
+    }
+
     /// Sets the credit that a consumer will get as soon as its present credit is used. Call it
     /// after [`Input::Credit`], which resets it.
     #[inline]
@@ -677,6 +695,7 @@ impl Queue {
     }
 
     /// Returns when [`Queue::dispatch`] has work even without an input, in monotonic microseconds.
+    #[inline]
     pub fn next_deadline(&self) -> Option<u64> {
         let dead_letters = self.relocations.dead_letter_queue();
         let expired = self.relocations.expiry_queue();

@@ -59,24 +59,39 @@ pub(crate) struct Settlement<'a, 't> {
 
 impl Settlement<'_, '_> {
     /// Applies an outcome. Returns false if the key is stale.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn settle(&mut self, key: DeliveryKey, outcome: Outcome) -> bool {
         let Some(place) = self.delivery(key) else {
             return false;
         };
 
+        if matches!(outcome, Outcome::Acknowledge) {
+            self.acknowledge(key.level, place);
+        } else {
+            self.apply_verdict(key, place, outcome);
+        }
+        true
+    }
+
+    #[inline(always)]
+    fn acknowledge(&mut self, level: u8, place: Place) {
+        if self.cx.entries.base.has_retention() {
+            let history = self.cx.entries.slot(level, place).packed.history;
+            let consumer = self.cx.entries.history(history).consumer;
+            self.cx
+                .entries
+                .retain_acknowledged(level, place, consumer, self.cx.turn);
+        }
+
+        self.release_delivery(level, place);
+        self.cx.entries.acknowledge(level, place, self.cx.turn);
+    }
+
+    /// Applies an outcome whose meaning may depend on the queue's settings.
+    #[inline(never)]
+    fn apply_verdict(&mut self, key: DeliveryKey, place: Place, outcome: Outcome) {
         match self.verdict(outcome) {
-            Verdict::Acknowledged => {
-                if self.cx.entries.base.has_retention() {
-                    let history = self.cx.entries.slot(key.level, place).packed.history;
-                    let consumer = self.cx.entries.history(history).consumer;
-                    self.cx
-                        .entries
-                        .retain_acknowledged(key.level, place, consumer, self.cx.turn);
-                }
-                self.release_delivery(key.level, place);
-                self.cx.transition(key.level, place, Event::Acknowledge);
-            }
+            Verdict::Acknowledged => self.acknowledge(key.level, place),
             Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
                 let actor = self.cx.entries.holder_of(key.level, place).clone();
@@ -90,7 +105,6 @@ impl Settlement<'_, '_> {
                 self.relocations.set_actor(key.level, key.sequence, actor);
             }
         }
-        true
     }
 
     /// Decides whether an outcome removes, requeues or dead-letters its entry.
@@ -267,7 +281,7 @@ impl Settlement<'_, '_> {
     }
 
     /// The place of the entry that a consumer holds under this key.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn delivery(&self, key: DeliveryKey) -> Option<Place> {
         let place = self.cx.entries.find(key.level, key.sequence)?;
         let slot = self.cx.entries.slot(key.level, place);
@@ -283,19 +297,13 @@ impl Settlement<'_, '_> {
     }
 
     /// Detaches an entry from its consumer, and ends its probation if it has one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.cx.entries.slot(level, place);
         let index = slot.packed.history;
         let sequence = slot.sequence;
         let (consumers, histories) = self.cx.entries.split_consumers();
-        let history = histories.get(index);
-        consumers.count_settlement(
-            history.consumer,
-            history.acquired_ms,
-            self.cx.turn.broker_ms,
-        );
-        consumers.detach(histories, index);
+        consumers.detach(histories, index, self.cx.turn.broker_ms);
 
         if self.suspects.has_probation() {
             self.suspects.end_probation(level, sequence);

@@ -162,8 +162,19 @@ impl Packed {
         Head::level_of(self.priority, self.head().flags)
     }
 
+    #[inline]
     pub(crate) fn state(&self) -> State {
-        State::ALL[usize::from(self.status & STATE)]
+        // Unlike an index into `State::ALL`, this compiles to the mask alone.
+        match self.status & STATE {
+            0 => State::Staged,
+            1 => State::Available,
+            2 => State::Scheduled,
+            3 => State::Acquired,
+            4 => State::Removing,
+            5 => State::Moving,
+            6 => State::Damaged,
+            _ => State::Gone,
+        }
     }
 
     pub(crate) fn has(&self, flag: Flag) -> bool {

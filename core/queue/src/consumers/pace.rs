@@ -44,7 +44,7 @@ pub(super) struct PaceMeter {
 
 impl PaceMeter {
     #[inline]
-    fn record(&mut self, acquired_ms: u64, now_ms: u64) {
+    pub(super) fn record(&mut self, acquired_ms: u64, now_ms: u64) {
         let began_ms = acquired_ms.max(self.latest_ms);
         if now_ms >= self.end_ms {
             self.begin_window(began_ms, now_ms);

@@ -15,6 +15,7 @@ impl Entries {
     /// Draws `count` consecutive sequence numbers and returns the first. If their reservation is
     /// not durable yet, also returns its ticket. Their entries must stay hidden until then, or a
     /// later start could draw the numbers again.
+    #[inline(always)]
     pub(crate) fn draw(&mut self, count: u64, turn: &mut Turn<'_>) -> (Sequence, Option<Ticket>) {
         let first = self.next;
         self.next += count;
@@ -25,21 +26,26 @@ impl Entries {
             Some(pending) => self.next <= pending.up_to.get(),
         };
         if !has_enough_reserved {
-            let up_to = self.reserved.max(self.next) + RESERVE;
-            turn.batch.push(Op::Reserve {
-                queue: self.id,
-                up_to,
-            });
-            self.reserving = Some(Reservation {
-                ticket: turn.ticket,
-                up_to: NonZeroU64::new(up_to).expect("a reservation is not empty"),
-            });
+            self.renew_reservation(turn);
         }
 
         match self.reserving {
             Some(pending) if self.next > self.reserved => (first, Some(pending.ticket)),
             _ => (first, None),
         }
+    }
+
+    #[cold]
+    fn renew_reservation(&mut self, turn: &mut Turn<'_>) {
+        let up_to = self.reserved.max(self.next) + RESERVE;
+        turn.batch.push(Op::Reserve {
+            queue: self.id,
+            up_to,
+        });
+        self.reserving = Some(Reservation {
+            ticket: turn.ticket,
+            up_to: NonZeroU64::new(up_to).expect("a reservation is not empty"),
+        });
     }
 
     /// Returns the lowest sequence number among the entries that wait for a flush.
@@ -53,6 +59,7 @@ impl Entries {
     }
 
     /// Writes an entry's `Enqueue` record, which is volatile for a non-persistent message.
+    #[inline(always)]
     pub(crate) fn store(
         &mut self,
         sequence: Sequence,
@@ -128,14 +135,15 @@ impl Entries {
         reservation: Option<Ticket>,
         turn: &Turn<'_>,
     ) -> Option<Ticket> {
+        if is_persistent {
+            return Some(turn.ticket);
+        }
+
         let last_staged = self
             .level_mut(level)
             .staged
             .back()
             .map(|(ticket, _)| *ticket);
-        if is_persistent {
-            return Some(turn.ticket);
-        }
 
         // A non-persistent entry has no record to wait for, but must not overtake a staged one
         // (invariant 4).

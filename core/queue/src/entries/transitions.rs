@@ -50,7 +50,9 @@ impl Entries {
         let sequence = slot.sequence;
         let length = slot.packed.length();
         let history = slot.packed.history;
-        let deliveries = if history == NONE {
+
+        // The counts need the earlier deliveries only to tell whether this is a redelivery.
+        let deliveries = if history == NONE || to != State::Acquired {
             0
         } else {
             self.histories.get(history).deliveries
@@ -99,6 +101,12 @@ impl Entries {
             Record::None | Record::Acknowledge | Record::Relocate => {}
         }
 
+        // Lookups still find a tombstone, so it must not refer to a history that another entry may
+        // reuse.
+        if to == State::Gone {
+            slot.packed.history = NONE;
+        }
+
         // Update the list.
         let mut owes_backoff = false;
         if from == State::Available {
@@ -113,9 +121,6 @@ impl Entries {
                 }
             }
             State::Gone => {
-                // Lookups still find the tombstone, so it must not refer to a history that another
-                // entry may reuse.
-                list.slot_mut(place).packed.history = NONE;
                 list.make_tombstone(place);
                 if let Some(rare) = self.rare.allocated()
                     && !rare.origins.is_empty()

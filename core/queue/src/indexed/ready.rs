@@ -31,12 +31,17 @@ impl IndexedEntries {
     ///
     /// In a quorum queue, returned entries come first, and then a normal priority gets every third
     /// delivery. In a queue with more priorities than levels, the top priority comes first.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn preferred_entry(&mut self) -> Option<Preferred> {
         if self.base.policy().queue_type != Some(QueueType::Quorum) {
             return self.top_priority_entry();
         }
 
+        self.preferred_in_quorum_queue()
+    }
+
+    #[inline(never)]
+    fn preferred_in_quorum_queue(&mut self) -> Option<Preferred> {
         let returned = self.base.first_returned();
         let (level, place) = returned.or_else(|| self.due_normal_priority())?;
         Some(Preferred::Resident { level, place })
@@ -246,7 +251,7 @@ impl IndexedEntries {
     }
 
     /// Returns the first ready entry of a level that a consumer may get.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
         let list = self
             .base
