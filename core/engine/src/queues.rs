@@ -51,7 +51,7 @@ use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Body, DefinitionsMail, LinkRef, Message, NewTemporary, QueueDefinition, QueuesMail,
-    REGISTRY, ReplayMail, Request, TopologyMail,
+    REGISTRY, Receipt, ReplayMail, Request, TopologyMail,
 };
 use crate::options::Options;
 use crate::publish::{Reservations, Rounds};
@@ -68,7 +68,7 @@ use duplicates::IdBudget;
 use lapse_marks::LapseMarks;
 use memory::Memory;
 use operator::Operator;
-use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
+use packhorse_model::{OnFull, Outcome, QueueId, QueueKind, Seed, Sequence, TxnId};
 use packhorse_queue::{
     ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
 };
@@ -894,7 +894,7 @@ impl QueueSet {
                 key,
                 outcome,
                 receipt,
-            } => self.consumers(cx).settle(id, key, outcome, receipt),
+            } => self.settle(cx, id, key, outcome, receipt),
             Request::Input(input) => self.driver.apply_to(cx, id, input),
             Request::Unsubscribe { consumer, reason } => {
                 self.consumers(cx).unsubscribe(consumer, reason)
@@ -941,9 +941,34 @@ impl QueueSet {
     }
 
     /// Publishes a message to a queue of any shard.
-    #[inline]
-    pub fn publish(&mut self, cx: &mut Context, id: QueueId, message: Message<'_>) {
-        self.publisher().publish(cx, id, message);
+    pub fn publish(&mut self, cx: &mut Context, id: QueueId, mut message: Message<'_>) {
+        message.head = message.head.for_queue(id);
+        if !cx.owns(id) {
+            return forward(cx, id, Request::Publish(message.into_owned()));
+        }
+
+        self.publisher().publish(cx, id, &mut message);
+    }
+
+    /// Settles a delivery from a queue of any shard. See [`Request::Settle`].
+    pub fn settle(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        key: DeliveryKey,
+        outcome: Outcome,
+        receipt: Option<Receipt>,
+    ) {
+        if !cx.owns(id) {
+            let request = Request::Settle {
+                key,
+                outcome,
+                receipt,
+            };
+            return forward(cx, id, request);
+        }
+
+        self.consumers(cx).settle(id, key, outcome, receipt);
     }
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
@@ -961,9 +986,11 @@ impl QueueSet {
     pub fn dispatch(&mut self, cx: &mut Context, topology: &Topology) {
         cx.storage.seal_volatile();
 
-        for slot in self.driver.slots.take_ready() {
+        let ready = self.driver.slots.take_ready();
+        for &slot in &ready {
             self.dispatch_queue(cx, topology, slot);
         }
+        self.driver.slots.recycle(ready);
 
         self.resume_temporary_deletions(cx);
         if !self.evictions.is_empty() {
@@ -1082,11 +1109,13 @@ impl QueueSet {
 
     /// Tells the waiting queues that all tickets through `up_to` are durable.
     pub fn on_durable(&mut self, cx: &mut Context, up_to: Ticket) {
-        for slot in self.driver.slots.take_awaiting() {
+        let awaiting = self.driver.slots.take_awaiting();
+        for &slot in &awaiting {
             if self.driver.slots.is_durable(slot, up_to) {
                 self.driver.apply(cx, slot, Input::Durable { up_to });
             }
         }
+        self.driver.slots.recycle(awaiting);
     }
 
     /// Caches bodies that the store has loaded, and tells their queue.

@@ -316,6 +316,7 @@ impl Storage {
     }
 
     /// Returns whether a write or a large-body operation waits for the next [`Storage::submit`].
+    #[inline]
     pub fn has_unsubmitted(&self) -> bool {
         !self.batch.is_empty() || self.large.has_unsubmitted() || self.held.has_complete()
     }

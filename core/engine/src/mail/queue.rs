@@ -112,7 +112,7 @@ pub struct Claim {
 }
 
 /// A message on its way into a queue.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Message<'a> {
     pub head: Head,
     pub payload: Payload<'a>,

@@ -27,7 +27,7 @@ impl SharedBody {
         } else {
             &mut self.volatile
         };
-        *kept.get_or_insert_with(|| storage.keep(payload.clone(), is_persistent))
+        *kept.get_or_insert_with(|| storage.keep(payload, is_persistent))
     }
 
     /// Removes the file of a large message that no queue has taken.

@@ -40,6 +40,7 @@ pub(super) struct Prefixes {
 }
 
 impl Prefixes {
+    #[inline]
     pub(super) fn submit_reads(&mut self, cx: &mut Context) {
         while let Some(key) = self.wanted.pop() {
             let Read { file, limit, .. } = self.reading[&key];

@@ -61,21 +61,33 @@ impl Driver {
     }
 
     /// Gives an input to a queue and runs its effects.
-    #[inline]
     pub(super) fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
-        let answer = self.handle(cx, slot, input);
-        if !self.effects.is_empty() {
-            self.run_effects(cx, slot);
-        }
-        answer
+        self.apply_with(cx, slot, |queue, turn, out| queue.handle(input, turn, out))
+    }
+
+    /// As [`Driver::apply`], for an input that has a method of its own.
+    #[inline(always)]
+    pub(super) fn apply_with<R>(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        act: impl Action<R>,
+    ) -> R {
+        let result = act(
+            &mut self.slots[slot],
+            &mut cx.storage.turn(cx.now),
+            &mut self.effects,
+        );
+        self.slots.on_input(slot);
+        self.run_effects(cx, slot);
+        result
     }
 
     /// Gives an input to a queue and schedules the queue. The caller must run the effects.
     pub(super) fn handle(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
         let answer =
             self.slots[slot].handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
-        self.slots.await_durable(slot);
-        self.slots.wake(slot);
+        self.slots.on_input(slot);
         answer
     }
 
@@ -101,9 +113,7 @@ impl Driver {
         );
 
         self.slots.await_durable(slot);
-        if !self.effects.is_empty() {
-            self.run_effects(cx, slot);
-        }
+        self.run_effects(cx, slot);
         self.request_page(cx, slot);
         result
     }
@@ -150,7 +160,14 @@ impl Driver {
     }
 
     /// Carries out the effects that the queue in `slot` has just produced.
+    #[inline(always)]
     pub(super) fn run_effects(&mut self, cx: &mut Context, slot: usize) {
+        if !self.effects.is_empty() {
+            self.route_effects(cx, slot);
+        }
+    }
+
+    fn route_effects(&mut self, cx: &mut Context, slot: usize) {
         let queue = &self.slots[slot];
 
         // An `Overlay` effect belongs to the `Deliver` that follows it.

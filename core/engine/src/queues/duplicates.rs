@@ -160,7 +160,7 @@ impl Publisher<'_> {
 
     /// Returns whether the message passes duplicate detection. If it does not, this call has
     /// confirmed or rejected it, and the caller must not store it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
         message
             .identity
@@ -168,6 +168,7 @@ impl Publisher<'_> {
             .is_none_or(|identity| self.check_identity(cx, slot, identity, message))
     }
 
+    #[inline(never)]
     fn check_identity(
         &mut self,
         cx: &mut Context,

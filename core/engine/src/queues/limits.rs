@@ -157,7 +157,7 @@ impl Rejection {
 }
 
 /// Checks a message against the limits of its queue, the disk, and the memory for transactions.
-#[inline]
+#[inline(always)]
 pub(super) fn check_limits(
     cx: &Context,
     queue: &Queue,

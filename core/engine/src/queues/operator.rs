@@ -129,7 +129,7 @@ impl Operator<'_> {
         let Operator { driver, cx } = self;
         let id = driver.slots[slot].id();
 
-        let (content, stored) = cx.storage.keep(payload, head.persistent());
+        let (content, stored) = cx.storage.keep(&payload, head.persistent());
         let entered = driver.apply(
             cx,
             slot,

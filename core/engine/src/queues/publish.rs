@@ -1,6 +1,7 @@
 //! A message's way into one queue: check duplicates, check limits, keep the body, enqueue or
 //! stage, confirm. The copies of a routed message pass the same checks.
 
+use super::DISPATCH_RUN;
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
 use super::copies::enqueue_copy;
@@ -11,10 +12,9 @@ use super::overflow::blocks;
 use super::slots::Admission;
 use super::topics::{Topics, TopicsMut};
 use super::unchecked_ids::UncheckedIds;
-use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
 use crate::mail::{
-    AdvisoryKind, Answer, ClientKey, Completion, CopyVerdict, Message, Pacing, Request, RoutedSend,
+    AdvisoryKind, Answer, ClientKey, Completion, CopyVerdict, Message, Pacing, RoutedSend,
     STORE_OUTBOX,
 };
 use crate::publish::{Reservations, SharedBody};
@@ -33,23 +33,20 @@ pub struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    /// Publishes a message to a queue of any shard.
-    pub(crate) fn publish(&mut self, cx: &mut Context, id: QueueId, mut message: Message<'_>) {
-        message.head = message.head.for_queue(id);
-        if !cx.owns(id) {
-            return forward(cx, id, Request::Publish(message.into_owned()));
-        }
-
+    /// Publishes a message to a queue of this shard. Its head must be adapted to that queue.
+    ///
+    /// A message is large, so the steps borrow it. Only one that has to wait is cloned.
+    pub(super) fn publish(&mut self, cx: &mut Context, id: QueueId, message: &mut Message<'_>) {
         let Some(slot) = self.driver.slots.find(id) else {
-            return Rejection::deleted().send(cx, self.driver, id, &message);
+            return Rejection::deleted().send(cx, self.driver, id, message);
         };
         match self.driver.slots.admission(slot) {
             Admission::Open => {}
-            Admission::Sealed => return self.hold_for_seal(cx, id, message),
-            Admission::Defunct => return self.reject_as_deleted(cx, id, &message),
+            Admission::Sealed => return self.hold_for_seal(cx, id, message.clone()),
+            Admission::Defunct => return self.reject_as_deleted(cx, id, message),
         }
         if self.topics.awaits_routes(cx, id) {
-            return self.defer(cx, slot, message);
+            return self.defer(cx, slot, message.clone());
         }
 
         self.publish_to(cx, slot, message);
@@ -65,9 +62,9 @@ impl Publisher<'_> {
     }
 
     #[inline(always)]
-    pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+    pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
         self.driver.slots[slot].apply_durability(&mut message.head);
-        if !self.is_new(cx, slot, &message) {
+        if !self.is_new(cx, slot, message) {
             return;
         }
 
@@ -78,9 +75,9 @@ impl Publisher<'_> {
         let waiting = &mut self.backpressure.waiting;
         if waiting
             .of(slot)
-            .holds_back(&self.driver.slots[slot], &message)
+            .holds_back(&self.driver.slots[slot], message)
         {
-            waiting.hold(cx, self.driver, slot, message)
+            waiting.hold(cx, self.driver, slot, message.clone())
         } else {
             self.admit(cx, slot, message)
         }
@@ -91,13 +88,13 @@ impl Publisher<'_> {
     pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
         let mut admitted = 0;
         while admitted < DISPATCH_RUN
-            && let Some(message) = self.backpressure.waiting.pop_admitted(
+            && let Some(mut message) = self.backpressure.waiting.pop_admitted(
                 slot,
                 &self.driver.slots[slot],
                 cx.now.mono_us,
             )
         {
-            self.publish_waited(cx, slot, message);
+            self.publish_waited(cx, slot, &mut message);
             admitted += 1;
         }
 
@@ -117,8 +114,8 @@ impl Publisher<'_> {
         }
 
         for slot in self.driver.slots.occupied() {
-            while let Some(message) = self.backpressure.waiting.pop_settled(slot) {
-                self.publish_waited(cx, slot, message);
+            while let Some(mut message) = self.backpressure.waiting.pop_settled(slot) {
+                self.publish_waited(cx, slot, &mut message);
             }
         }
     }
@@ -126,14 +123,14 @@ impl Publisher<'_> {
     /// Continues with a message that has waited for capacity. A duplicate of it may have been
     /// stored meanwhile.
     #[cold]
-    fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
-        if self.is_new(cx, slot, &message) {
+    fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
+        if self.is_new(cx, slot, message) {
             self.admit(cx, slot, message);
         }
     }
 
-    #[inline]
-    fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+    #[inline(always)]
+    fn admit(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
         let queue = &self.driver.slots[slot];
         if queue.limited()
             && queue.on_full() == OnFull::Block
@@ -142,9 +139,9 @@ impl Publisher<'_> {
             return self
                 .backpressure
                 .waiting
-                .reject_at_ceiling(cx, self.driver, slot, &message);
+                .reject_at_ceiling(cx, self.driver, slot, message);
         }
-        if let Err(rejection) = check_limits(cx, queue, &message) {
+        if let Err(rejection) = check_limits(cx, queue, message) {
             return self.reject(cx, slot, rejection, message);
         }
 
@@ -158,17 +155,17 @@ impl Publisher<'_> {
         cx: &mut Context,
         slot: usize,
         rejection: Rejection,
-        mut message: Message<'_>,
+        message: &mut Message<'_>,
     ) {
         let queue = &self.driver.slots[slot];
         let id = queue.id();
-        if !rejection.leaves_dead_letter(cx, queue, &message) {
-            return rejection.send(cx, self.driver, id, &message);
+        if !rejection.leaves_dead_letter(cx, queue, message) {
+            return rejection.send(cx, self.driver, id, message);
         }
 
-        rejection.answer(cx, self.driver, id, &message);
-        self.prepare(cx, slot, &mut message);
-        self.store_rejected(cx, slot, &message, &mut SharedBody::default());
+        rejection.answer(cx, self.driver, id, message);
+        self.prepare(cx, slot, message);
+        self.store_rejected(cx, slot, message, &mut SharedBody::default());
     }
 
     /// Stores a rejected message as a dead letter. Its identity is not recorded, so that the
@@ -191,17 +188,17 @@ impl Publisher<'_> {
     }
 
     #[inline(never)]
-    fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+    fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
         let queue = &self.driver.slots[slot];
-        if is_oversized(queue, &message) {
+        if is_oversized(queue, message) {
             return self
                 .backpressure
                 .waiting
-                .reject_at_ceiling(cx, self.driver, slot, &message);
+                .reject_at_ceiling(cx, self.driver, slot, message);
         }
 
         let is_excess = blocks(queue);
-        if let Err(rejection) = self.check_without_credit(cx, slot, &message, is_excess) {
+        if let Err(rejection) = self.check_without_credit(cx, slot, message, is_excess) {
             return self.reject(cx, slot, rejection, message);
         }
 
@@ -352,8 +349,8 @@ impl Publisher<'_> {
 
     /// Stages a message that has passed all checks, or enqueues and confirms it.
     #[inline(always)]
-    fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
-        self.prepare(cx, slot, &mut message);
+    fn accept(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
+        self.prepare(cx, slot, message);
 
         match message.completion {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
@@ -362,7 +359,7 @@ impl Publisher<'_> {
                 let must_wait = match id.kind() {
                     QueueKind::Topic => {
                         let mut body = SharedBody::default();
-                        self.publish_to_topic(cx, slot, &message, &mut body);
+                        self.publish_to_topic(cx, slot, message, &mut body);
                         body.discard_if_unused(&mut cx.storage, &message.payload);
                         message.head.persistent()
                     }
@@ -395,13 +392,13 @@ fn is_oversized(queue: &Queue, message: &Message<'_>) -> bool {
 
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
 #[inline(always)]
-fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: Message<'_>) -> bool {
+fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: &Message<'_>) -> bool {
     let Message {
         head,
-        payload,
-        identity,
+        ref payload,
+        ref identity,
         ..
-    } = message;
+    } = *message;
     let planted_fault = |fault| identity.is_none() && planted(fault);
     if cx.storage.cache().is_short() && planted_fault(Planted::DropWhenFull) {
         return false;
@@ -416,25 +413,24 @@ fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: Mess
 
     let persistent = head.persistent();
     let (content, stored) = cx.storage.keep(payload, persistent);
-    let input = Input::Enqueue(Enqueue {
-        head,
-        content,
-        stored,
-        overlay: None,
+    let sequence = driver.apply_with(cx, slot, |queue, turn, _| {
+        let entry = Enqueue {
+            head,
+            content,
+            stored,
+            overlay: None,
+        };
+        queue.enqueue(entry, turn)
     });
-    let entered = driver.apply(cx, slot, input);
 
     if stored.is_none() {
-        let sequence = entered
-            .sequence()
-            .expect("an enqueued entry has a sequence number");
         let key = EntryKey {
             queue: driver.slots[slot].id(),
             sequence,
         };
         cx.storage.register_volatile(content, head.level(), key);
     }
-    if let Some(identity) = identity {
+    if let Some(identity) = *identity {
         // The identity shares the message's batch, so a crash keeps both or neither.
         let input = Input::Identify {
             identity,

@@ -211,11 +211,11 @@ impl Publisher<'_> {
         seal.has_overflowed |= !held.iter().all(may_refuse);
 
         let slot = self.driver.slots.find(id).expect("a sealed queue exists");
-        for message in held {
+        for mut message in held {
             if may_refuse(&message) {
                 being_deleted(&self.driver.slots[slot]).send(cx, self.driver, id, &message);
             } else {
-                self.publish_to(cx, slot, message);
+                self.publish_to(cx, slot, &mut message);
             }
         }
     }
@@ -231,8 +231,8 @@ impl Publisher<'_> {
         if let Some(slot) = self.driver.slots.find_live(id) {
             self.driver.slots.set_admission(slot, Admission::Open);
         }
-        for message in held {
-            self.publish(cx, id, message);
+        for mut message in held {
+            self.publish(cx, id, &mut message);
         }
     }
 }

@@ -9,6 +9,9 @@ use packhorse_queue::Queue;
 use packhorse_store::Ticket;
 use std::ops::{Index, IndexMut};
 
+/// Maximum capacity of a list of slots that is kept for reuse.
+const MAX_SPARE_SLOTS: usize = 1024;
+
 /// Whether a queue takes new messages. On a single broker it always does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
@@ -40,6 +43,8 @@ pub(super) struct Slots {
     ready: Vec<usize>,
     /// Queues that wait for a ticket.
     awaiting: Vec<usize>,
+    /// An empty list that replaces `ready` or `awaiting` when that is taken.
+    spare: Vec<usize>,
     /// Queues to dispatch at a monotonic time, in microseconds.
     deadlines: SortedSet<(u64, usize)>,
 }
@@ -162,6 +167,19 @@ impl Slots {
         }
     }
 
+    /// Schedules a queue that has had an input.
+    #[inline(always)]
+    pub(super) fn on_input(&mut self, slot: usize) {
+        // All but the first input of a turn usually find the queue in both lists.
+        let state = &self.slots[slot];
+        if state.is_ready && state.is_awaiting {
+            return;
+        }
+
+        self.await_durable(slot);
+        self.wake(slot);
+    }
+
     pub(super) fn is_ready(&self, slot: usize) -> bool {
         self.slots[slot].is_ready
     }
@@ -172,7 +190,8 @@ impl Slots {
 
     /// Takes the ready queues. Each must be passed to [`Slots::dispatched`].
     pub(super) fn take_ready(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.ready)
+        let empty = std::mem::take(&mut self.spare);
+        std::mem::replace(&mut self.ready, empty)
     }
 
     /// Reschedules a queue. A dispatch follows every input, so this is the only place that updates
@@ -184,18 +203,31 @@ impl Slots {
             self.ready.push(slot);
         }
 
-        if let Some(old) = std::mem::replace(&mut state.deadline, deadline) {
-            self.deadlines.remove(&(old, slot));
-        }
-        if let Some(at) = deadline {
-            self.deadlines.insert((at, slot));
+        let old = std::mem::replace(&mut state.deadline, deadline);
+        if old != deadline {
+            if let Some(at) = old {
+                self.deadlines.remove(&(at, slot));
+            }
+            if let Some(at) = deadline {
+                self.deadlines.insert((at, slot));
+            }
         }
         self.await_durable(slot);
     }
 
     /// Takes the queues that wait for a ticket. Each must be passed to [`Slots::is_durable`].
     pub(super) fn take_awaiting(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.awaiting)
+        let empty = std::mem::take(&mut self.spare);
+        std::mem::replace(&mut self.awaiting, empty)
+    }
+
+    /// Takes back a list of ready or waiting queues, to reuse its memory.
+    #[inline]
+    pub(super) fn recycle(&mut self, mut list: Vec<usize>) {
+        if list.capacity() <= MAX_SPARE_SLOTS {
+            list.clear();
+            self.spare = list;
+        }
     }
 
     /// Returns whether the queue's ticket is durable. If not, the queue keeps waiting.
@@ -217,6 +249,7 @@ impl Slots {
         while self.next_deadline().is_some_and(|at| at <= now_us)
             && let Some((_, slot)) = self.deadlines.pop_first()
         {
+            self.slots[slot].deadline = None;
             self.wake(slot);
         }
     }

@@ -271,16 +271,16 @@ impl Driver {
         cx: &mut Context,
         slot: usize,
         txn: TxnId,
-        message: Message<'_>,
+        message: &Message<'_>,
     ) {
         let Message {
             mut head,
-            payload,
-            identity,
+            ref payload,
+            ref identity,
             publisher,
             pacing,
             ..
-        } = message;
+        } = *message;
 
         // RabbitMQ's clients expect a TTL to count from the commit, and they are the only producers
         // without credit that send a relative TTL. A queue declared over AMQP 0-9-1 counts that way

@@ -486,8 +486,9 @@ impl Consumers<'_> {
         let mut settled = false;
         if let Some(slot) = self.driver.slots.find(id) {
             merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
-            let input = Input::Settle { key, outcome };
-            settled = self.driver.apply(self.cx, slot, input).settled();
+            settled = self.driver.apply_with(self.cx, slot, |queue, turn, out| {
+                queue.settle(key, outcome, turn, out)
+            });
             if self.cx.spans.is_some() && settled {
                 super::spans::on_settled(self.cx, &self.driver.slots[slot], key.sequence);
             }

@@ -47,36 +47,36 @@ impl Storage {
     ///
     /// If the store does not get the body, the caller must pass its entry to
     /// [`Storage::register_volatile`].
-    #[inline]
-    pub fn keep(&mut self, payload: Payload<'_>, persistent: bool) -> (Content, Option<Stored>) {
-        match payload {
-            Payload::Large { id, length } => (
-                Content::Large { id, length },
-                Some(Stored::Large { id, length }),
-            ),
-
-            Payload::Slice(bytes) => self.copy(bytes, persistent),
-            Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => {
-                self.copy(&bytes, persistent)
+    #[inline(always)]
+    pub fn keep(&mut self, payload: &Payload<'_>, persistent: bool) -> (Content, Option<Stored>) {
+        let bytes: &[u8] = match *payload {
+            Payload::Slice(bytes) => bytes,
+            Payload::Shared(ref bytes) if bytes.len() < SHARE_FROM_BYTES => bytes,
+            Payload::Shared(ref bytes) => return self.share(bytes.clone(), persistent),
+            Payload::Large { id, length } => {
+                let stored = Stored::Large { id, length };
+                return (Content::Large { id, length }, Some(stored));
             }
-
-            Payload::Shared(bytes) if persistent => {
-                let body = self.batch.share_body(bytes);
-                self.in_batch(body)
-            }
-            Payload::Shared(bytes) => {
-                let length = bytes.len() as u32;
-                let place = Resident {
-                    buffer: self.cache_volatile(bytes, Vec::new()),
-                    offset: 0,
-                    length,
-                };
-                (Content::Body(place), None)
-            }
-        }
+        };
+        self.copy(bytes, persistent)
     }
 
-    #[inline]
+    fn share(&mut self, bytes: Bytes, persistent: bool) -> (Content, Option<Stored>) {
+        if persistent {
+            let body = self.batch.share_body(bytes);
+            return self.in_batch(body);
+        }
+
+        let length = bytes.len() as u32;
+        let place = Resident {
+            buffer: self.cache_volatile(bytes, Vec::new()),
+            offset: 0,
+            length,
+        };
+        (Content::Body(place), None)
+    }
+
+    #[inline(always)]
     fn copy(&mut self, bytes: &[u8], persistent: bool) -> (Content, Option<Stored>) {
         if persistent {
             let body = self.batch.copy_body(bytes);
@@ -220,11 +220,15 @@ impl Storage {
     }
 
     /// Makes the non-persistent bodies copied so far readable.
+    #[inline]
     pub fn seal_volatile(&mut self) {
-        if self.volatile.number == NO_BUFFER {
-            return;
+        if self.volatile.number != NO_BUFFER {
+            self.seal_open_buffer();
         }
+    }
 
+    #[inline(never)]
+    fn seal_open_buffer(&mut self) {
         let next = VolatileBuffer {
             bytes: self.cache.buffer_for(self.volatile.bytes.len()),
             ..Default::default()

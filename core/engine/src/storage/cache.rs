@@ -293,6 +293,7 @@ impl BodyCache {
     }
 
     /// Borrows a body. Returns `None` if it is not in memory.
+    #[inline]
     pub fn look(&self, place: Resident) -> Option<&[u8]> {
         if place.length == 0 {
             return Some(&[]);
@@ -417,6 +418,7 @@ impl BodyCache {
         }
     }
 
+    #[inline]
     fn buffer(&self, number: u64) -> Option<&Bytes> {
         let index = number.checked_sub(self.oldest)?;
         match self.slots.get(index as usize)? {

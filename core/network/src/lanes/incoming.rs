@@ -469,7 +469,7 @@ impl Incoming {
             return self.target.arrive();
         }
 
-        let (content, stored) = env.cx.storage.keep(payload, head.persistent());
+        let (content, stored) = env.cx.storage.keep(&payload, head.persistent());
         let message = Enqueue {
             head,
             content,

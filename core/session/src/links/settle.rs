@@ -184,12 +184,9 @@ impl Consumer {
             link: self.link,
             tag,
         });
-        let request = Request::Settle {
-            key,
-            outcome,
-            receipt,
-        };
-        broker.request(self.queue, request);
+        broker
+            .queues
+            .settle(broker.cx, self.queue, key, outcome, receipt);
         if confirm.is_some() {
             Settling::Pending
         } else {

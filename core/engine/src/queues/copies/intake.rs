@@ -219,7 +219,7 @@ impl Intake<'_, '_> {
         {
             return content;
         }
-        let (content, _) = storage.keep(self.contents.payload(message), false);
+        let (content, _) = storage.keep(&self.contents.payload(message), false);
         self.last_volatile = Some((index, content));
         content
     }

@@ -112,17 +112,17 @@ impl Pieces {
     }
 
     /// Stores the body of the next message. Returns the content by which the queue refers to it.
-    pub(super) fn add(&mut self, level: u8, kind: Kind, payload: Payload<'_>) -> Content {
+    pub(super) fn add(&mut self, level: u8, kind: Kind, payload: &Payload<'_>) -> Content {
         let index = self.adds;
         self.adds += 1;
 
-        let content = match payload {
+        let content = match *payload {
             Payload::Large { id, length } => return Content::Large { id, length },
             Payload::Slice(bytes) => self.copy(kind, bytes),
-            Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => self.copy(kind, &bytes),
-            Payload::Shared(bytes) => {
+            Payload::Shared(ref bytes) if bytes.len() < SHARE_FROM_BYTES => self.copy(kind, bytes),
+            Payload::Shared(ref bytes) => {
                 let length = bytes.len() as u32;
-                let piece = self.open(kind, Bodies::Sealed(bytes));
+                let piece = self.open(kind, Bodies::Sealed(bytes.clone()));
                 piece.unwritten = 1;
                 Resident {
                     buffer: piece.number,

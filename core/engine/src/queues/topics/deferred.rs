@@ -176,8 +176,8 @@ impl Publisher<'_> {
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
         }
-        for (id, message) in messages {
-            self.publish(cx, id, message);
+        for (id, mut message) in messages {
+            self.publish(cx, id, &mut message);
         }
     }
 
@@ -205,7 +205,12 @@ impl Publisher<'_> {
     /// Handles a message for a topic that awaits its routes. The message waits in memory, is
     /// refused, or is stored in the topic's queue if its producer cannot be told of a refusal.
     #[cold]
-    pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+    pub(in crate::queues) fn defer(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        mut message: Message<'_>,
+    ) {
         let id = self.driver.slots[slot].id();
         let deferred = &mut self.topics.deferred;
         deferred.note_lapse(cx);
@@ -231,7 +236,7 @@ impl Publisher<'_> {
             let cause = Cause::OperationFailed;
             Rejection { error, cause }.send(cx, self.driver, id, &message);
         } else {
-            self.publish_to(cx, slot, message);
+            self.publish_to(cx, slot, &mut message);
         }
     }
 }
