@@ -5,7 +5,7 @@ use crate::command;
 use std::process::Command;
 
 /// The commit of the latest release.
-const RELEASE: &str = "9b25a77";
+const RELEASE: &str = "6516785";
 /// A version that reads the rustdoc output of this workspace's toolchain.
 const TOOL_VERSION: &str = "0.51.0";
 
