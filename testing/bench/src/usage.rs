@@ -92,7 +92,11 @@ impl Snapshot {
 
     /// CPU time since `before` of what is neither the kernel's nor of one of these families, µs.
     pub(crate) fn foreign_us(&self, before: &Snapshot, known: &[u32]) -> f64 {
-        let families: Vec<u32> = known.iter().flat_map(|pid| self.family(*pid)).collect();
+        // Families overlap, because the driver is the parent of the clients and of our broker.
+        let mut families: Vec<u32> = known.iter().flat_map(|pid| self.family(*pid)).collect();
+        families.sort_unstable();
+        families.dedup();
+
         let kernel: Vec<u32> = self
             .processes
             .iter()
@@ -296,6 +300,7 @@ mod tests {
         let after = snapshot(130, 20, 40, 60, 1110);
         assert_eq!(after.cpu_us(&before, 10), us(50));
         assert_eq!(after.foreign_us(&before, &[10]), us(50));
+        assert_eq!(after.foreign_us(&before, &[10, 11]), us(50));
     }
 
     #[test]
