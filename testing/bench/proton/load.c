@@ -13,7 +13,7 @@
 #include <string.h>
 #include <time.h>
 
-enum { MAX_LINKS = 1024, MAX_BYTES = 1 << 20, TICK_MS = 10, TIMEOUT_SECONDS = 60, MAX_LATENCY_US = 1000000 };
+enum { MAX_LINKS = 1024, MAX_BYTES = 1 << 22, TICK_MS = 10, TIMEOUT_SECONDS = 60, MAX_LATENCY_US = 1000000 };
 
 // The last bytes of each body.
 typedef struct {
@@ -77,7 +77,7 @@ static void parse(int argc, char **argv) {
   if (!options.address || !options.queue_count) fail("--amqp and --queue are required");
   if (options.producers > MAX_LINKS || options.consumers > MAX_LINKS) fail("at most 1024 connections are supported");
   if (options.rate > 0 && options.producers != 1) fail("--rate needs exactly one connection");
-  if (options.size < (int)sizeof(Stamp) || options.size > MAX_BYTES / 2) fail("--size must be from 16 to 524288");
+  if (options.size < (int)sizeof(Stamp) || options.size > MAX_BYTES / 2) fail("--size must be from 16 to 2097152");
 }
 
 static void encode_message(void) {

@@ -8,8 +8,8 @@ const COLUMNS: usize = 3;
 const PANEL_WIDTH: usize = 310;
 const ROW_HEIGHT: usize = 22;
 /// Where the bars start within a panel, and the length of the longest.
-const BAR_X: f64 = 76.0;
-const BAR_WIDTH: f64 = 150.0;
+const BAR_X: f64 = 116.0;
+const BAR_WIDTH: f64 = 120.0;
 
 pub(crate) struct Panel<'a> {
     pub(crate) title: &'a str,
@@ -42,8 +42,8 @@ fn render(panels: &[Panel<'_>]) -> String {
         panel_height * panels.len().div_ceil(COLUMNS),
     );
     let mut svg = format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' font-family='sans-serif' \
-         font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
+         font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
     for (index, panel) in panels.iter().enumerate() {
         let (x, y) = (
@@ -71,7 +71,8 @@ fn render_panel(Panel { title, bars }: &Panel<'_>) -> String {
             (row + 1) * ROW_HEIGHT,
             (value / largest * BAR_WIDTH).max(1.0),
         );
-        let color = if name == OURS { "#1f6feb" } else { "#8c959f" };
+        let is_ours = name.to_lowercase().starts_with(OURS);
+        let color = if is_ours { "#1f6feb" } else { "#8c959f" };
         let _ = writeln!(
             svg,
             "<text y='{y}'>{}</text><rect x='{BAR_X}' y='{}' width='{width:.0}' height='16' fill='{color}'/>\
@@ -95,7 +96,7 @@ mod tests {
             title: "a < b",
             bars: vec![(OURS, 3000.0), ("artemis", 1000.0)],
         }]);
-        for wanted in ["a &lt; b", "width='150'", "width='50'", ">3,000<"] {
+        for wanted in ["a &lt; b", "width='120'", "width='40'", ">3,000<"] {
             assert!(svg.contains(wanted), "{wanted} is not in\n{svg}");
         }
     }

@@ -34,7 +34,7 @@ pub(crate) fn load(
     dir: &Path,
     row: &mut Row,
 ) -> Result<(), String> {
-    let (broker, addresses) = system.start(dir, &queues(case))?;
+    let (broker, addresses) = settings.start(system, dir, &queues(case))?;
     let arguments = case.arguments(None, monotonic_ns(), times);
     let mut mover = Load::start(settings.binary, "both", &broker, &addresses, &arguments)?;
     let clients = [mover.pid()];
@@ -43,14 +43,14 @@ pub(crate) fn load(
     let to_ns = from_ns + (times.measured * 1e9) as u64;
     mover.begin(start_ns)?;
     slot::pause_until(from_ns);
-    let begun = Reading::take(&broker)?;
+    let begun = Reading::take(settings, &broker)?;
     slot::pause_until(to_ns);
-    let ended = Reading::take(&broker)?;
+    let ended = Reading::take(settings, &broker)?;
     let family = ended.cpu.family(broker.pid);
     row.set("rss_mib", usage::rss_mib(&family));
     slot::slice(row, &mut mover, &family, times)?;
     set_figures(row, &mover.end()?);
-    slot::set_usage(row, &broker, &clients, &begun, &ended);
+    slot::set_usage(settings, row, &broker, &clients, &begun, &ended);
     Ok(())
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn recover(
         ]);
         words
     };
-    let (broker, addresses) = system.start(dir, &queues(case))?;
+    let (broker, addresses) = settings.start(system, dir, &queues(case))?;
     let prepared = Load::at_once(settings.binary, &broker, &addresses, &arguments("prepare"))?;
     let mover = &prepared.figures["mover"];
     let number = |name: &str| mover[name].as_f64().unwrap_or(0.0);
@@ -118,7 +118,7 @@ pub(crate) fn recover(
     broker.kill();
 
     let start_ns = monotonic_ns();
-    let (broker, addresses) = system.start(dir, &queues(case))?;
+    let (broker, addresses) = settings.start(system, dir, &queues(case))?;
     let ready_ns = monotonic_ns();
     row.set("rss_mib", usage::rss_mib(&[broker.pid]));
     let found = Load::at_once(settings.binary, &broker, &addresses, &arguments("recover"))?;

@@ -48,7 +48,7 @@ pub(crate) struct Options {
     /// The binary of the broker and the load generator
     #[arg(long, env = "PACKHORSE_BIN")]
     broker: PathBuf,
-    /// Another `packhorse` binary, whose take-over after SIGKILL is compared
+    /// Another `packhorse` binary, to compare with in `takeover` and `replicated`
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
     /// Number of rounds
@@ -101,6 +101,13 @@ fn case(name: &str) -> Case {
     scenario::cases(&[name.into()])
         .expect("the case exists")
         .remove(0)
+}
+
+/// Returns the arguments of `packhorse serve` that select this server.
+fn store_arguments(server: &Postgres) -> Vec<String> {
+    ["--store", &server.url(), "--node", "bench"]
+        .map(String::from)
+        .into()
 }
 
 fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f64)) -> Result<()> {
@@ -195,12 +202,9 @@ impl Options {
     }
 
     fn packhorse(&self, server: &Postgres) -> System {
-        let arguments = ["--store", &server.url(), "--node", "bench"]
-            .map(String::from)
-            .into();
         System::Ours {
             binary: self.broker.clone(),
-            arguments,
+            arguments: store_arguments(server),
         }
     }
 
@@ -215,7 +219,7 @@ impl Options {
     /// Returns messages per second. Fails if a message was lost or duplicated.
     fn throughput(&self, system: &System, case: &Case, times: &Times) -> Result<f64> {
         Ok(self
-            .measure(&self.broker, system, case, times)?
+            .measure(&self.broker, system, &[], case, times)?
             .get("per_second")
             .unwrap_or(0.0))
     }
@@ -224,6 +228,7 @@ impl Options {
         &self,
         generator: &Path,
         system: &System,
+        other_servers: &[u32],
         case: &Case,
         times: &Times,
     ) -> Result<Row> {
@@ -237,6 +242,8 @@ impl Options {
             dir: &self.dir,
             probe: 0.0,
             noise,
+            slow_flush: None,
+            other_servers,
         };
         let (dir, mut row) = (
             tempfile::tempdir_in(&self.dir)?,

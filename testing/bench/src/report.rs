@@ -101,8 +101,8 @@ impl Run<'_> {
             && self.rows.iter().any(|row| row.case == case.name)
     }
 
-    fn chart_name(&self, case: &Case) -> String {
-        format!("{}{}", case.name, if self.proton { "-proton" } else { "" })
+    pub(crate) fn chart_name(&self, subject: &str) -> String {
+        format!("{subject}{}", if self.proton { "-proton" } else { "" })
     }
 
     fn panel<'a>(&'a self, case: &Case, title: &'a str, figure: &str) -> Panel<'a> {
@@ -133,7 +133,7 @@ pub(crate) fn write(run: &Run<'_>) -> Result<(), String> {
         };
         let figures = [first, second, ("Broker CPU per message, µs", "cpu_us")];
         chart::write(
-            &run.chart_name(case),
+            &run.chart_name(case.name),
             &figures.map(|(title, figure)| run.panel(case, title, figure)),
         )?;
     }
@@ -245,7 +245,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
     }
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     if run.has_chart(case) {
-        let _ = writeln!(out, "{}\n", chart::link(&run.chart_name(case)));
+        let _ = writeln!(out, "{}\n", chart::link(&run.chart_name(case.name)));
     }
     let mut columns = vec![
         ("messages/s", "per_second", 0),

@@ -38,6 +38,7 @@ pub(crate) const FIGURES: &[&str] = &[
     "recover_ms",
     "generator_late_us",
     "flushes_per_1000",
+    "delayed_flushes_per_1000",
     "written_per_message_byte",
     "sliced_flushes_per_1000",
     "sliced_calls_per_1000",
@@ -144,6 +145,7 @@ impl Row {
         figure("cpu_us", "µs CPU", 2);
         figure("confirm_p50_us", "µs p50", 0);
         figure("confirm_p99_us", "µs p99", 0);
+        figure("confirm_p99_9_us", "µs p99.9", 0);
         figure("raw_4k_p50_us", "µs raw", 0);
         // Of peers only those counted in the slice after the measured time are known.
         let flushes = if self.get("flushes_per_1000").is_some() {

@@ -2,15 +2,15 @@
 
 use crate::report::{self, Run};
 use crate::row::{self, Row};
-use crate::scenario::{self, Case, PIPE_1K, Rate, Times, Work};
+use crate::scenario::{self, Case, PIPE_1K, Rate, Times};
 use crate::slot::{self, Noise, Settings};
-use crate::stats::{self, Range};
+use crate::slow_flush::{self, SlowFlush};
 use crate::system::System;
-use crate::{proton, targets};
+use crate::{overview, proton, stats, summary, targets};
 use clap::Args;
 use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// Generate the load of B1 to B4 with Qpid Proton C
     #[arg(long)]
     proton: bool,
+    /// Add this many microseconds to each flush of every broker, and set data.io to threads
+    #[arg(long, value_name = "MICROSECONDS", conflicts_with = "report")]
+    flush_delay: Option<u32>,
     /// An argument of `packhorse serve`, may be repeated
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
@@ -98,6 +101,22 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     } else {
         options.broker.clone()
     };
+    let slow_flush = options
+        .flush_delay
+        .map(|delay_us| SlowFlush::build(scratch.path(), delay_us))
+        .transpose()?;
+    let settings = Settings {
+        binary: &generator,
+        dir: &options.dir,
+        probe: options.probe,
+        noise: Noise {
+            foreign_percent: options.foreign,
+            apart_percent: options.apart,
+        },
+        slow_flush: slow_flush.as_ref(),
+        other_servers: &[],
+    };
+
     let systems = systems(options)?;
     for system in &systems {
         system.install()?;
@@ -106,11 +125,12 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         .iter()
         .map(|s| Ok((s.name().to_string(), s.facts()?)))
         .collect::<Result<_, String>>()?;
+    let names: Vec<_> = systems.iter().map(System::name).collect();
     let seed = options.seed.unwrap_or_else(crate::monotonic_ns);
     println!(
         "{} with {}, {} rounds, seed {seed}",
         options.scenarios.join(" "),
-        names(&systems),
+        names.join(", "),
         options.rounds
     );
 
@@ -141,14 +161,18 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             order.arrange(&mut turn, round);
             for system in turn {
                 rows.push(one(
-                    options, &generator, system, case, rate, round, &mut csv,
+                    options, &settings, system, case, rate, round, &mut csv,
                 )?);
             }
         }
     }
-    summary(&rows, &cases, &systems);
+
+    println!("\nmedians [least … most] of the rounds that count");
+    for case in &cases {
+        println!("{}", summary::render(&rows, case.name, &names));
+    }
     for target in targets::targets(&rows) {
-        let reached = show(target.reached, target.digits);
+        let reached = report::cell(target.reached, target.digits);
         let met = if target.met { "met" } else { "NOT MET" };
         println!(
             "target   {}: {reached}; wanted: {}: {met}",
@@ -168,33 +192,34 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             proton: options.proton,
             seed,
             dir: &options.dir,
-            noise: Noise {
-                foreign_percent: options.foreign,
-                apart_percent: options.apart,
-            },
+            noise: settings.noise,
         };
         report::write(&run)?;
+        overview::write(&run)?;
         println!("written to {}", report::PAGE);
     }
     verdict(&rows, &cases)
 }
 
 fn systems(options: &Options) -> Result<Vec<System>, String> {
+    let arguments = |given: &[String]| {
+        if options.flush_delay.is_some() {
+            [&[slow_flush::SERVE_ARGUMENT.to_owned()], given].concat()
+        } else {
+            given.to_vec()
+        }
+    };
+
     let mut systems = vec![System::Ours {
         binary: options.broker.clone(),
-        arguments: options.serve.clone(),
+        arguments: arguments(&options.serve),
     }];
-    let arguments = options
-        .baseline_serve
-        .as_ref()
-        .unwrap_or(&options.serve)
-        .clone();
-    systems.extend(
-        options
-            .baseline
-            .clone()
-            .map(|binary| System::Baseline { binary, arguments }),
-    );
+    if let Some(binary) = &options.baseline {
+        systems.push(System::Baseline {
+            binary: binary.clone(),
+            arguments: arguments(options.baseline_serve.as_ref().unwrap_or(&options.serve)),
+        });
+    }
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
@@ -204,23 +229,13 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
 /// One measurement, taken again if it is void.
 fn one(
     options: &Options,
-    generator: &Path,
+    settings: &Settings<'_>,
     system: &System,
     case: &Case,
     rate: Option<f64>,
     round: u32,
     csv: &mut Csv,
 ) -> Result<Row, String> {
-    let noise = Noise {
-        foreign_percent: options.foreign,
-        apart_percent: options.apart,
-    };
-    let settings = Settings {
-        binary: generator,
-        dir: &options.dir,
-        probe: options.probe,
-        noise,
-    };
     let times = Times {
         warm_up: options.warmup.unwrap_or(system.warm_up_seconds()),
         measured: options.seconds.unwrap_or(case.seconds),
@@ -229,7 +244,7 @@ fn one(
     let mut left = options.again;
     loop {
         let row =
-            slot::measure(&settings, system, case, rate, &times, round).unwrap_or_else(|why| {
+            slot::measure(settings, system, case, rate, &times, round).unwrap_or_else(|why| {
                 let mut row = Row::new(round, case.name, system.name());
                 row.make_void(&why);
                 row
@@ -343,75 +358,6 @@ impl Csv {
             .iter_mut()
             .try_for_each(|file| writeln!(file, "{line}"))
             .map_err(|e| format!("CSV: {e}"))
-    }
-}
-
-fn names(systems: &[System]) -> String {
-    systems
-        .iter()
-        .map(System::name)
-        .collect::<Vec<_>>()
-        .join(", ")
-}
-
-fn show(range: Option<Range>, digits: usize) -> String {
-    range.map_or("-".into(), |r| {
-        format!(
-            "{:.digits$} [{:.digits$} … {:.digits$}]",
-            r.median, r.least, r.most
-        )
-    })
-}
-
-/// Medians of all, and ratios of ours to each peer.
-fn summary(rows: &[Row], cases: &[Case], systems: &[System]) {
-    println!("\nmedians [least … most] of the rounds that count");
-    for case in cases {
-        for system in systems {
-            let figure =
-                |name, digits| show(stats::figure(rows, case.name, system.name(), name), digits);
-            if let Work::Recover { .. } = case.work {
-                println!(
-                    "{:<8} {:<10} {} ms to recover",
-                    case.name,
-                    system.name(),
-                    figure("recover_ms", 1)
-                );
-                continue;
-            }
-            println!(
-                "{:<8} {:<10} {} msg/s, {} tx/s, {} µs CPU, confirm p50 {} µs, p99 {} µs, {} flushes/1,000",
-                case.name,
-                system.name(),
-                figure("per_second", 0),
-                figure("units_per_second", 0),
-                figure("cpu_us", 2),
-                figure("confirm_p50_us", 0),
-                figure("confirm_p99_us", 0),
-                figure(
-                    if system.is_peer() {
-                        "sliced_flushes_per_1000"
-                    } else {
-                        "flushes_per_1000"
-                    },
-                    1
-                ),
-            );
-        }
-        for peer in &systems[1..] {
-            let ratio =
-                |name, ours, theirs| show(stats::ratio(rows, case.name, name, ours, theirs), 2);
-            println!(
-                "{:<8} packhorse / {}: {} × the rate; {} / packhorse: {} × the CPU, {} × the p50, {} × the p99",
-                case.name,
-                peer.name(),
-                ratio("per_second", "packhorse", peer.name()),
-                peer.name(),
-                ratio("cpu_us", peer.name(), "packhorse"),
-                ratio("confirm_p50_us", peer.name(), "packhorse"),
-                ratio("confirm_p99_us", peer.name(), "packhorse"),
-            );
-        }
     }
 }
 

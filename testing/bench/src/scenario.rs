@@ -113,6 +113,14 @@ const CASES: &[Case] = &[
         ..ONE
     },
     Case {
+        scenario: "B2",
+        name: "B2-2m",
+        what: "1 producer with 8 in flight, 1 consumer with credit 1,000, 2 MiB",
+        window: 8,
+        size: 2 << 20,
+        ..ONE
+    },
+    Case {
         scenario: "B3",
         name: "B3",
         what: "64 producers with 1 in flight each, 8 queues, 8 consumers, 1 KiB",
@@ -240,6 +248,14 @@ impl Case {
         self.work != Work::Pipe
     }
 
+    /// Returns how many messages can wait for their confirm or commit at once.
+    pub(crate) fn max_in_flight(&self) -> u32 {
+        match self.work {
+            Work::Pipe => self.connections * self.window,
+            Work::Move { batch, .. } | Work::Recover { batch, .. } => self.queues * batch,
+        }
+    }
+
     /// Whether no peer can take part: XA is not in the standard's transactions.
     pub(crate) fn ours_only(&self) -> bool {
         matches!(
@@ -318,7 +334,7 @@ mod tests {
         };
         assert_eq!(
             names(&["B3", "b2"]),
-            ["B2-16b", "B2-1k", "B2-256", "B2-64k", "B3"]
+            ["B2-16b", "B2-1k", "B2-256", "B2-64k", "B2-2m", "B3"]
         );
         assert_eq!(names(&["B2-1K", "B1"]), ["B1", "B2-1k"]);
         assert_eq!(

@@ -5,6 +5,7 @@ use crate::moving;
 use crate::probe::Probe;
 use crate::row::Row;
 use crate::scenario::{Case, Times, Work};
+use crate::slow_flush::SlowFlush;
 use crate::system::{OURS, Running, System};
 use crate::usage::{self, Snapshot};
 use crate::{monotonic_ns, pause};
@@ -34,6 +35,23 @@ pub(crate) struct Settings<'a> {
     /// Seconds of each probe of the disk.
     pub(crate) probe: f64,
     pub(crate) noise: Noise,
+    /// The library that delays the broker's flushes.
+    pub(crate) slow_flush: Option<&'a SlowFlush>,
+    /// The process ids of databases and further nodes, whose CPU time counts as the broker's.
+    pub(crate) other_servers: &'a [u32],
+}
+
+impl Settings<'_> {
+    /// Like [`System::start`], with delayed flushes if the run has them.
+    pub(crate) fn start(
+        &self,
+        system: &System,
+        dir: &Path,
+        queues: &[String],
+    ) -> Result<(Running, Vec<String>), String> {
+        let preload = self.slow_flush.map(SlowFlush::variable);
+        system.start_with(dir, queues, preload.as_slice())
+    }
 }
 
 /// What is read at the beginning and at the end of the measured span.
@@ -41,13 +59,15 @@ pub(crate) struct Reading {
     at_ns: u64,
     pub(crate) cpu: Snapshot,
     status: Option<Value>,
+    delayed_flushes: Option<u64>,
 }
 
 impl Reading {
-    pub(crate) fn take(broker: &Running) -> Result<Reading, String> {
+    pub(crate) fn take(settings: &Settings<'_>, broker: &Running) -> Result<Reading, String> {
         Ok(Reading {
             at_ns: monotonic_ns(),
             cpu: Snapshot::take()?,
+            delayed_flushes: settings.slow_flush.map(SlowFlush::count).transpose()?,
             status: broker.status()?,
         })
     }
@@ -90,6 +110,9 @@ pub(crate) fn measure(
     let after = probe()?;
     set_probes(&mut row, &before, &after);
     judge(&mut row, settings.noise);
+    if let Some(slow_flush) = settings.slow_flush {
+        slow_flush.judge(&mut row, case);
+    }
     Ok(row)
 }
 
@@ -103,7 +126,7 @@ pub(crate) fn load(
     row: &mut Row,
 ) -> Result<(), String> {
     let queues: Vec<String> = (0..case.queues).map(|n| format!("bench-{n}")).collect();
-    let (broker, addresses) = system.start(dir, &queues)?;
+    let (broker, addresses) = settings.start(system, dir, &queues)?;
     let arguments = case.arguments(rate, monotonic_ns(), times);
     let start = |who| Load::start(settings.binary, who, &broker, &addresses, &arguments);
     let mut consumer = if case.drain_after {
@@ -127,9 +150,9 @@ pub(crate) fn load(
         load.begin(start_ns)?;
     }
     pause_until(from_ns);
-    let begun = Reading::take(&broker)?;
+    let begun = Reading::take(settings, &broker)?;
     pause_until(to_ns);
-    let ended = Reading::take(&broker)?;
+    let ended = Reading::take(settings, &broker)?;
     let family = ended.cpu.family(broker.pid);
     row.set("rss_mib", usage::rss_mib(&family));
     slice(row, &mut producer, &family, times)?;
@@ -147,7 +170,7 @@ pub(crate) fn load(
     consumer.expect(count)?;
     let consumed = consumer.end()?;
     set_figures(row, case, rate, &produced, &consumed);
-    set_usage(row, &broker, &clients, &begun, &ended);
+    set_usage(settings, row, &broker, &clients, &begun, &ended);
     Ok(())
 }
 
@@ -245,6 +268,7 @@ fn only_reordered(row: &Row) -> bool {
 }
 
 pub(crate) fn set_usage(
+    settings: &Settings<'_>,
     row: &mut Row,
     broker: &Running,
     clients: &[u32],
@@ -258,25 +282,30 @@ pub(crate) fn set_usage(
         .get("received_per_second")
         .map_or(measured, |rate| rate * seconds);
     let messages = (measured + received) / 2.0;
+
+    let servers = [&[broker.pid], settings.other_servers].concat();
     if messages > 0.0 {
-        row.set(
-            "cpu_us",
-            ended.cpu.cpu_us(&begun.cpu, broker.pid) / messages,
-        );
-        let clients: f64 = clients
-            .iter()
-            .map(|pid| ended.cpu.cpu_us(&begun.cpu, *pid))
-            .sum();
-        row.set("client_cpu_us", clients / messages);
+        for (figure, pids) in [("cpu_us", servers.as_slice()), ("client_cpu_us", clients)] {
+            let cpu_us = pids.iter().map(|pid| ended.cpu.cpu_us(&begun.cpu, *pid));
+            row.set(figure, cpu_us.sum::<f64>() / messages);
+        }
     }
-    let mut known = vec![broker.pid, std::process::id()];
-    known.extend(clients);
+
+    let known = [servers.as_slice(), clients, &[std::process::id()]].concat();
     let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let foreign = ended.cpu.foreign_us(&begun.cpu, &known);
     row.set(
         "foreign_cpu_percent",
         foreign / (seconds * 1e6 * cores) * 100.0,
     );
+
+    if let (Some(before), Some(after)) = (begun.delayed_flushes, ended.delayed_flushes)
+        && measured > 0.0
+    {
+        let delayed = (after - before) as f64;
+        row.set("delayed_flushes_per_1000", delayed * 1000.0 / measured);
+    }
+
     let since = |name| Some(ended.store(name)? - begun.store(name)?);
     if let (Some(flushes), true) = (since("flushes"), measured > 0.0) {
         row.set("flushes_per_1000", flushes * 1000.0 / measured);

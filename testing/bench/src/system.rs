@@ -13,6 +13,9 @@ use std::time::Duration;
 /// What our broker is called among the others.
 pub(crate) const OURS: &str = "packhorse";
 
+/// The name of the other build of Packhorse.
+pub(crate) const BASELINE: &str = "baseline";
+
 /// How long ours may take to be ready, including a take-over.
 const READY: Duration = Duration::from_secs(120);
 
@@ -90,7 +93,7 @@ impl System {
     pub(crate) fn name(&self) -> &str {
         match self {
             System::Ours { .. } => OURS,
-            System::Baseline { .. } => "baseline",
+            System::Baseline { .. } => BASELINE,
             System::Peer { name, .. } => name,
         }
     }
@@ -154,7 +157,7 @@ impl System {
         self.start_with(dir, queues, &[])
     }
 
-    /// Like [`System::start`], with environment variables for a peer's script.
+    /// Like [`System::start`], with environment variables for our broker or a peer's script.
     pub(crate) fn start_with(
         &self,
         dir: &Path,
@@ -162,9 +165,10 @@ impl System {
         settings: &[(&str, String)],
     ) -> Result<(Running, Vec<String>), String> {
         match self {
-            System::Ours { binary, arguments } | System::Baseline { binary, arguments } => {
-                Ok((start_ours(binary, arguments, dir)?, queues.to_vec()))
-            }
+            System::Ours { binary, arguments } | System::Baseline { binary, arguments } => Ok((
+                start_ours(binary, arguments, dir, settings)?,
+                queues.to_vec(),
+            )),
             System::Peer {
                 script,
                 name,
@@ -300,10 +304,16 @@ impl Drop for Running {
     }
 }
 
-fn start_ours(binary: &Path, arguments: &[String], dir: &Path) -> Result<Running, String> {
+fn start_ours(
+    binary: &Path,
+    arguments: &[String],
+    dir: &Path,
+    environment: &[(&str, String)],
+) -> Result<Running, String> {
     let ready_file = dir.join("ready.json");
     let mut command = serve_with(binary, dir, &[]);
     command.arg("--ready-file").arg(&ready_file).args(arguments);
+    command.envs(environment.iter().cloned());
 
     let mut process = BrokerProcess::spawn(&mut command, Log::File(dir.join("log")))?;
     process.wait_ready(READY)?;
