@@ -19,7 +19,7 @@ use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
 use crate::secret::read_secret;
 use cluster::Cluster;
-use launch::{Launcher, Start};
+use launch::{Claim, Launcher, Start};
 use packhorse_broker::Mail;
 use packhorse_http::{DatabaseStatus, Phase};
 use packhorse_sql::{
@@ -157,6 +157,10 @@ impl Backend for PostgresBackend {
         let mut cluster = Cluster::join(&self.database, config, services, &self.launcher)?;
         let lease = standby::wait_for_lease(standby, &self.database, &mut cluster, context)?;
         let claimed_at = Instant::now();
+        self.launcher.claim.get_or_init(|| Claim {
+            lease: lease.clone(),
+            node: Arc::clone(&services.node),
+        });
         services.node.enter(Phase::Recovering);
         tracing::info!(
             "holding node {:?} in {}, as run {}",

@@ -4,25 +4,30 @@
 //! A holder that has lost its node must forget everything that it knew. Only a new process image
 //! guarantees that.
 
-use super::PostgresBackend;
 use super::adoption::{self, Adopters};
+use super::{PostgresBackend, pause};
 use crate::backend::Services;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::Mistake;
 use crate::logging;
 use crate::serve::{report, run_process};
-use packhorse_sql::Database;
+use packhorse_http::{Node, Phase};
+use packhorse_sql::{Database, ErrorKind, Lease};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 /// The environment variable with the [`Start`] and the settings of the new process, as JSON.
 const HANDOVER: &str = "_PACKHORSE_HANDOVER";
+/// How long a process that ends without a graceful shutdown waits for its lease to be freed.
+const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const GIVE_UP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why this process runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -33,9 +38,16 @@ pub(super) enum Start {
     Adopter,
 }
 
+/// The lease that this process has won, and the node that it serves with it.
+pub(super) struct Claim {
+    pub(super) lease: Lease,
+    pub(super) node: Arc<Node>,
+}
+
 pub(super) struct Launcher {
     pub(super) start: Start,
     pub(super) adopters: Adopters,
+    pub(super) claim: OnceLock<Claim>,
     /// The path of this program. It is resolved at the start, because an upgrade may replace the
     /// running file.
     program: PathBuf,
@@ -55,6 +67,7 @@ pub(crate) fn serve(config: ServeConfig, database: Database) -> ExitReason {
     let launcher = Arc::new(Launcher {
         start,
         adopters: Adopters::default(),
+        claim: OnceLock::new(),
         program,
         settings: Mutex::default(),
     });
@@ -72,6 +85,8 @@ pub(crate) fn serve(config: ServeConfig, database: Database) -> ExitReason {
             reason
         }
     };
+    launcher.give_up_lease();
+
     report(match reason {
         ExitReason::InUse(_) if start == Start::Adopter => ExitReason::Stopped,
         ExitReason::InUse(why) => launcher.step_down(&why),
@@ -138,6 +153,33 @@ impl Launcher {
             .args(std::env::args_os().skip(1))
             .env(HANDOVER, serde_json::json!((start, settings)).to_string());
         command
+    }
+
+    /// Frees a lease that no graceful shutdown has released, as after a signal or an error during
+    /// start-up. The next holder then need not wait for it to expire, and recovers as after a kill.
+    fn give_up_lease(&self) {
+        let Some(Claim { lease, node }) = self.claim.get() else {
+            return;
+        };
+
+        // After a second signal or the shutdown timeout, the operator expects an immediate exit.
+        // Nobody waits for an adopter, whose second signal may only be the end of its parent.
+        if node.phase() == Phase::Stopping && self.start != Start::Adopter {
+            return;
+        }
+
+        lease.fail(ErrorKind::Fenced.error("the process is exiting"));
+
+        let started = Instant::now();
+        while lease.end().is_none() {
+            if started.elapsed() >= GIVE_UP_TIMEOUT {
+                tracing::warn!(
+                    "cannot release the lease in time, so the next holder may wait until it expires"
+                );
+                return;
+            }
+            pause(GIVE_UP_CHECK_INTERVAL);
+        }
     }
 
     /// Replaces this process with a new one that starts as a standby. Returns only if the program

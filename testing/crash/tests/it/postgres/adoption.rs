@@ -163,6 +163,39 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_holder_or_adopter_that_is_stopped_during_start_up_frees_its_lease() {
+    let site = Site::new();
+    let mut b = site
+        .process("b")
+        .set("store.adopt_after_ms=3s")
+        .started_as("ready");
+    let is_free = "SELECT holder IS NULL FROM packhorse.node WHERE name = 'a'";
+
+    // No later run can commit its first block, so none becomes ready.
+    site.server.query(
+        "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE lock_not_available; END $$;
+         CREATE TRIGGER hold BEFORE INSERT ON packhorse.paged_run FOR EACH ROW EXECUTE FUNCTION refuse()",
+    );
+
+    // Node b is paused, so that it cannot adopt node a too early.
+    b.signal(Signal::STOP);
+    let mut a = site.process("a");
+    a.start();
+    a.logged(&["cannot write to the database"]);
+    a.signal(Signal::TERM);
+    assert_eq!(a.end().code, Some(0));
+    site.server.until(is_free);
+
+    // The adopter writes to the log of its parent.
+    b.signal(Signal::CONT);
+    await_adoption(&site, "a");
+    b.logged(&["cannot write to the database"]);
+    b.kill();
+    site.server.until(is_free);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_node_answers_for_the_commits_of_another_and_takes_its_outbox_when_it_drains() {
     let site = Site::new();
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
