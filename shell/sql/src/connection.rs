@@ -114,6 +114,11 @@ impl Connection {
         }
     }
 
+    /// Returns whether a session is open, and no pooler stands in between.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.process_tag().is_some()
+    }
+
     /// Runs one statement. A commit whose wait for a replica was canceled fails with
     /// [`ErrorKind::Unavailable`].
     pub async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
@@ -141,14 +146,14 @@ impl Connection {
     /// Runs `sql`, and sends the statement `next` in the same round trip. The server runs `next`
     /// after it has committed `sql`.
     ///
-    /// Returns the rows of `sql` and the row of `next`. That row is missing if `next` has failed or
-    /// was skipped, as it is inside a transaction. The caller must then run `next` again.
+    /// Returns the rows of `sql` and those of `next`. The latter are empty if `next` has failed or
+    /// was skipped, as it is inside a transaction.
     pub(crate) async fn query_ahead(
         &mut self,
         sql: &str,
         params: &[Param<'_>],
         next: Option<(&str, &[Param<'_>])>,
-    ) -> Result<(Vec<Row>, Option<Row>), Error> {
+    ) -> Result<(Vec<Row>, Vec<Row>), Error> {
         let is_autocommit = !self.in_transaction;
         let next = if is_autocommit { next } else { None };
 
@@ -165,24 +170,24 @@ impl Connection {
     }
 
     /// Makes one attempt at `sql`, with `next` pipelined behind it. Returns the rows of `sql`, and
-    /// the row of `next` if that has succeeded.
+    /// those of `next` if that has succeeded.
     async fn query_once(
         &mut self,
         sql: &str,
         params: &[Param<'_>],
         next: Option<(&str, &[Param<'_>])>,
-    ) -> Result<(Vec<Row>, Option<Row>), Error> {
+    ) -> Result<(Vec<Row>, Vec<Row>), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
         let client = &session.client;
         let statements = &session.statements;
 
-        // A failure of `next` is no error: the caller gets no row and runs it again.
+        // A failure of `next` is no error: the caller gets no rows and asks again.
         let second = async {
             let Some((sql, params)) = next else {
-                return Ok(None);
+                return Ok(Vec::new());
             };
             let rows = run(client, statements, sql, params).await;
-            Ok(rows.ok().and_then(|mut rows| rows.pop()))
+            Ok(rows.unwrap_or_default())
         };
         // A statement is sent when its future is first polled.
         let both = async { tokio::try_join!(biased; run(client, statements, sql, params), second) };

@@ -11,7 +11,7 @@ pub(crate) use space::Reclaimer;
 
 use crate::lease::{RETRY_INTERVAL, Task};
 use crate::{Connection, Error, ErrorKind, Lease, Param, Replication};
-use replica::{ReplicaCheck, Verdict};
+use replica::{Evidence, ReplicaCheck, Verdict};
 use std::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -25,7 +25,7 @@ pub struct Fence {
     /// When the last successful search for a commit that waits for a replica began.
     wait_seen: Option<Instant>,
     /// The state of the replicas right after the last block, if it was read in the same round trip.
-    replicas: Option<Row>,
+    replicas: Option<Evidence>,
     /// The connection has an open transaction, which the next statement completes.
     has_adopted: bool,
     failures: u64,
@@ -80,7 +80,7 @@ impl Fence {
     /// Returns whether a second transaction can be open beside a block. Behind a pooler it could
     /// take the block's connection.
     pub(crate) fn allows_overlap(&self) -> bool {
-        self.connection.process_tag().is_some()
+        self.connection.is_direct()
     }
 
     /// Lets later blocks displace retained messages from a full disk.
@@ -201,10 +201,12 @@ impl Fence {
                 return Ok(());
             }
 
-            let params: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&*tip, Type::INT8)];
             let state = match self.replicas.take() {
-                Some(state) => state,
-                None => self.connection.query_one(replica::STATE, &params).await?,
+                Some(Evidence::Senders(senders)) if replica::proves_durable(&senders, sent) => {
+                    return Ok(());
+                }
+                Some(Evidence::State(state)) => state,
+                _ => self.read_replica_state(*tip).await?,
             };
             match check.judge(&state, sent, self.wait_seen)? {
                 Verdict::Durable => return Ok(()),
@@ -212,6 +214,12 @@ impl Fence {
                 Verdict::Watch => Box::pin(self.watch_commits(tip)).await?,
             }
         }
+    }
+
+    async fn read_replica_state(&mut self, block: i64) -> Result<Row, Error> {
+        let params: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&block, Type::INT8)];
+        self.connection.prepare(replica::STATE, &params).await?;
+        self.connection.query_one(replica::STATE, &params).await
     }
 
     /// Commits empty blocks on top of `tip` while another session looks for one that waits for a
@@ -251,24 +259,42 @@ impl Fence {
         ];
         let params = [&fence, params].concat();
 
-        // With a synchronous replica, the replicas' state is read in the same round trip.
-        let check_params: [Param<'_>; _] = [fence[0].clone(), (&(tip + 1), Type::INT8)];
-        let mut check = None;
-        if self.lease.replication() == Replication::Sync {
-            self.connection
-                .prepare(replica::STATE, &check_params)
-                .await?;
-            check = Some((replica::STATE, &check_params[..]));
-        }
-
         self.connection.prepare(sql, &params).await?;
-        let (_, replicas) = self.connection.query_ahead(sql, &params, check).await?;
-        self.replicas = replicas;
+        if self.lease.replication() == Replication::Sync {
+            self.replicas = self.query_with_evidence(tip + 1, sql, &params).await?;
+        } else {
+            self.connection.query(sql, &params).await?;
+        }
 
         if must_commit {
             self.connection.commit().await?;
         }
         Ok(())
+    }
+
+    /// Runs the statement of `block`, and reads the replicas' state in the same round trip.
+    async fn query_with_evidence(
+        &mut self,
+        block: i64,
+        sql: &str,
+        params: &[Param<'_>],
+    ) -> Result<Option<Evidence>, Error> {
+        if !self.connection.is_direct() {
+            let key: [Param<'_>; _] = [(&self.lease.node(), Type::INT4), (&block, Type::INT8)];
+            let next = Some((replica::STATE, &key[..]));
+            let (_, mut state) = self.connection.query_ahead(sql, params, next).await?;
+            return Ok(state.pop().map(Evidence::State));
+        }
+
+        self.connection.prepare(replica::SENDERS, &[]).await?;
+        let next = Some((replica::SENDERS, &[][..]));
+        let (_, senders) = self.connection.query_ahead(sql, params, next).await?;
+
+        // A closed session may just have been replaced by one that leads through a pooler.
+        if !self.connection.is_direct() {
+            return Ok(None);
+        }
+        Ok(Some(Evidence::Senders(senders)))
     }
 
     /// Returns the block to continue from after a failed attempt on top of `tip`.

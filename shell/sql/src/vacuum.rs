@@ -79,7 +79,7 @@ pub(crate) async fn reclaim(connection: &mut Connection) -> Result<(), Error> {
 
 async fn vacuum(connection: &mut Connection) -> Result<(), Error> {
     // Behind a pooler, this setting would pass to other clients.
-    if connection.process_tag().is_some() {
+    if connection.is_direct() {
         connection.batch("SET statement_timeout = 0").await?;
     }
 

@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex};
 /// The protocol message that ends a statement and commits it.
 const SYNC: &[u8] = b"S\0\0\0\x04";
 
-/// Marks the request of a block, whose prepared statement is sent without its text: the formats of its 24 parameters.
-pub const BLOCK: &str = "\0\x18\0\x01\0\x01\0\x01";
+/// Marks the request of a block, whose prepared statement is sent without its text: the formats of 13 parameters.
+/// Only blocks have that many.
+pub const BLOCK: &str =
+    "\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01";
 
 /// What does not arrive. The client hears nothing more on that connection.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@
 
 use crate::{Connection, Database, Error, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio_postgres::Row;
 
 /// How long after a reload a commit needs evidence that it has waited.
@@ -22,6 +22,14 @@ const MAX_REPEATS: u32 = 10;
 
 /// Reads the state of the replicas after node `$1` has committed block `$2`.
 pub(super) const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
+
+/// Lists the connected replicas, which settles the usual case at a fraction of the cost of
+/// [`STATE`]. It does not check that this server has the block, so it must run in the server
+/// process that has committed the block.
+pub(super) const SENDERS: &str = "
+    SELECT current_setting('synchronous_standby_names') AS standby_names, pg_conf_load_time() AS reloaded,
+        clock_timestamp() AS now, flush_lsn >= pg_current_wal_flush_lsn() AS is_caught_up
+    FROM pg_stat_get_wal_senders()";
 
 /// Polls for a commit that waits for a replica. A role can see that of its own sessions. The
 /// reference to `look` makes the server repeat the subquery.
@@ -56,6 +64,33 @@ pub(crate) async fn sees_commit_wait(
 
     let (is_seen, result) = tokio::join!(watch, repeat);
     result.map(|()| is_seen)
+}
+
+/// What was read about the replicas in the round trip of a commit.
+pub(super) enum Evidence {
+    /// The rows of [`SENDERS`].
+    Senders(Vec<Row>),
+    /// The row of [`STATE`].
+    State(Row),
+}
+
+/// Returns whether the rows of [`SENDERS`] show that a commit that was sent at `sent` is durable.
+/// If they do not, [`ReplicaCheck::judge`] decides.
+pub(super) fn proves_durable(senders: &[Row], sent: Instant) -> bool {
+    senders.iter().any(|sender| {
+        let now: SystemTime = sender.get("now");
+        let Ok(reload_age) = now.duration_since(sender.get("reloaded")) else {
+            return false;
+        };
+        let Some(since_reload) = reload_age.checked_sub(sent.elapsed()) else {
+            // The reload has overlapped the commit.
+            return false;
+        };
+
+        let standby_names: &str = sender.get("standby_names");
+        let is_caught_up: Option<bool> = sender.get("is_caught_up");
+        !standby_names.is_empty() && (since_reload >= CHECK_PERIOD || is_caught_up == Some(true))
+    })
 }
 
 /// What the writer does after a clean commit. Unless the block is durable, the writer commits an
@@ -141,6 +176,40 @@ impl ReplicaCheck {
             Ok(Verdict::Watch)
         } else {
             unconfirmed("no commit has waited for a replica since the server's last reload")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::block_on;
+
+    #[test]
+    #[ignore = "needs PostgreSQL"]
+    fn senders_prove_a_commit_only_with_a_configured_replica_and_no_doubt_about_a_reload() {
+        let server = packhorse_postgres::Postgres::start().expect("needs PostgreSQL");
+        let database = Database::parse(&server.url()).unwrap();
+        let proves = |sql: &str| {
+            let senders = block_on(Connection::new(&database, "test").query(sql, &[])).unwrap();
+            proves_durable(&senders, Instant::now() - Duration::from_secs(2))
+        };
+        assert!(!proves(SENDERS), "no replica is connected");
+
+        for (names, reload_age_s, is_caught_up, expected) in [
+            ("*", 3600, "NULL", true),
+            ("", 3600, "true", false),
+            ("*", 61, "true", true),
+            ("*", 61, "false", false),
+            ("*", 61, "NULL", false),
+            ("*", 1, "true", false),
+            ("*", -3600, "true", false),
+        ] {
+            let sql = format!(
+                "SELECT '{names}' AS standby_names, now() - interval '{reload_age_s} s' AS reloaded, now(),
+                    {is_caught_up}::bool AS is_caught_up"
+            );
+            assert_eq!(proves(&sql), expected, "{sql}");
         }
     }
 }

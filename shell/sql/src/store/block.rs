@@ -25,6 +25,11 @@ use tokio_postgres::types::Type;
 
 const APPLY: &str = "SELECT packhorse.apply($1, $2, $3, $4, $5, $6::jsonb, $7, $8, $9, $10, $11, $12, $13, $14, $15, \
                      $16, $17, $18, $19, $20, $21, $22, $23, $24)";
+/// A block that only adds one message, as most do when sends arrive one at a time. The server would
+/// spend more on the arrays of [`APPLY`] than on the row.
+const INSERT_ONE: &str = "
+    INSERT INTO packhorse.ref (node, queue, sequence, head, level, volatile, length, body, crc, bytes)
+    SELECT $1, $5, $6, $7, $8, $9, $10, $11, $12, $13 FROM packhorse.fence($1, $2, $3, $4)";
 
 #[derive(Clone, Copy)]
 enum Step {
@@ -148,6 +153,26 @@ pub(super) struct Insert {
     length: i64,
     body: Option<i64>,
     bytes: Option<Bytes>,
+}
+
+impl Insert {
+    /// Sends this row as a whole block.
+    async fn send_alone(&self, fence: &mut Fence, tip: i64, broker_ms: u64) -> Result<(), Error> {
+        let bytes = self.bytes.as_deref();
+        let params: [Param<'_>; _] = [
+            (&(broker_ms as i64), Type::INT8),
+            (&self.queue, Type::INT8),
+            (&self.sequence, Type::INT8),
+            (&self.head.as_slice(), Type::BYTEA),
+            (&self.level, Type::INT2),
+            (&self.volatile, Type::BOOL),
+            (&self.length, Type::INT8),
+            (&self.body, Type::INT8),
+            (&bytes.map(checksum), Type::INT4),
+            (&bytes, Type::BYTEA),
+        ];
+        fence.send(tip, INSERT_ONE, &params).await
+    }
 }
 
 /// Rows of `ref` to delete.
@@ -371,7 +396,7 @@ impl Block {
         fence.commit_once(send, on_full).await
     }
 
-    /// Sends the block as one call of `packhorse.apply`.
+    /// Sends the block as one statement.
     async fn send(
         &self,
         fence: &mut Fence,
@@ -393,6 +418,11 @@ impl Block {
         };
 
         let more = json(more);
+        let only_inserts = deletes.is_empty() && pieces.is_empty() && more.get() == "{}";
+        if only_inserts && let [insert] = inserts {
+            return insert.send_alone(fence, tip, broker_ms).await;
+        }
+
         let params: [Param<'_>; _] = [
             (&(broker_ms as i64), Type::INT8),
             (rounds, Type::INT4),

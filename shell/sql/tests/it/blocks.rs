@@ -87,6 +87,17 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres() {
+    disturb_blocks(2);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_block_of_one_message_is_applied_once_when_its_request_or_reply_is_lost_or_late() {
+    disturb_blocks(1);
+}
+
+/// Sends a block of so many messages under each fault.
+fn disturb_blocks(messages: u64) {
     let server = Postgres::start().expect("needs PostgreSQL");
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let trap = Trap::default();
@@ -101,7 +112,7 @@ fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres
     let mut node = Node::open(&database, "a", 1);
     node.commit(batch([create(A)]));
 
-    for (sequence, fault) in (0..).zip([
+    for (sequence, fault) in (0..).step_by(messages as usize).zip([
         "request lost",
         "reply lost",
         "request late",
@@ -109,7 +120,7 @@ fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres
     ]) {
         let (sender, intercepted) = channel();
         *trap.lock().unwrap() = Some(sender);
-        let up_to = node.shards[0].submit(fill(&[A], sequence..sequence + 1));
+        let up_to = node.shards[0].submit(fill(&[A], sequence..sequence + messages));
         let mut block = intercepted.recv_timeout(Duration::from_secs(120)).unwrap();
         if fault == "reply lost" {
             block.deliver(&server);
@@ -119,14 +130,14 @@ fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres
         }
         assert_eq!(node.events(), [Event::Durable { up_to }], "{fault}");
         assert_eq!(
-            server.query("SELECT sequence FROM packhorse.ref"),
-            [sequence.to_string()],
+            server.query("SELECT min(sequence), count(*) FROM packhorse.ref"),
+            [format!("{sequence}|{messages}")],
             "{fault}"
         );
         node.commit(batch([Op::Acknowledge {
             queue: A,
             first: sequence,
-            last: sequence,
+            last: sequence + messages - 1,
         }]));
         if fault == "request late" {
             block.deliver(&server);
