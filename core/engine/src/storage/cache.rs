@@ -410,11 +410,11 @@ impl BodyCache {
     fn recycle(&mut self, bytes: Bytes) {
         if self.spare.len() < SPARES
             && (SPARE_FROM_BYTES..=MAX_SPARE_BYTES).contains(&bytes.len())
-            && let Ok(buffer) = bytes.try_into_mut()
+            && let Ok(mut buffer) = bytes.try_into_mut()
         {
-            let mut buffer = Vec::from(buffer);
+            // Clear it first, or the conversion would move its content to the front.
             buffer.clear();
-            self.spare.push(buffer);
+            self.spare.push(Vec::from(buffer));
         }
     }
 
