@@ -449,12 +449,8 @@ impl<'a> MessageView<'a> {
     }
 
     /// Reads a section's descriptor. Returns `None` if it is incomplete.
+    #[inline(always)]
     fn next_section(bytes: &[u8], at: usize, whole: bool) -> Result<Option<Next>, DecodeError> {
-        let to_error = |fault| DecodeError::Value {
-            what: "message section",
-            fault,
-        };
-
         let rest = bytes.get(at..).unwrap_or_default();
         if let Some(section) = Section::of_short(rest) {
             return Ok(Some(Next {
@@ -462,8 +458,22 @@ impl<'a> MessageView<'a> {
                 value: at + 3,
             }));
         }
+        Self::next_section_long(bytes, at, whole)
+    }
 
-        let mut cursor = Cursor::new(rest);
+    /// As [`Self::next_section`], for a descriptor that is not in its shortest form.
+    #[cold]
+    fn next_section_long(
+        bytes: &[u8],
+        at: usize,
+        whole: bool,
+    ) -> Result<Option<Next>, DecodeError> {
+        let to_error = |fault| DecodeError::Value {
+            what: "message section",
+            fault,
+        };
+
+        let mut cursor = Cursor::new(bytes.get(at..).unwrap_or_default());
         let descriptor = match section_descriptor(&mut cursor) {
             Ok(descriptor) => descriptor,
             Err(Fault::Truncated { .. }) if !whole => return Ok(None),
@@ -477,6 +487,7 @@ impl<'a> MessageView<'a> {
 
     /// Returns the end of a list or map section, from its size field alone, or `None` if that end
     /// has not arrived.
+    #[inline(always)]
     fn section_end(
         bytes: &[u8],
         next: &Next,
@@ -535,18 +546,21 @@ impl<'a> MessageView<'a> {
 
     /// The delivery-annotations, if there are any.
     #[must_use]
+    #[inline]
     pub fn delivery_annotations(&self) -> Option<Map<'a>> {
         self.map(self.layout.delivery_annotations)
     }
 
     /// The message-annotations, if there are any.
     #[must_use]
+    #[inline]
     pub fn message_annotations(&self) -> Option<Map<'a>> {
         self.map(self.layout.message_annotations)
     }
 
     /// The application-properties, if there are any.
     #[must_use]
+    #[inline]
     pub fn application_properties(&self) -> Option<Map<'a>> {
         self.map(self.layout.application_properties)
     }
@@ -640,7 +654,11 @@ impl<'a> MessageView<'a> {
         BodyScan::after(u64::from(self.layout.body), last, limits)
     }
 
+    #[inline]
     fn map(&self, span: Span) -> Option<Map<'a>> {
+        if !span.is_present() {
+            return None;
+        }
         trusted(self.bytes.get(span.value())?)?.as_map()
     }
 }
@@ -688,6 +706,8 @@ impl Layout {
                 self.message_annotations = span;
             }
 
+            // Some clients always send the section, even without any field.
+            Section::Properties if value == [cursor::LIST0] => self.properties = span,
             Section::Properties => {
                 let properties = exactly(value, section, |cursor| {
                     Properties::read_fields(cursor, parsed)

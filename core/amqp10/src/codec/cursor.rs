@@ -188,7 +188,7 @@ impl<'a> Cursor<'a> {
     }
 
     #[cold]
-    fn truncated(&self, needed: u64) -> Fault {
+    fn truncated(self, needed: u64) -> Fault {
         Fault::Truncated {
             needed,
             left: self.rest.len() as u64,
@@ -246,7 +246,7 @@ impl<'a> Cursor<'a> {
 
     /// Reads the size and count of a list, map or array. Checks that the size fits the input, and
     /// that the count does not exceed the bytes available for the elements.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn compound(&mut self, code: u8) -> Result<(u32, Cursor<'a>), Fault> {
         let wide = is_wide(code);
         let size = self.length(wide)?;

@@ -162,7 +162,13 @@ macro_rules! read_field {
     };
     ($fields:ident, $bounds:ident, one_of($name:literal, $type:ident)) => {
         match $fields.composite().map_err(at(Self::NAME, $name))? {
-            Some(cursor) => Some($type::read(cursor, $bounds)?),
+            Some(cursor) => {
+                // Reading from a copy lets the position of `$fields` stay in registers.
+                let mut copy = *cursor;
+                let value = $type::read(&mut copy, $bounds)?;
+                *cursor = copy;
+                Some(value)
+            }
             None => None,
         }
     };
@@ -186,7 +192,7 @@ macro_rules! write_field {
         $crate::codec::put_symbols($fields.field(), &$value)
     };
     ($fields:ident, $value:expr, $nested_or_one_of:ident($name:literal, $type:ident)) => {
-        $fields.option($value, |out, value| value.encode(out))
+        $fields.option($value.as_ref(), |out, value| value.encode(out))
     };
 }
 
@@ -216,7 +222,7 @@ macro_rules! choice {
         }
 
         impl $crate::codec::fields::Choice for $name {
-            #[inline]
+            #[inline(always)]
             fn read(fields: &mut $crate::codec::fields::Fields<'_>) -> Result<Option<Self>, $crate::codec::Fault> {
                 Ok(match fields.$kind()? {
                     None => None,

@@ -1,5 +1,8 @@
 //! Reads the fields of a composite type in order, for the derived codecs. It knows the types of
 //! fields, but not the composite types that contain them.
+//!
+//! The common readers are always inlined, and no call gets the address of a [`Fields`] from them, so
+//! that its position can stay in registers.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::{DecodeError, Fault};
@@ -109,9 +112,23 @@ pub(crate) fn performative_code(
     })
 }
 
+/// Validates `count` fields, which must end where `cursor` does.
+#[cold]
+fn skip_fields(mut cursor: Cursor<'_>, count: u32, bounds: Bounds) -> Result<(), Fault> {
+    for _ in 0..count {
+        cursor.value(bounds)?;
+    }
+
+    if cursor.is_empty() {
+        Ok(())
+    } else {
+        Err(Fault::SizeMismatch)
+    }
+}
+
 impl<'a> Fields<'a> {
     /// Opens the list of a composite whose descriptor was read.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn open(
         cursor: &mut Cursor<'a>,
         bounds: Bounds,
@@ -145,27 +162,20 @@ impl<'a> Fields<'a> {
 
     /// Skips extra fields that we do not know, and checks that they fill the list exactly.
     //= amqp10 1.3.4 (we ignore extra fields)
-    #[inline]
-    pub(crate) fn finish(mut self, composite: &'static str) -> Result<(), DecodeError> {
-        let to_error = |fault| DecodeError::Value {
+    #[inline(always)]
+    pub(crate) fn finish(self, composite: &'static str) -> Result<(), DecodeError> {
+        if self.left == 0 && self.cursor.is_empty() {
+            return Ok(());
+        }
+
+        skip_fields(self.cursor, self.left, self.bounds).map_err(|fault| DecodeError::Value {
             what: composite,
             fault,
-        };
-
-        while self.left > 0 {
-            self.left -= 1;
-            self.cursor.value(self.bounds).map_err(to_error)?;
-        }
-
-        if self.cursor.is_empty() {
-            Ok(())
-        } else {
-            Err(to_error(Fault::SizeMismatch))
-        }
+        })
     }
 
     /// The constructor of the next field; none if it is null or left out.
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Result<Option<u8>, Fault> {
         if self.left == 0 {
             return Ok(None);
@@ -177,7 +187,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn boolean(&mut self) -> Result<Option<bool>, Fault> {
         Ok(match self.next()? {
             None => None,
@@ -197,7 +207,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn ubyte(&mut self) -> Result<Option<u8>, Fault> {
         Ok(match self.next()? {
             None => None,
@@ -225,7 +235,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn uint(&mut self) -> Result<Option<u32>, Fault> {
         Ok(match self.next()? {
             None => None,
@@ -284,7 +294,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn binary(&mut self) -> Result<Option<&'a [u8]>, Fault> {
         Ok(match self.next()? {
             None => None,
@@ -372,7 +382,7 @@ impl<'a> Fields<'a> {
         }))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn choice<T: Choice>(&mut self) -> Result<Option<T>, Fault> {
         T::read(self)
     }
@@ -421,7 +431,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a cursor at the next field, a composite, or `None` if it is null or omitted. Reading
     /// from the cursor advances this list.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn composite(&mut self) -> Result<Option<&mut Cursor<'a>>, Fault> {
         if self.left == 0 {
             return Ok(None);

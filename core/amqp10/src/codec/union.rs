@@ -228,6 +228,11 @@ pub enum DeliveryState<'a> {
 impl<'a> DeliveryState<'a> {
     #[inline]
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
+        if let Some(rest) = cursor.rest().strip_prefix(&ACCEPTED) {
+            *cursor = Cursor::new(rest);
+            return Ok(Self::Accepted);
+        }
+
         match short_transactional(cursor) {
             Some(state) => Ok(Self::Transactional(state)),
             None => Self::read_any(cursor, bounds),
@@ -290,6 +295,10 @@ impl<'a> DeliveryState<'a> {
     /// Appends it to `out`.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
+        if let Self::Accepted = self {
+            return out.extend_from_slice(&ACCEPTED);
+        }
+
         match as_short_transactional(self) {
             Some((txn_id, accepted)) => put_short_transactional(out, txn_id, accepted),
             None => self.encode_any(out),

@@ -75,6 +75,38 @@ pub(super) fn check(
     last: Option<Section>,
     limits: &Limits,
 ) -> Result<usize, DecodeError> {
+    if is_single_binary_or_string(bytes.get(at..).unwrap_or_default()) {
+        return Ok(bytes.len());
+    }
+    check_sections(bytes, at, last, limits)
+}
+
+/// Returns whether `body` is exactly one section with a binary or a string, as most bodies are. Such
+/// a body is valid after any of the sections that precede a body.
+#[inline]
+fn is_single_binary_or_string(body: &[u8]) -> bool {
+    let Some((&[.., constructor], value)) = body.split_first_chunk::<4>() else {
+        return false;
+    };
+    let is_allowed = matches!(
+        (Section::of_short(body), constructor),
+        (
+            Some(Section::Data | Section::Value),
+            cursor::BINARY8 | cursor::BINARY32
+        ) | (Some(Section::Value), cursor::STRING8 | cursor::STRING32)
+    );
+
+    let mut value = Cursor::new(value);
+    is_allowed && value.variable(cursor::is_wide(constructor)).is_ok() && value.is_empty()
+}
+
+/// As [`check`], for any body.
+fn check_sections(
+    bytes: &[u8],
+    at: usize,
+    last: Option<Section>,
+    limits: &Limits,
+) -> Result<usize, DecodeError> {
     let bounds = Bounds::skipped(limits);
     let mut order = Order::after(last);
     let mut cursor = Cursor::new(bytes.get(at..).unwrap_or_default());
@@ -411,4 +443,26 @@ pub fn write_sequence(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'_>)
 pub fn write_value(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     put_descriptor(out, u64::from(Section::Value.code()));
     fill(out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shortcut_for_one_section_agrees_with_the_full_check() {
+        let limits = Limits::default();
+        for section in 0x70..=0x79 {
+            for constructor in 0..=u8::MAX {
+                for value in [&[2, 0xff, 0xff, 0][..], &[0, 0, 0, 1, 0xff, 0]] {
+                    let mut bytes = alloc::vec![0x00, 0x53, section, constructor];
+                    for byte in value {
+                        bytes.push(*byte);
+                        let expected = check_sections(&bytes, 0, None, &limits);
+                        assert_eq!(check(&bytes, 0, None, &limits), expected);
+                    }
+                }
+            }
+        }
+    }
 }
