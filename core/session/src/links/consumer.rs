@@ -345,8 +345,16 @@ impl Consumer {
 
     /// Returns how many deliveries the queue may dispatch ahead: about as many as fit into the
     /// output buffer.
+    #[inline]
     fn read_ahead(&self, config: &Config) -> u64 {
-        (config.max_output_bytes as u64 / self.mean_bytes.max(1)).clamp(1, READ_AHEAD)
+        let output_bytes = config.max_output_bytes as u64;
+        let mean_bytes = self.mean_bytes.max(1);
+
+        // This runs for every delivery, and small messages need no division.
+        if mean_bytes <= output_bytes / READ_AHEAD {
+            return READ_AHEAD;
+        }
+        (output_bytes / mean_bytes).clamp(1, READ_AHEAD)
     }
 
     /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither
