@@ -14,10 +14,10 @@ use super::output::Chunks;
 use super::params::{ClientConfig, Misuse, ServerConfig};
 use super::session::Sessions;
 use super::timer::{Timer, Wait};
-use crate::codec::cursor::{DESCRIBED, ULONG8};
+use crate::codec::cursor::{Bounds, Cursor, DESCRIBED, ULONG8};
 use crate::codec::{
-    Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role,
-    SASL_PROTOCOL_HEADER, Transfer,
+    Close, DecodeError, Disposition, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER,
+    Performative, Role, SASL_PROTOCOL_HEADER, Transfer,
 };
 
 /// The stage of a connection's life cycle.
@@ -38,8 +38,9 @@ pub enum Phase {
 /// Maximum capacity that the outcome buffer keeps between dispositions.
 const OUTCOMES_KEPT: usize = 4096;
 
-/// The descriptor code of `transfer`, as encoded in a frame.
+/// The descriptor codes of `transfer` and `disposition`, as encoded in a frame.
 const TRANSFER: u8 = Transfer::CODE as u8;
+const DISPOSITION: u8 = Disposition::CODE as u8;
 
 /// What the peer must send next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,6 +226,11 @@ impl Connection {
             };
             match step {
                 Ok(None) => {}
+                // The most frequent event is built in place.
+                Ok(Some(Emit::Transfer(ref transfer))) => {
+                    let frame = extent.bytes(input);
+                    return Ok(Some(transfer.event(frame, &self.settings.limits)));
+                }
                 Ok(Some(emit)) => {
                     return Ok(Some(emit.event(extent.bytes(input), &self.settings.limits)));
                 }
@@ -340,6 +346,7 @@ impl Connection {
     }
 
     //= amqp10 2.2
+    #[cold]
     fn on_header(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Fault> {
         let begins_login = self.expect != Expect::AmqpHeader && bytes == SASL_PROTOCOL_HEADER;
         if begins_login {
@@ -398,20 +405,41 @@ impl Connection {
         let channel = u16::from_be_bytes([bytes[6], bytes[7]]);
         let body = frame_body(bytes);
 
-        // Nearly all frames are transfers. Decoding them directly avoids copying the much larger
-        // `Performative`.
-        if let [DESCRIBED, ULONG8, TRANSFER, ..] = body
+        // Nearly all frames are transfers and dispositions. Decoding them directly avoids copying
+        // the much larger `Performative`.
+        if let [DESCRIBED, ULONG8, code, fields @ ..] = body
             && self.open_seen
             && !self.close_sent
             && !self.close_seen
         {
-            return match Transfer::decode(body, &self.settings.limits) {
-                Ok((transfer, payload)) => self.on_transfer(channel, &transfer, payload, bytes),
-                Err(error) => Err(decode_fault(&error)),
-            };
+            let mut cursor = Cursor::new(fields);
+            let bounds = Bounds::parsed(&self.settings.limits);
+            if *code == TRANSFER {
+                return match &Transfer::read_fields(&mut cursor, bounds) {
+                    Ok(transfer) => self.on_transfer(channel, transfer, cursor.rest(), bytes),
+                    Err(error) => Err(decode_fault(error)),
+                };
+            }
+            if *code == DISPOSITION
+                && let Ok(disposition) = &Disposition::read_fields(&mut cursor, bounds)
+                && cursor.is_empty()
+            {
+                return self.on_disposition(channel, disposition);
+            }
         }
 
-        let decoded = Performative::decode(body, &self.settings.limits);
+        self.on_any_frame(channel, bytes, now_ms)
+    }
+
+    /// Handles a frame with any performative, in any phase of the connection.
+    #[inline(never)]
+    fn on_any_frame(
+        &mut self,
+        channel: u16,
+        bytes: &[u8],
+        now_ms: u64,
+    ) -> Result<Option<Emit>, Fault> {
+        let decoded = Performative::decode(frame_body(bytes), &self.settings.limits);
         if self.close_sent {
             //= amqp10 2.4.6 (after our `close` the peer's input is discarded until its own)
             return Ok(match decoded {
@@ -673,7 +701,8 @@ impl Connection {
     /// Moves pending dispositions and flows to the output, so that they precede whatever is sent
     /// next. [`Self::flush`] must still be called before writing.
     pub fn settle_now(&mut self) {
-        if self.accepts_commands() {
+        let has_pending = self.sessions.is_dirty() || self.links.is_dirty();
+        if has_pending && self.accepts_commands() {
             self.flush_pending();
         }
     }

@@ -62,8 +62,21 @@ impl<T> Deliveries<T> {
     }
 
     /// Adds a delivery; its id must be free.
+    #[inline(always)]
     pub(crate) fn insert(&mut self, id: Serial, value: T) {
         debug_assert!(self.get(id).is_none(), "delivery-id {id:?} twice");
+        let is_next = id.since(self.base) as usize == self.ring.len();
+        if is_next {
+            self.ring.push_back(Some(value));
+            self.in_ring += 1;
+        } else {
+            self.insert_out_of_order(id, value);
+        }
+    }
+
+    /// Adds a delivery whose id does not follow the last slot of the ring.
+    #[inline(never)]
+    fn insert_out_of_order(&mut self, id: Serial, value: T) {
         if self.in_ring == 0 {
             self.ring.clear();
             self.base = id;
@@ -95,7 +108,24 @@ impl<T> Deliveries<T> {
     }
 
     /// Removes a delivery and returns it.
+    #[inline(always)]
     pub(crate) fn remove(&mut self, id: Serial) -> Option<T> {
+        // Deliveries are usually settled in order, which leaves no empty slots to compact.
+        let has_no_gaps = self.in_ring == self.ring.len();
+        if id == self.base
+            && has_no_gaps
+            && let Some(oldest) = self.ring.pop_front()
+        {
+            self.base = id.plus(1);
+            self.in_ring -= 1;
+            return oldest;
+        }
+
+        self.remove_out_of_order(id)
+    }
+
+    #[inline(never)]
+    fn remove_out_of_order(&mut self, id: Serial) -> Option<T> {
         let from_ring = self.slot(id).and_then(|slot| self.ring[slot].take());
         match from_ring {
             Some(value) => {
@@ -183,7 +213,8 @@ impl<T> Deliveries<T> {
     /// move to the tree.
     fn compact(&mut self) {
         while let Some(None) = self.ring.front() {
-            self.pop_front();
+            self.ring.pop_front();
+            self.base = self.base.plus(1);
         }
         while self.ring.len() > SLACK + 4 * self.in_ring {
             self.pop_front();

@@ -114,6 +114,8 @@ pub(crate) enum Emit {
         session: SessionId,
         ours: bool,
         count: u32,
+        /// The state is `accepted`, so the frame need not be decoded again.
+        is_accepted: bool,
     },
     Closed {
         answered: bool,
@@ -137,6 +139,43 @@ pub(crate) struct EmitTransfer {
     pub(crate) settle_first: bool,
     pub(crate) state: TransferState,
     pub(crate) payload: Part,
+}
+
+impl EmitTransfer {
+    /// Builds the event from the frame that caused it.
+    #[inline(always)]
+    pub(crate) fn event<'i>(&self, frame: &'i [u8], limits: &Limits) -> Event<'i> {
+        Event::Transfer(TransferEvent {
+            link: self.link,
+            token: self.token,
+            delivery_id: self.delivery_id,
+            tag: self.tag.get(frame),
+            format: self.format,
+            settled: self.settled,
+            first: self.first,
+            last: self.last,
+            aborted: self.aborted,
+            resume: self.resume,
+            batchable: self.batchable,
+            settle_first: self.settle_first,
+            state: match self.state {
+                TransferState::None => None,
+                TransferState::InTransaction(id) => {
+                    let state = TransactionalState {
+                        txn_id: id.get(frame),
+                        outcome: None,
+                    };
+                    Some(DeliveryState::Transactional(state))
+                }
+                TransferState::Other => {
+                    let (transfer, _) = Transfer::decode(frame_body(frame), limits)
+                        .expect("decoded before the event was made");
+                    transfer.state
+                }
+            },
+            payload: self.payload.get(frame),
+        })
+    }
 }
 
 /// The delivery state in a `transfer`.
@@ -298,40 +337,20 @@ impl Emit {
                 window_opened,
                 frame: FlowFrame::new(body, limits),
             },
-            Emit::Transfer(transfer) => Event::Transfer(TransferEvent {
-                link: transfer.link,
-                token: transfer.token,
-                delivery_id: transfer.delivery_id,
-                tag: transfer.tag.get(frame),
-                format: transfer.format,
-                settled: transfer.settled,
-                first: transfer.first,
-                last: transfer.last,
-                aborted: transfer.aborted,
-                resume: transfer.resume,
-                batchable: transfer.batchable,
-                settle_first: transfer.settle_first,
-                state: match transfer.state {
-                    TransferState::None => None,
-                    TransferState::InTransaction(id) => {
-                        let state = TransactionalState {
-                            txn_id: id.get(frame),
-                            outcome: None,
-                        };
-                        Some(DeliveryState::Transactional(state))
-                    }
-                    TransferState::Other => decode_again!(Transfer).state,
-                },
-                payload: transfer.payload.get(frame),
-            }),
+            Emit::Transfer(transfer) => transfer.event(frame, limits),
             Emit::Disposition {
                 session,
                 ours,
                 count,
+                is_accepted,
             } => Event::Disposition {
                 session,
                 ours,
-                state: decode_again!(Disposition).state,
+                state: if is_accepted {
+                    Some(DeliveryState::Accepted)
+                } else {
+                    decode_again!(Disposition).state
+                },
                 count,
             },
             Emit::Closed { answered } => Event::Closed {

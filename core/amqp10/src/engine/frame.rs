@@ -110,9 +110,7 @@ impl FrameWriter {
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
-        if self.out.len() == 0 {
-            self.out = Output::default();
-        }
+        self.out.shrink_to_fit();
     }
 
     /// Queues a protocol header.
@@ -195,17 +193,20 @@ impl FrameWriter {
     pub(crate) fn frames_for(&self, len: usize, first_overhead: usize) -> usize {
         let frame = self.max_frame as usize;
         let first = frame.saturating_sub(first_overhead);
-        1 + len.saturating_sub(first).div_ceil(frame - NEXT_OVERHEAD)
+        if len <= first {
+            return 1;
+        }
+        1 + (len - first).div_ceil(frame - NEXT_OVERHEAD)
     }
 
     /// Queues one `transfer` with as much of `pieces` as fits, and at most `max_payload` bytes.
     ///
     /// `last` means that nothing follows `pieces`. Returns whether the frame completes the
-    /// delivery.
+    /// delivery, and sets `transfer.more` accordingly.
     pub(crate) fn transfer(
         &mut self,
         channel: u16,
-        transfer: &Transfer<'_>,
+        transfer: &mut Transfer<'_>,
         pieces: &mut Pieces<'_>,
         last: bool,
         max_payload: usize,
@@ -218,11 +219,8 @@ impl FrameWriter {
         let capacity = loop {
             let tail = self.out.tail();
             FrameHeader::begin(tail, FrameKind::Amqp, channel);
-            Transfer {
-                more: !complete,
-                ..*transfer
-            }
-            .encode(tail);
+            transfer.more = !complete;
+            transfer.encode(tail);
             let capacity = (self.max_frame as usize)
                 .saturating_sub(tail.len() - start)
                 .min(max_payload);

@@ -19,6 +19,7 @@ use super::event::Fault;
 use super::params::{LinkReply, Misuse};
 use super::serial::Serial;
 use super::session::Session;
+use super::tags::HighestTags;
 use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
 use crate::codec::{
@@ -87,6 +88,7 @@ pub(crate) struct Link {
     /// Whether the link has ever had an unsettled delivery. If not, closing it needs no search of
     /// the session.
     had_unsettled: bool,
+    highest_tags: HighestTags,
     incoming: Option<Incoming>,
     outgoing: Option<Outgoing>,
     /// Sender: the source's default and allowed outcomes.
@@ -123,6 +125,7 @@ impl Link {
             flow_due: false,
             dirty: false,
             had_unsettled: false,
+            highest_tags: HighestTags::default(),
             incoming: None,
             outgoing: None,
             outcomes: Outcomes::default(),

@@ -11,8 +11,9 @@ use bytes::Bytes;
 /// Pieces of at least this many bytes are kept by reference instead of being copied.
 pub const SHARE_FROM_BYTES: usize = 4096;
 
-/// The capacity that an idle output keeps.
+/// The least and the most capacity that an oversized buffer shrinks to.
 const KEEP_BYTES: usize = 16 * 1024;
+const MAX_KEEP_BYTES: usize = 512 * 1024;
 
 /// A queue of bytes with one write end and one read end.
 #[derive(Debug, Default)]
@@ -24,6 +25,8 @@ pub(crate) struct Output {
     shared: VecDeque<(usize, Bytes)>,
     /// Sum of the lengths in `shared`.
     shared_len: usize,
+    /// The most bytes that `copied` has held lately. It decays each time the output empties.
+    recent_peak: usize,
 }
 
 impl Output {
@@ -114,15 +117,20 @@ impl Output {
         self.reclaim_written();
     }
 
+    /// Frees the buffers if they are empty. Otherwise they shrink as soon as all is written.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        if self.len() == 0 {
+            *self = Self::default();
+        } else {
+            self.recent_peak = 0;
+        }
+    }
+
     /// Frees the space of the copied bytes that have been written.
     #[inline]
     fn reclaim_written(&mut self) {
         if self.head == self.copied.len() && self.shared.is_empty() {
-            self.copied.clear();
-            self.head = 0;
-            if self.copied.capacity() > KEEP_BYTES * 4 {
-                self.copied.shrink_to(KEEP_BYTES);
-            }
+            self.reset();
         } else if self.head >= KEEP_BYTES && self.head * 2 >= self.copied.len() {
             // Compaction moves at most one byte per byte written, and bounds the buffer even if it
             // never empties.
@@ -131,6 +139,22 @@ impl Output {
                 *at -= self.head;
             }
             self.head = 0;
+        }
+    }
+
+    /// Empties the buffer, and shrinks it if it is much larger than earlier writes have needed.
+    ///
+    /// A single burst thus leaves no memory behind, while a busy connection does not have to grow
+    /// its buffer for every write, which would copy the output a second time.
+    fn reset(&mut self) {
+        let needed = self.recent_peak.clamp(KEEP_BYTES, MAX_KEEP_BYTES);
+        let decayed = needed - needed / 8;
+        self.recent_peak = decayed.max(self.copied.len());
+
+        self.copied.clear();
+        self.head = 0;
+        if self.copied.capacity() > 4 * needed {
+            self.copied = Vec::with_capacity(needed);
         }
     }
 }
@@ -219,6 +243,29 @@ mod tests {
             "{}",
             out.copied.capacity()
         );
+    }
+
+    #[test]
+    fn a_large_buffer_is_kept_only_while_writes_need_it() {
+        let mut out = Output::default();
+        let mut capacity_after = |len: usize| {
+            out.copy(&alloc::vec![0; len]);
+            out.advance(len);
+            out.copied.capacity()
+        };
+
+        assert_eq!(capacity_after(300_000), KEEP_BYTES);
+        assert!(capacity_after(300_000) >= 300_000);
+        assert!(capacity_after(100) >= 300_000);
+
+        for _ in 0..2 {
+            assert!(capacity_after(8 << 20) <= MAX_KEEP_BYTES);
+        }
+
+        for _ in 0..30 {
+            capacity_after(100);
+        }
+        assert!(capacity_after(100) <= 4 * KEEP_BYTES);
     }
 
     #[test]

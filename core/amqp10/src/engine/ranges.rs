@@ -40,7 +40,7 @@ pub(crate) struct Ranges([Range; 2]);
 
 impl Ranges {
     /// Adds a delivery to the open range if it continues that range. Returns whether it did.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_extend(&mut self, next: &Settlement<'_>, scratch: &mut Vec<u8>) -> bool {
         let range = &mut self.0[role_index(next.role)];
         // A range never crosses the wrap at 2^32, because several clients lose such a range.
@@ -61,6 +61,7 @@ impl Ranges {
     }
 
     /// Writes the open range, if there is one, and starts a new one with `first`.
+    #[inline(never)]
     pub(crate) fn restart(
         &mut self,
         first: &Settlement<'_>,

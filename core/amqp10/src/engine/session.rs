@@ -228,7 +228,7 @@ impl Session {
     #[inline]
     pub(crate) fn send_transfer(
         &mut self,
-        transfer: &Transfer<'_>,
+        transfer: &mut Transfer<'_>,
         pieces: &mut Pieces<'_>,
         last: bool,
         max_payload: usize,

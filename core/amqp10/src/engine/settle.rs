@@ -89,6 +89,7 @@ impl Connection {
             session: id,
             ours,
             count,
+            is_accepted: decision == Decision::Accepted,
         }))
     }
 
@@ -149,30 +150,66 @@ impl Connection {
         settled: bool,
         number: u64,
     ) -> Result<bool, Misuse> {
-        self.check_open()?;
-        let id = self
-            .links
-            .get(link)
-            .and_then(|link| link.session_until_detach())
-            .ok_or(Misuse::NoLink)?;
-        let unsettled = &mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled;
-        let delivery = Serial(delivery_id);
-        if !unsettled.has_incoming(link, delivery) {
-            return Ok(false);
-        }
-
-        if settled {
-            unsettled.remove_incoming(delivery);
-        }
+        let session = self.settling_session(link)?;
         let settlement = Settlement {
             role: Role::Receiver,
-            delivery,
+            delivery: Serial(delivery_id),
             state,
             settled,
             state_key: number,
         };
+        self.dispose_incoming(session, link, &settlement)
+    }
+
+    /// Accepts and settles `count` incoming deliveries with consecutive ids, beginning at `first`.
+    /// It has the effect of one [`Connection::settle_incoming`] for each, but is faster.
+    ///
+    /// # Errors
+    ///
+    /// As [`Connection::settle_incoming`].
+    pub fn accept_incoming(&mut self, link: LinkId, first: u32, count: u32) -> Result<(), Misuse> {
+        let session = self.settling_session(link)?;
+        for offset in 0..count {
+            let settlement = Settlement {
+                role: Role::Receiver,
+                delivery: Serial(first).plus(offset),
+                state: Some(&DeliveryState::Accepted),
+                settled: true,
+                state_key: 0,
+            };
+            self.dispose_incoming(session, link, &settlement)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the session of a link whose deliveries may still be settled.
+    #[inline]
+    fn settling_session(&self, link: LinkId) -> Result<SessionId, Misuse> {
+        self.check_open()?;
+        self.links
+            .get(link)
+            .and_then(|link| link.session_until_detach())
+            .ok_or(Misuse::NoLink)
+    }
+
+    /// Applies our disposition of an incoming delivery. Returns whether that was still unsettled.
+    #[inline(always)]
+    fn dispose_incoming(
+        &mut self,
+        session: SessionId,
+        link: LinkId,
+        settlement: &Settlement<'_>,
+    ) -> Result<bool, Misuse> {
+        let owner = self.sessions.get_mut(session).ok_or(Misuse::NoLink)?;
+        if !owner.unsettled.has_incoming(link, settlement.delivery) {
+            return Ok(false);
+        }
+
+        if settlement.settled {
+            owner.unsettled.remove_incoming(settlement.delivery);
+        }
         self.sessions
-            .dispose(id, &settlement, &self.settings.limits, &mut self.out);
+            .dispose(session, settlement, &self.settings.limits, &mut self.out);
         Ok(true)
     }
 

@@ -16,24 +16,68 @@ pub(crate) const TAG_MAX: usize = 32;
 /// A delivery-tag.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tag {
-    bytes: [u8; TAG_MAX],
+    /// The bytes, padded with zeros. Whole words are copied without a call to `memcpy`.
+    words: [[u8; 8]; TAG_MAX / 8],
     len: u8,
 }
 
 impl Tag {
     /// Copies a tag of at most [`TAG_MAX`] bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(given: &[u8]) -> Self {
-        let mut bytes = [0; TAG_MAX];
-        bytes[..given.len()].copy_from_slice(given);
         Self {
-            bytes,
+            words: [
+                word_at(given, 0),
+                word_at(given, 8),
+                word_at(given, 16),
+                word_at(given, 24),
+            ],
             len: given.len() as u8,
         }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        &self.bytes[..usize::from(self.len)]
+        &self.words.as_flattened()[..usize::from(self.len)]
+    }
+}
+
+/// Returns the eight bytes at `offset`, padded with zeros.
+#[inline(always)]
+fn word_at(bytes: &[u8], offset: usize) -> [u8; 8] {
+    let rest = bytes.get(offset..).unwrap_or_default();
+    if let Some(word) = rest.first_chunk() {
+        return *word;
+    }
+
+    let mut word = 0;
+    for byte in rest.iter().rev() {
+        word = word << 8 | u64::from(*byte);
+    }
+    word.to_le_bytes()
+}
+
+/// The highest tags that a link has received, with their first eight bytes read as a number.
+///
+/// Most senders use a counter as the tag, in either byte order or as decimal text. A tag that is
+/// higher than all earlier ones is unique, which saves the lookup in [`Tags`].
+#[derive(Debug, Default)]
+pub(crate) struct HighestTags {
+    little_endian: u64,
+    big_endian: u64,
+}
+
+impl HighestTags {
+    /// Records a tag. Returns whether it is higher than all earlier ones, in either byte order.
+    #[inline]
+    pub(crate) fn record(&mut self, tag: &Tag) -> bool {
+        let padding_bits = 8 * (8 - tag.len.clamp(1, 8));
+        let little_endian = u64::from_le_bytes(tag.words[0]);
+        let big_endian = u64::from_be_bytes(tag.words[0]) >> padding_bits;
+        let is_highest = little_endian > self.little_endian || big_endian > self.big_endian;
+
+        self.little_endian = self.little_endian.max(little_endian);
+        self.big_endian = self.big_endian.max(big_endian);
+        is_highest
     }
 }
 
@@ -70,8 +114,7 @@ pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
 
     let mut state = fold(seed, u64::from(link) << 32 | tag.len() as u64);
     for chunk in tag.chunks(8) {
-        let mut word = [0; 8];
-        word[..chunk.len()].copy_from_slice(chunk);
+        let word = word_at(chunk, 0);
         state = fold(state.rotate_left(23), u64::from_le_bytes(word));
     }
     mix(state) as u32
@@ -191,6 +234,31 @@ mod tests {
                 for key in model.keys() {
                     prop_assert!(tags.find(hash_of(*key), |id| id.0 == *key).is_some());
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_tag_of_any_length_keeps_its_bytes() {
+        let bytes: Vec<u8> = (1..=32).collect();
+        for len in 0..=TAG_MAX {
+            assert_eq!(Tag::new(&bytes[..len]).bytes(), &bytes[..len]);
+        }
+    }
+
+    #[test]
+    fn a_counter_is_the_highest_tag_and_a_repetition_is_not() {
+        let encodings: [fn(u32) -> Tag; 3] = [
+            |n| Tag::new(&n.to_be_bytes()),
+            |n| Tag::new(&u64::from(n).to_le_bytes()),
+            |n| Tag::new(alloc::format!("{n}").as_bytes()),
+        ];
+        for encode in encodings {
+            let mut highest = HighestTags::default();
+            for n in 1..2000 {
+                assert!(highest.record(&encode(n)));
+                assert!(!highest.record(&encode(n.div_ceil(2))));
+                assert!(!highest.record(&encode(n)));
             }
         }
     }

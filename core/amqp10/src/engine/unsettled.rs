@@ -12,7 +12,7 @@ use super::deliveries::Deliveries;
 use super::event::{Decision, DeliveryOutcome, Fault};
 use super::link::Links;
 use super::serial::Serial;
-use super::tags::{self, Tag, Tags};
+use super::tags::{self, HighestTags, Tag, Tags};
 use crate::codec::{DeliveryState, Role, Source};
 
 /// An unsettled delivery that we sent.
@@ -32,6 +32,7 @@ struct InDelivery {
     link_token: u64,
     token: u64,
     tag: Tag,
+    /// Valid while the tags are indexed.
     tag_hash: u32,
 }
 
@@ -39,7 +40,8 @@ struct InDelivery {
 pub(crate) struct Unsettled {
     outgoing: Deliveries<OutDelivery>,
     incoming: Deliveries<InDelivery>,
-    /// The tags of `incoming`.
+    /// The tags of all of `incoming`, or of none. The index is built when a tag has to be looked
+    /// up, and maintained until all deliveries are settled.
     tags: Tags,
 }
 
@@ -52,6 +54,7 @@ impl Unsettled {
         }
     }
 
+    #[inline]
     pub(crate) fn add_outgoing(&mut self, id: Serial, link: LinkId, link_token: u64, token: u64) {
         self.outgoing.insert(
             id,
@@ -69,20 +72,48 @@ impl Unsettled {
         self.outgoing.remove(id).map(|delivery| delivery.link)
     }
 
-    /// Checks that no unsettled delivery has this id, or this tag on the same link. Returns the
-    /// hash of the tag.
-    #[inline]
+    /// Checks that no unsettled delivery has this id, or this tag on the same link. `highest`
+    /// belongs to the link. Returns the hash of the tag if the tags are indexed.
+    #[inline(always)]
     pub(crate) fn check_unique(
-        &self,
+        &mut self,
         id: Serial,
         link: LinkId,
-        tag: &Tag,
+        tag: Tag,
+        highest: &mut HighestTags,
         seed: u64,
-    ) -> Result<u32, Fault> {
+    ) -> Result<Option<u32>, Fault> {
         if self.incoming.get(id).is_some() {
             return Err(Fault::invalid(format!("delivery-id {} is in use", id.0)));
         }
 
+        let is_highest = highest.record(&tag);
+        if !self.is_indexed() {
+            if is_highest || self.incoming.len() == 0 {
+                return Ok(None);
+            }
+            self.index_tags(seed);
+        }
+        self.check_in_index(link, tag, seed).map(Some)
+    }
+
+    fn is_indexed(&self) -> bool {
+        self.tags.len() > 0
+    }
+
+    /// Builds the index of tags. This happens at most once in the life of a delivery.
+    #[inline(never)]
+    fn index_tags(&mut self, seed: u64) {
+        self.incoming.retain(|id, delivery| {
+            delivery.tag_hash = tags::hash(seed, delivery.link.index, delivery.tag.bytes());
+            self.tags.insert(delivery.tag_hash, id);
+            true
+        });
+    }
+
+    /// Checks that the index does not have this tag on this link. Returns the hash of the tag.
+    #[inline(never)]
+    fn check_in_index(&self, link: LinkId, tag: Tag, seed: u64) -> Result<u32, Fault> {
         let hash = tags::hash(seed, link.index, tag.bytes());
         let same = |id| {
             self.incoming
@@ -98,22 +129,25 @@ impl Unsettled {
     }
 
     /// Adds a delivery that has passed [`Self::check_unique`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add_incoming(
         &mut self,
         id: Serial,
         link: LinkId,
         link_token: u64,
         tag: Tag,
-        tag_hash: u32,
+        tag_hash: Option<u32>,
     ) {
-        debug_assert_eq!(
-            self.tags.len(),
-            self.incoming.len(),
-            "a tag for each delivery"
-        );
+        debug_assert_eq!(tag_hash.is_some(), self.is_indexed());
+        if let Some(hash) = tag_hash {
+            debug_assert_eq!(
+                self.tags.len(),
+                self.incoming.len(),
+                "a tag for each delivery"
+            );
+            self.tags.insert(hash, id);
+        }
 
-        self.tags.insert(tag_hash, id);
         self.incoming.insert(
             id,
             InDelivery {
@@ -121,11 +155,12 @@ impl Unsettled {
                 link_token,
                 token: 0,
                 tag,
-                tag_hash,
+                tag_hash: tag_hash.unwrap_or(0),
             },
         );
     }
 
+    #[inline]
     pub(crate) fn has_incoming(&self, link: LinkId, id: Serial) -> bool {
         self.incoming
             .get(id)
@@ -142,8 +177,11 @@ impl Unsettled {
         }
     }
 
+    #[inline]
     pub(crate) fn remove_incoming(&mut self, id: Serial) {
-        if let Some(delivery) = self.incoming.remove(id) {
+        if let Some(delivery) = self.incoming.remove(id)
+            && self.is_indexed()
+        {
             self.tags.remove(delivery.tag_hash, id);
         }
     }

@@ -462,6 +462,53 @@ fn tags_are_short_and_unique_while_unsettled() {
     assert_eq!(rig.seen().last().unwrap(), "transfer(2 first last \"z\")");
 }
 
+/// AMQP 1.0, section 2.8.7.
+#[test]
+fn a_repeated_tag_is_found_wherever_the_tags_stop_ascending() {
+    let tags = [[1], [2], [5], [3], [6], [4]];
+    for count in 1..=tags.len() {
+        for repeated in &tags[..count] {
+            let (mut rig, _) = receiving(|a| a);
+            for (id, tag) in (0..).zip(tags[..count].iter().chain([repeated])) {
+                let transfer = Transfer {
+                    delivery_tag: Some(&tag[..]),
+                    ..first(0, id)
+                };
+                rig.transfer(transfer, "x");
+            }
+
+            assert_eq!(rig.seen()[count], "link failed(amqp:not-allowed)");
+        }
+    }
+}
+
+#[test]
+fn accepting_a_run_equals_accepting_each_delivery() {
+    // The run wraps around, and has an unknown id and a delivery of another link.
+    let prepare = || {
+        let (mut rig, link) = receiving(|a| a);
+        rig.send(sender("in2", 1));
+        rig.out();
+        for (handle, id) in [(0, u32::MAX), (0, 0), (0, 1), (1, 2), (0, 4), (0, 5)] {
+            rig.transfer(first(handle, id), "x");
+        }
+        (rig, link)
+    };
+
+    let (mut each, link) = prepare();
+    for id in [u32::MAX, 0, 1, 2, 3, 4] {
+        each.conn
+            .settle_incoming(link, id, Some(&DeliveryState::Accepted), true)
+            .unwrap();
+    }
+    let (mut run, link) = prepare();
+    run.conn.accept_incoming(link, u32::MAX, 6).unwrap();
+
+    assert_eq!(run.out(), each.out());
+    let session = run.conn.link_session(link).unwrap();
+    assert_eq!(run.conn.unsettled(session, Role::Receiver), 2);
+}
+
 /// AMQP 1.0, section 2.6.12.
 #[test]
 fn ids_of_the_peer_may_be_any_not_in_use_and_ours_are_consecutive() {

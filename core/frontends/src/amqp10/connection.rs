@@ -174,17 +174,19 @@ impl Connection {
         }
     }
 
-    fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
-        match event {
-            Event::Transfer(transfer) => self.on_transfer(broker, &transfer),
+    fn on_frame(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) {
+        match *event {
+            Event::Transfer(ref transfer) => self.on_transfer(broker, transfer),
             // The range covers no delivery that the engine knows.
             Event::Disposition {
-                count: 0, state, ..
+                count: 0,
+                ref state,
+                ..
             } => self.on_stale_disposition(broker, state.as_ref()),
             Event::Disposition {
                 ours: true,
                 session,
-                state,
+                ref state,
                 ..
             } => self.on_disposition(broker, session, state.as_ref()),
 
@@ -193,7 +195,7 @@ impl Connection {
                 link,
                 token,
                 window_opened,
-                frame,
+                ref frame,
                 ..
             } => {
                 let opened = if window_opened {
@@ -214,35 +216,40 @@ impl Connection {
                 ..
             } => self.unblock(broker, Some(session)),
 
-            Event::Attach(attach) => self.on_attach(broker, &attach),
+            Event::Attach(ref attach) => self.on_attach(broker, attach),
             Event::Detached {
                 token,
                 closed,
-                error,
+                ref error,
                 answered,
                 ..
             } => self.on_detach(broker, token, closed, error.as_ref(), answered),
-            Event::LinkFailed { token, fault, .. } => self.on_link_failed(broker, token, &fault),
+            Event::LinkFailed {
+                token, ref fault, ..
+            } => self.on_link_failed(broker, token, fault),
 
             Event::SessionBegun { session, .. } => self.visible.add_session(session),
             Event::SessionEnded {
                 session,
-                error,
+                ref error,
                 answered,
                 ..
             } => self.on_end(broker, session, error.as_ref(), answered),
-            Event::SessionFailed { session, fault, .. } => {
-                self.on_session_failed(broker, session, &fault)
-            }
+            Event::SessionFailed {
+                session, ref fault, ..
+            } => self.on_session_failed(broker, session, fault),
 
-            Event::Closed { error, answered } => self.on_close(broker, error.as_ref(), answered),
+            Event::Closed {
+                ref error,
+                answered,
+            } => self.on_close(broker, error.as_ref(), answered),
             Event::SaslInit {
                 mechanism,
                 initial_response,
                 ..
             } => self.on_sasl_init(broker, mechanism, initial_response),
             Event::SaslResponse(response) => self.on_sasl_response(broker, response),
-            Event::Opened(frame) => self.on_open(broker, &frame.decode()),
+            Event::Opened(ref frame) => self.on_open(broker, &frame.decode()),
             _ => {}
         }
     }
@@ -327,11 +334,11 @@ impl Frontend for Connection {
                 pipelined.extend_from_slice(input.fresh);
                 break;
             }
-            match self.engine.next(&mut input, now_ms) {
-                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, &event) => {}
+            match &self.engine.next(&mut input, now_ms) {
+                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, event) => {}
                 Ok(Some(event)) => self.on_frame(broker, event),
                 Ok(None) => break,
-                Err(fault) => self.on_fault(broker, &fault),
+                Err(fault) => self.on_fault(broker, fault),
             }
         }
 

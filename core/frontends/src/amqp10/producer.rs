@@ -331,14 +331,21 @@ impl Connection {
     }
 
     pub(super) fn on_confirmed(&mut self, token: u64, first: u64, last: u64) {
+        let count = last + 1 - first;
         if let Some(link) = self.links.get(token) {
-            for tag in first..last + 1 {
-                link.settle_incoming(&mut self.engine, tag, &DeliveryState::Accepted, 0)
+            if link.wire.settles_second {
+                for tag in first..=last {
+                    link.settle_incoming(&mut self.engine, tag, &DeliveryState::Accepted, 0);
+                }
+            } else {
+                let _ = self
+                    .engine
+                    .accept_incoming(link.wire.id, first as u32, count as u32);
             }
-            link.wire.answered((last + 1 - first) as u32);
+            link.wire.answered(count as u32);
         }
         if let Some(plain) = self.plain() {
-            plain.count_received(token, last + 1 - first);
+            plain.count_received(token, count);
         }
     }
 

@@ -49,6 +49,7 @@ impl Outgoing {
 
 impl Link {
     /// Checks that these parameters are valid for the link.
+    #[inline]
     fn check_params(&self, params: &SendParams<'_>, max_frame: u32) -> Result<(), Misuse> {
         if params
             .tag
@@ -108,12 +109,12 @@ impl Link {
         let handle = self.handle;
         let outgoing = self.outgoing.as_mut()?;
         if let Some(id) = outgoing.id {
-            let transfer = Transfer {
+            let mut transfer = Transfer {
                 handle,
                 delivery_id: Some(id.0),
                 ..Transfer::default()
             };
-            return session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out);
+            return session.send_transfer(&mut transfer, pieces, last, STREAM_FRAME, out);
         }
 
         // The first frame assigns the delivery-id, and carries the tag and the state.
@@ -129,7 +130,7 @@ impl Link {
         let default_tag = id.0.to_be_bytes();
         let encoded = mem::take(&mut outgoing.state);
         let state = Value::from_encoded(&encoded, limits).ok();
-        let transfer = Transfer {
+        let mut transfer = Transfer {
             handle,
             delivery_id: Some(id.0),
             delivery_tag: Some(outgoing.tag.as_ref().map_or(&default_tag, Tag::bytes)),
@@ -140,7 +141,7 @@ impl Link {
             batchable: outgoing.batchable,
             ..Transfer::default()
         };
-        session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out)
+        session.send_transfer(&mut transfer, pieces, last, STREAM_FRAME, out)
     }
 
     /// Returns whether the delivery in progress is aborted, but the frame that says so is not
@@ -159,7 +160,7 @@ impl Link {
             .as_ref()
             .and_then(|outgoing| outgoing.id)
             .map(|id| id.0);
-        let transfer = Transfer {
+        let mut transfer = Transfer {
             handle: self.handle,
             delivery_id,
             aborted: true,
@@ -167,7 +168,7 @@ impl Link {
         };
 
         let sent = session
-            .send_transfer(&transfer, &mut Pieces::new(&[]), true, 0, out)
+            .send_transfer(&mut transfer, &mut Pieces::new(&[]), true, 0, out)
             .is_some();
         if sent {
             self.outgoing = None;
@@ -281,6 +282,14 @@ impl Connection {
 
         let handle = ours.handle;
         let id = session.take_delivery_id();
+        ours.use_credit();
+        if !params.settled {
+            ours.had_unsettled = true;
+            session
+                .unsettled
+                .add_outgoing(id, link, ours.token, params.token);
+        }
+
         let default_tag = id.0.to_be_bytes();
         let mut transfer = Transfer {
             handle,
@@ -295,7 +304,7 @@ impl Connection {
         };
 
         loop {
-            let sent = session.send_transfer(&transfer, &mut pieces, true, usize::MAX, out);
+            let sent = session.send_transfer(&mut transfer, &mut pieces, true, usize::MAX, out);
             debug_assert!(sent.is_some(), "the window was counted");
             let has_more_frames = sent == Some(false);
             if !has_more_frames {
@@ -307,14 +316,6 @@ impl Connection {
                 delivery_id: Some(id.0),
                 ..Transfer::default()
             };
-        }
-
-        ours.use_credit();
-        if !params.settled {
-            ours.had_unsettled = true;
-            session
-                .unsettled
-                .add_outgoing(id, link, ours.token, params.token);
         }
         Ok(id.0)
     }

@@ -186,7 +186,13 @@ impl Link {
         }
 
         let delivery = Incoming::begin(transfer, self.rcv_mode)?;
-        let hash = unsettled.check_unique(delivery.id, self.id, &delivery.tag, seed)?;
+        let hash = unsettled.check_unique(
+            delivery.id,
+            self.id,
+            delivery.tag,
+            &mut self.highest_tags,
+            seed,
+        )?;
         self.delivery_count = self.delivery_count.plus(1);
 
         let is_finished = last && delivery.settled;
@@ -229,6 +235,7 @@ impl Incoming {
     }
 
     /// Checks a continuation frame. Each field must be absent or equal to that of the first frame.
+    #[inline(never)]
     fn check_continuation(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         if let Some(id) = transfer.delivery_id
             && Serial(id) != self.id
@@ -259,14 +266,12 @@ impl Incoming {
         self.apply_settlement(transfer)
     }
 
+    #[inline(always)]
     fn apply_settlement(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         match transfer.settled {
             Some(true) => self.settled = true,
             Some(false) if self.settled && !transfer.aborted => {
-                return Err(Fault::invalid(format!(
-                    "delivery {} changed from settled to unsettled",
-                    self.id.0
-                )));
+                return Err(became_unsettled(self.id));
             }
             _ => {}
         }
@@ -313,14 +318,24 @@ impl Incoming {
 
         self.size += payload.len() as u64;
         if max > 0 && self.size > max {
-            return Err(Fault::new(
-                "amqp:link:message-size-exceeded",
-                format!(
-                    "message of at least {} bytes exceeds the max-message-size of {max}",
-                    self.size
-                ),
-            ));
+            return Err(too_large(self.size, max));
         }
         Ok(())
     }
+}
+
+#[cold]
+fn became_unsettled(id: Serial) -> Fault {
+    Fault::invalid(format!(
+        "delivery {} changed from settled to unsettled",
+        id.0
+    ))
+}
+
+#[cold]
+fn too_large(size: u64, max: u64) -> Fault {
+    Fault::new(
+        "amqp:link:message-size-exceeded",
+        format!("message of at least {size} bytes exceeds the max-message-size of {max}"),
+    )
 }

@@ -51,7 +51,7 @@ impl Sessions {
     }
 
     /// Returns the session on a channel of the peer. `performative` names the frame in the fault.
-    #[inline]
+    #[inline(always)]
     fn on_channel(
         &mut self,
         channel: u16,
@@ -61,19 +61,12 @@ impl Sessions {
         self.by_peer_channel
             .get(channel.into())
             .and_then(|id| self.get_mut(id))
-            .ok_or_else(|| {
-                if channel > limits.channel_max {
-                    return channel_too_high(channel, limits.channel_max);
-                }
-                Fault::not_allowed(format!(
-                    "{performative} on channel {channel}, which has no session"
-                ))
-            })
+            .ok_or_else(|| no_session(channel, performative, limits))
     }
 
     /// Returns the session that takes a frame of the peer, or `None` if we have ended it and so
     /// discard its frames.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn recipient(
         &mut self,
         channel: u16,
@@ -229,7 +222,7 @@ impl Sessions {
     }
 
     /// Adds a delivery to the session's pending disposition, or writes that and starts a new one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn dispose(
         &mut self,
         id: SessionId,
@@ -276,6 +269,16 @@ impl Sessions {
             session.unsettled.shrink_to_fit();
         }
     }
+}
+
+#[cold]
+fn no_session(channel: u16, performative: &str, limits: &Limits) -> Fault {
+    if channel > limits.channel_max {
+        return channel_too_high(channel, limits.channel_max);
+    }
+    Fault::not_allowed(format!(
+        "{performative} on channel {channel}, which has no session"
+    ))
 }
 
 #[cold]
