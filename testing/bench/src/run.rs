@@ -204,7 +204,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 fn systems(options: &Options) -> Result<Vec<System>, String> {
     let arguments = |given: &[String]| {
         if options.flush_delay.is_some() {
-            [&[slow_flush::SERVE_ARGUMENT.to_owned()], given].concat()
+            // The last value of a setting applies.
+            [given, &[slow_flush::SERVE_ARGUMENT.to_owned()]].concat()
         } else {
             given.to_vec()
         }
