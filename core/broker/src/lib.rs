@@ -100,4 +100,4 @@ pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
 #[doc(hidden)]
 pub use replay::fuzz as fuzz_replay;
-pub use shard::{Recovery, Shard};
+pub use shard::{ConnectionMove, Recovery, Shard};

@@ -3,7 +3,7 @@
 //! The order of events depends only on the inputs, so simulations and tests can run the production
 //! code deterministically. In production, each shard has a thread and the shell moves the mail.
 
-use crate::shard::Shard;
+use crate::shard::{ConnectionMove, Shard};
 use packhorse_engine::config::Config;
 use packhorse_engine::io::{Effect, Input, Mail};
 use packhorse_engine::options::Options;
@@ -26,6 +26,7 @@ pub struct Node<S> {
     /// thread, so such a shard is due another turn here too.
     mailed: Vec<bool>,
     scratch: Vec<Effect>,
+    moves: Vec<ConnectionMove>,
 }
 
 impl<S: Store> Node<S> {
@@ -61,6 +62,7 @@ impl<S: Store> Node<S> {
             postman: None,
             waiting,
             scratch: Vec::new(),
+            moves: Vec::new(),
         }
     }
 
@@ -105,7 +107,25 @@ impl<S: Store> Node<S> {
             self.shards[index].end_turn(now, &mut effects);
             self.route(ShardId(index as u16), &mut effects, now, out);
             self.scratch = effects;
+            self.complete_moves(index, now, out);
         }
+    }
+
+    /// Delivers the connections that have left a shard, together with the mail ahead of them. The
+    /// caller therefore never sees a connection that is on no shard.
+    fn complete_moves(&mut self, from: usize, now: Now, out: &mut Vec<(ShardId, Effect)>) {
+        for moved in self.shards[from].take_moves() {
+            let pair = from * self.shards.len() + usize::from(moved.to.0);
+            while let Some(mail) = self.waiting[pair].pop_front() {
+                self.deliver(moved.to, mail, now, out);
+            }
+            self.moves.push(moved);
+        }
+    }
+
+    /// Takes the connections that are on another shard since the last call.
+    pub fn take_moves(&mut self) -> Vec<ConnectionMove> {
+        std::mem::take(&mut self.moves)
     }
 
     /// Delivers the delayed mail that is due.

@@ -5,22 +5,25 @@
 mod clients;
 mod connections;
 mod owners;
+mod placement;
 mod recovery;
 mod store_events;
 #[cfg(test)]
 mod tests;
 mod xa_clients;
 
+pub use placement::ConnectionMove;
+
 use crate::admin::reports;
 use crate::frontend::AnyFrontend;
 use connections::Connections;
 use owners::Owners;
 use packhorse_catalog::log::LogRequest;
-use packhorse_engine::command::{Command, Counters, Reply, ShardReport};
+use packhorse_engine::command::{ClientCommand, Command, Counters, Reply, ShardReport};
 use packhorse_engine::config::Config;
 use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::io::{Effect, Endpoint, Input, Lost, Security};
-use packhorse_engine::mail::{Body, CommandStep, FrontendMail, REGISTRY};
+use packhorse_engine::mail::{Body, CommandStep, ConnectionsMail, FrontendMail, REGISTRY};
 use packhorse_engine::options::Options;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_network::lanes::Host;
@@ -76,6 +79,8 @@ pub struct Shard<S> {
     store_events: StoreEvents,
     owners: Owners,
     connections: Connections,
+    /// The connections whose sockets the shell has yet to pass on.
+    moves: Vec<ConnectionMove>,
     recovery: Recovery,
     phase: Phase,
     xa_clients: XaClients,
@@ -89,6 +94,7 @@ impl<S: Store> Shard<S> {
             store,
             store_events: StoreEvents::default(),
             connections: Connections::new(id, seed),
+            moves: Vec::new(),
             recovery: Recovery::default(),
             phase: Phase::Running,
             xa_clients: XaClients::default(),
@@ -102,6 +108,11 @@ impl<S: Store> Shard<S> {
             .topology
             .set_options(&mut self.owners.cx, &options);
         self.owners.queues.set_options(&options);
+        if self.owners.cx.config.shards > 1 {
+            self.owners
+                .links
+                .limit_moves(options.moved_connections_per_queue);
+        }
         self.owners
             .queues
             .configure_paging(&self.owners.cx, options.window);
@@ -208,15 +219,16 @@ impl<S: Store> Shard<S> {
                 }
             }
             Input::Admin { id, command } => self.run_command(id, command),
-            Input::Mail(mail) => {
-                let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
-                owners.deliver(connections, mail.0);
+            Input::Mail(mail) => match mail.0 {
+                Body::Connections(mail) => self.on_connections_mail(mail),
                 // Another shard has claimed a link name. Send the reply before this shard can claim
                 // that name itself, or the two claims would look concurrent.
-                if is_steal {
+                body @ Body::Frontend(FrontendMail::Steal { .. }) => {
+                    owners.deliver(connections, body);
                     owners.deliver_all(connections);
                 }
-            }
+                body => owners.deliver(connections, body),
+            },
             Input::Stop => self.on_stop(now),
         }
 
@@ -241,6 +253,14 @@ impl<S: Store> Shard<S> {
                 owners.cx.outbox.reply(id, Reply::Blocked(blocked));
             }
             Command::Clients(command) => {
+                // The connection's new shard may have run the command before the connection arrived.
+                if let ClientCommand::Close(_, client, _) = &command
+                    && let Some(to) = owners.links.moved_to(ConnectionId(client.connection))
+                {
+                    let mail = ConnectionsMail::Command(id, Box::new(command));
+                    return owners.cx.outbox.send(to, Body::Connections(mail));
+                }
+
                 let reports = clients::execute(connections, &mut owners.broker(), command);
                 owners.cx.outbox.reply(id, Reply::Clients(reports));
             }
@@ -249,6 +269,7 @@ impl<S: Store> Shard<S> {
     }
 
     fn accept(&mut self, connection: ConnectionId, endpoint: Endpoint, security: Security) {
+        self.owners.links.allow_move(connection);
         let broker = self.owners.broker();
         self.connections.insert(connection, |origin, secret| {
             AnyFrontend::accept(&broker, origin, endpoint, security, secret)
@@ -326,7 +347,10 @@ impl<S: Store> Shard<S> {
         owners.cx.storage.submit(store);
         connections.store_outbox.submit(store);
         connections.end_turn(&mut owners.broker());
-        owners.deliver_events(connections);
+        if owners.links.has_due_moves() {
+            self.send_connections();
+        }
+        self.owners.deliver_events(&mut self.connections);
 
         if self.phase == Phase::Finishing {
             self.finish_branches(now);

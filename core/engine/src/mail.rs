@@ -16,6 +16,7 @@ mod declarations;
 mod definitions;
 mod link;
 mod network;
+mod placement;
 mod queue;
 mod replay;
 mod rounds;
@@ -54,6 +55,7 @@ pub use network::{
     Subject, Survey, cluster_terms,
 };
 pub use packhorse_access::Principal;
+pub use placement::{ConnectionsMail, PlacementMail};
 pub(crate) use queue::RelocatedEntry;
 pub use queue::{
     Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
@@ -141,6 +143,7 @@ pub enum Body {
     Links(LinksMail),
     Admin(AdminMail),
     Frontend(FrontendMail),
+    Connections(ConnectionsMail),
 }
 
 /// What every shard knows about a queue.
@@ -317,6 +320,7 @@ pub enum Requirement {
 /// Mail for a shard's link layer.
 #[derive(Debug)]
 pub enum LinksMail {
+    Placement(PlacementMail),
     /// A connection of another shard has received a dead letter.
     LetterReceived(LetterIds),
     /// To a transaction's home.

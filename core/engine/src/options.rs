@@ -22,6 +22,9 @@ pub struct Options {
     /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be
     /// created.
     pub max_queues: u32,
+    /// How many connections may move to the shard of one queue. Unless this is 0, the shell must
+    /// call `Shard::take_moves` after each turn.
+    pub moved_connections_per_queue: u32,
     /// How much of one queue may stay in memory if the store is paged. `None` derives it from the
     /// memory budget.
     pub window: Option<Window>,
@@ -67,6 +70,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             max_queues: 500_000,
+            moved_connections_per_queue: 0,
             window: None,
             block_timeout_ms: 30_000,
             overflow_bytes: 256 << 20,

@@ -6,6 +6,7 @@ use packhorse_amqp10::engine::Chunks;
 use packhorse_engine::command::ClientKind;
 use packhorse_engine::config::Config;
 use packhorse_engine::greeting::Greeting;
+use packhorse_engine::mail::LinkRef;
 
 /// Why the shard closes a connection.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +67,16 @@ pub trait Frontend: Inspect {
 
     /// Begins to end the connection. [`Frontend::end_turn`] reports when it has ended.
     fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>);
+
+    /// Returns whether the connection can move to another shard. It is asked while its first link
+    /// is opening, and must await no other answer, because that would go to its old address.
+    fn is_movable(&self) -> bool {
+        false
+    }
+
+    /// Changes every address that the front end has stored outside its session, after a move to
+    /// `origin`.
+    fn on_moved(&mut self, _origin: LinkRef) {}
 
     /// Frees the spare memory of an idle connection.
     fn shrink(&mut self) {}

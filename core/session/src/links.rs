@@ -19,6 +19,7 @@ mod options;
 mod own_txns;
 mod pacing;
 mod peer;
+mod placement;
 mod presence;
 mod producer;
 mod qualified;
@@ -48,6 +49,7 @@ pub use packhorse_engine::topology::{
     virtual_topic_of,
 };
 pub use peer::PeerReport;
+pub use placement::{MovedLinks, Reservation};
 pub(crate) use producer::Files;
 pub use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub use qualified::is_wildcard_queue;
@@ -136,6 +138,7 @@ pub struct Links {
     /// Producers whose credit is withheld because of the store.
     starved: SortedSet<LinkRef>,
     pauses: Pauses,
+    placement: placement::Placement,
     pub(crate) presence: presence::Presence,
     own_txns: own_txns::OwnTxns,
     txn_dependencies: txn_dependencies::TxnDependencies,
@@ -223,7 +226,7 @@ impl Links {
     }
 
     /// Returns the name and size of each table, for finding leaks.
-    pub fn table_sizes(&self) -> [(&'static str, usize); 14] {
+    pub fn table_sizes(&self) -> [(&'static str, usize); 15] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -242,6 +245,7 @@ impl Links {
             ("temporary destinations", self.temporaries.len()),
             ("cluster browsers", self.browsers.len() + self.cursors.len()),
             ("client sessions", self.client_sessions.len()),
+            ("placements of connections", self.placement.len()),
         ]
     }
 }
@@ -494,6 +498,7 @@ impl<'a> Broker<'a> {
                 verdict,
             } => deliver(self, connection, Event::Login(verdict)),
 
+            LinksMail::Placement(mail) => self.on_placement_mail(mail, deliver),
             LinksMail::Forwarded { id, request } => self.branches().on_forwarded(id, &request),
             LinksMail::TxnDependency(txn, dependency) => self.on_dependency(txn, *dependency),
             LinksMail::Reauthorize(queue) => {

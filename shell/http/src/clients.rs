@@ -96,6 +96,8 @@ async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Pro
         all.extend(reports);
     }
     sort_by_key(&mut all, |report| report.id);
+    // Two shards may report a connection that has moved between them.
+    all.dedup_by_key(|report| report.id);
     Ok(all)
 }
 

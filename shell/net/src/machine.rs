@@ -1,7 +1,7 @@
 //! The two sides of a loop: the shard that it drives and the process that it runs in.
 
 use crate::{Mailbox, Post};
-use packhorse_broker::{Effect, Forward, Input, Level, LoginCheck, Reply, Verdict};
+use packhorse_broker::{ConnectionMove, Effect, Forward, Input, Level, LoginCheck, Reply, Verdict};
 use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now, ShardId};
 use std::io::IoSlice;
@@ -18,6 +18,11 @@ pub trait Machine {
 
     /// Takes what the turn has asked of the cluster's catalog log.
     fn take_log_requests(&mut self) -> Vec<LogRequest> {
+        Vec::new()
+    }
+
+    /// Takes the connections that the turn has sent to other shards.
+    fn take_moves(&mut self) -> Vec<ConnectionMove> {
         Vec::new()
     }
 
@@ -92,6 +97,10 @@ impl<S: packhorse_store::Store> Machine for packhorse_broker::Shard<S> {
 
     fn take_log_requests(&mut self) -> Vec<LogRequest> {
         packhorse_broker::Shard::take_log_requests(self)
+    }
+
+    fn take_moves(&mut self) -> Vec<ConnectionMove> {
+        packhorse_broker::Shard::take_moves(self)
     }
 
     fn next_deadline(&self) -> Option<u64> {

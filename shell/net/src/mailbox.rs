@@ -1,7 +1,7 @@
 //! How other threads reach a shard: a vector under a lock, with one wake-up per batch.
 
 use crate::Admission;
-use crate::connection::Socket;
+use crate::connection::{Connection, Socket};
 use mio::unix::SourceFd;
 use mio::{Interest, Poll, Waker};
 use packhorse_broker::{Command, Mail, Security};
@@ -26,6 +26,8 @@ pub enum Post {
     Accepted(Box<Accepted>),
     /// The result of an outgoing connection that this shard asked for.
     Dialed(Box<crate::dial::Dialed>),
+    /// The socket of a connection that has moved to this shard.
+    Moved(Box<Moved>),
     /// Mail from another shard.
     Mail(Box<Mail>),
     /// A command of an operator.
@@ -47,6 +49,12 @@ pub struct Accepted {
     pub(crate) socket: Socket,
     /// The result of the handshakes, if there were any.
     pub(crate) security: Option<Security>,
+}
+
+/// A socket that follows its connection to another shard, with the state of its transport.
+pub struct Moved {
+    pub(crate) id: u64,
+    pub(crate) connection: io::Result<Connection>,
 }
 
 /// A shard's mailbox.

@@ -6,6 +6,7 @@
 //! duration of a close.
 
 mod eviction;
+mod placement;
 mod suspension;
 
 use crate::accept::{Acceptor, Incoming};
@@ -368,6 +369,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Post::Listen(listeners) => self.acceptor.serve(listeners, self.poll.registry())?,
                 Post::Accepted(accepted) => self.on_accepted(*accepted, now),
                 Post::Dialed(dialed) => self.on_dialed(*dialed, now),
+                Post::Moved(moved) => self.on_moved(*moved, now),
 
                 Post::Mail(mail) => self
                     .machine
@@ -438,22 +440,23 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         self.machine.handle(input, now, &mut self.effects);
     }
 
-    /// Starts polling a socket. This fails, and closes the socket, when the system is out of
+    /// Starts polling a new socket.
+    fn register(&mut self, ConnectionId(id): ConnectionId, socket: Socket) -> io::Result<Endpoint> {
+        self.watch(id, Connection::new(socket.transport, socket.slot))?;
+        Ok(socket.endpoint)
+    }
+
+    /// Adds a connection to the poll. This fails, and closes the socket, when the system is out of
     /// memory.
-    fn register(
-        &mut self,
-        ConnectionId(id): ConnectionId,
-        mut socket: Socket,
-    ) -> io::Result<Endpoint> {
-        socket
+    fn watch(&mut self, id: u64, mut connection: Connection) -> io::Result<()> {
+        connection
             .transport
             .register(self.poll.registry(), Token(id as usize))?;
 
-        let mut connection = Connection::new(socket.transport, socket.slot);
-        // A handshake may have read beyond its own end.
+        // A handshake or another shard may have left input in the transport.
         enqueue(&mut self.ready, id, &mut connection);
         self.connections.insert(id, connection);
-        Ok(socket.endpoint)
+        Ok(())
     }
 
     /// Reads ready sockets in turn until the budget of the turn is used.
@@ -614,6 +617,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
         self.effects = effects;
 
+        for moved in self.machine.take_moves() {
+            self.send_socket(moved);
+        }
         for (to, posts) in self.outgoing.iter_mut().enumerate() {
             if !posts.is_empty() {
                 self.mailboxes[to].post_all(posts);

@@ -230,6 +230,8 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.amqp_rabbitmq_outcomes = effective.flag("amqp.rabbitmq_outcomes");
     options.artemis_addresses = effective.flag("queues.artemis_addresses");
     options.tracing = crate::monitoring::is_tracing(effective);
+    options.moved_connections_per_queue =
+        effective.number("broker.moved_connections_per_queue") as u32;
     options.max_queues = effective.number("limits.max_queues") as u32;
     options.expiry_queue =
         addresses::target(effective.text("queues.expiry")).unwrap_or(options.expiry_queue);

@@ -63,6 +63,8 @@ pub(crate) struct Setup {
     pub(crate) transaction_bytes: u64,
     /// Whether mail between shards is delayed, as it is between threads. Otherwise it arrives immediately.
     pub(crate) slow_mail: bool,
+    /// How many connections may move to the shard of one queue.
+    pub(crate) moved_connections: u32,
     /// Kills and power cuts count against the messages in flight, as panics do.
     pub(crate) kills_are_crashes: bool,
     /// Overrides the default window of resident entries.
@@ -88,6 +90,7 @@ impl Setup {
             delivery_limit: Config::default().delivery_limit,
             transaction_bytes: TransactionConfig::default().max_memory_bytes,
             slow_mail: false,
+            moved_connections: 0,
             kills_are_crashes: false,
             window: None,
             joins_at_us: 0,
@@ -292,6 +295,7 @@ impl Host {
         options.addresses = self.setup.node.addresses.clone();
         options.expiry_queue = QueueName::new("DLQ").expect("the name is valid");
         options.window = self.setup.window;
+        options.moved_connections_per_queue = self.setup.moved_connections;
         options.network = self.setup.node.network.clone();
         let config = Config {
             broker_name: self.name.clone(),

@@ -185,6 +185,11 @@ impl Plan {
         hosts
             .iter_mut()
             .for_each(|setup| setup.slow_mail = slow_mail);
+        // In half of the worlds all connections stay, so that most messages cross shards.
+        let moved_connections = [0, 0, 1, 12][Draw::new(settings.seed, 32).below(4)];
+        for setup in &mut hosts {
+            setup.moved_connections = moved_connections;
+        }
         // Some worlds have a low memory limit for transactions, so that they reach it.
         if Draw::new(settings.seed, 10).chance(25) {
             hosts

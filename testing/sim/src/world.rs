@@ -705,6 +705,11 @@ impl World {
             self.exit_failed(host, &what);
             return;
         }
+        if let Some(process) = &mut self.hosts[host].process {
+            for moved in process.node.take_moves() {
+                self.net.get_mut(moved.connection.0 as usize).shard = moved.to.0;
+            }
+        }
         for (shard, effect) in effects.drain(..) {
             match effect {
                 Effect::Output { connection } => self.write(host, shard, connection.0 as usize),

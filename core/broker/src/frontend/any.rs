@@ -6,6 +6,7 @@
 use super::test;
 use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
 use packhorse_engine::greeting::Greeting;
+use packhorse_engine::mail::LinkRef;
 use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use packhorse_session::links::{Broker, Event};
@@ -38,7 +39,7 @@ macro_rules! dispatch {
 }
 
 impl AnyFrontend {
-    pub(super) fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &Session {
         dispatch!(self, connection => connection.session())
     }
 
@@ -137,6 +138,15 @@ impl AnyFrontend {
         let mut report = dispatch!(self, connection => connection.report());
         report.transactions += self.session().txns.count_open();
         report
+    }
+
+    pub(crate) fn is_movable(&self) -> bool {
+        self.session().is_movable() && dispatch!(self, connection => connection.is_movable())
+    }
+
+    pub(crate) fn on_moved(&mut self, origin: LinkRef) {
+        self.session_mut().peer.origin = origin;
+        dispatch!(self, connection => connection.on_moved(origin));
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -88,15 +88,36 @@ impl Connections {
         };
 
         let frontend = create(origin, self.seed.hash_one(id));
+        // A connection that has moved here is past its first bytes.
+        let header_bytes = (!frontend.is_authenticated()).then_some(0);
         self.slots.insert(ConnectionSlot {
             id,
             frontend,
             state: State::Idle,
             timer_ms: None,
-            header_bytes: Some(0),
+            header_bytes,
         });
         self.by_id.insert(id, slot);
         self.touch(slot);
+    }
+
+    fn remove(&mut self, slot: usize) -> ConnectionSlot {
+        let connection = self.slots.remove(slot);
+        self.by_id.remove(&connection.id);
+        if let Some(at) = connection.timer_ms {
+            self.timers.remove(&(at, slot));
+        }
+        connection
+    }
+
+    /// Removes a connection if it has ended its turn and can move to another shard.
+    pub(super) fn take_movable(&mut self, id: ConnectionId) -> Option<AnyFrontend> {
+        let slot = *self.by_id.get(&id)?;
+        let connection = &self.slots[slot];
+        if connection.state != State::Idle || !connection.frontend.is_movable() {
+            return None;
+        }
+        Some(self.remove(slot).frontend)
     }
 
     /// Returns an open connection, and marks it for the end of the turn.
@@ -145,7 +166,9 @@ impl Connections {
             frontend.on_event(broker, event);
         } else if id == STORE_OUTBOX {
             self.store_outbox.on_event(broker, event);
-        } else if let (AGENT, Event::Link(link, answer)) = (id, event) {
+        } else if id != AGENT {
+            broker.forward_event(id, &event);
+        } else if let Event::Link(link, answer) = event {
             self.agent.on_link_answer(broker, link, answer);
         }
     }
@@ -161,12 +184,9 @@ impl Connections {
 
     /// Forgets the connections that closed in the last turn, and runs expired timers.
     pub(super) fn tick(&mut self, broker: &mut Broker<'_>) {
-        for slot in self.closed.drain(..) {
-            let connection = self.slots.remove(slot);
-            self.by_id.remove(&connection.id);
-            if let Some(at) = connection.timer_ms {
-                self.timers.remove(&(at, slot));
-            }
+        for slot in std::mem::take(&mut self.closed) {
+            let connection = self.remove(slot);
+            broker.end_placement(connection.id);
         }
 
         self.idle.sweep(broker.mono_ms() * 1000, |slot| {

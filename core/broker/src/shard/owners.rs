@@ -214,6 +214,7 @@ impl Owners {
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| {
                 connections.notify(broker, id, event)
             }),
+            Body::Connections(_) => unreachable!("it comes from another shard, to `Shard::handle`"),
             Body::Admin(mail) => self.executor().on_mail(mail),
             Body::Frontend(mail) => {
                 self.names

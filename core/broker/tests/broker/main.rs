@@ -56,6 +56,7 @@ mod outcomes;
 mod ownership;
 mod paging;
 mod permissions;
+mod placement;
 mod poison;
 mod policies;
 mod purge;

@@ -12,6 +12,7 @@ mod exceptions;
 mod failover;
 mod joining;
 mod losses;
+mod placement;
 mod privacy;
 mod producing;
 mod refusals;

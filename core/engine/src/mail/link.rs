@@ -44,6 +44,12 @@ impl LinkRef {
         (key, first)..=(key, last)
     }
 
+    /// Changes the link's address after its connection has moved to `origin`.
+    pub fn move_to(&mut self, origin: LinkRef) {
+        self.shard = origin.shard;
+        self.slot = origin.slot;
+    }
+
     /// Returns the id under which operators know this link.
     pub fn id(self) -> ClientId {
         ClientId {

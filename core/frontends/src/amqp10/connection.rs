@@ -13,7 +13,7 @@ use packhorse_amqp10::engine::{self, ClientConfig, DeliveryOutcome, Event, Input
 use packhorse_engine::config::Config;
 use packhorse_engine::greeting::Greeting;
 use packhorse_engine::io::{Endpoint, Protocol, Security};
-use packhorse_engine::mail::{Answer, CloseReason, DialPlan, Principal};
+use packhorse_engine::mail::{Answer, CloseReason, DialPlan, LinkRef, Principal};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::Mechanism;
 use packhorse_session::frontend::{Closing, Frontend, Unwritten};
@@ -457,6 +457,14 @@ impl Frontend for Connection {
 
     fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         self.shut_down(broker, why);
+    }
+
+    fn is_movable(&self) -> bool {
+        !self.closed && self.remote.is_none() && self.links.has_only_first()
+    }
+
+    fn on_moved(&mut self, origin: LinkRef) {
+        self.links.on_moved(origin);
     }
 
     fn shrink(&mut self) {

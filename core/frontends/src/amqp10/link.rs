@@ -108,6 +108,15 @@ impl LinkTable {
         }
     }
 
+    /// Returns whether exactly one link was ever attached, counting those to the coordinator.
+    pub(super) fn has_only_first(&self) -> bool {
+        self.last_generation == 1
+    }
+
+    pub(super) fn on_moved(&mut self, origin: LinkRef) {
+        self.origin = origin;
+    }
+
     /// Adds a link of kind `Closed`, and returns its token.
     pub(super) fn insert(&mut self, wire: Wire) -> u64 {
         self.last_generation = self.last_generation.wrapping_add(1);

@@ -14,7 +14,7 @@ use packhorse_artemis::{
 use packhorse_engine::config::Config;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
-use packhorse_engine::mail::{Answer, CloseReason};
+use packhorse_engine::mail::{Answer, CloseReason, LinkRef};
 use packhorse_model::SortedMap;
 use packhorse_session::frontend::{Closing, Frontend, Unwritten};
 use packhorse_session::links::{Broker, Event, LARGE_FROM_BYTES};
@@ -658,6 +658,29 @@ impl Frontend for Connection {
         let text = format!("connection from {} ended: {how}", peer.address);
         broker.log(level, peer.origin.connection, text);
         self.receive(broker, &[]);
+    }
+
+    fn is_movable(&self) -> bool {
+        self.phase == Phase::Open
+            && matches!(self.shared.wait, Some(Wait::Open(_)))
+            && self
+                .channels
+                .values()
+                .all(|channel| channel.replies.waiting_bytes() == 0)
+    }
+
+    fn on_moved(&mut self, origin: LinkRef) {
+        if let Some(Wait::Open(link)) = &mut self.shared.wait {
+            link.move_to(origin);
+        }
+        if let Some(Link::Opening(link)) = &mut self.shared.opened {
+            link.move_to(origin);
+        }
+
+        for channel in self.channels.values_mut() {
+            channel.link.move_to(origin);
+            channel.replies.on_moved(origin);
+        }
     }
 
     fn shrink(&mut self) {

@@ -50,6 +50,10 @@ impl Replies {
         }
     }
 
+    pub(super) fn on_moved(&mut self, origin: LinkRef) {
+        self.link.move_to(origin);
+    }
+
     /// Returns where the answers for the running packet go.
     pub(super) fn receipt(&self) -> Receipt {
         Receipt {

@@ -15,7 +15,7 @@ use packhorse_engine::config::Config;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::greeting::Greeting;
 use packhorse_engine::io::{Endpoint, Level, Protocol};
-use packhorse_engine::mail::{Answer, CloseReason};
+use packhorse_engine::mail::{Answer, CloseReason, LinkRef};
 use packhorse_model::ConnectionId;
 use packhorse_openwire::Command;
 use packhorse_session::frontend::{Closing, Frontend, Unwritten};
@@ -416,6 +416,17 @@ impl Frontend for Connection {
                 self.begin_close(broker, CloseReason::Shutdown);
             }
         }
+    }
+
+    fn is_movable(&self) -> bool {
+        self.phase == Phase::Open
+            && self.replies.awaits_one_answer()
+            && !self.transactions.any_open()
+    }
+
+    fn on_moved(&mut self, origin: LinkRef) {
+        self.links.on_moved(origin);
+        self.replies.on_moved(origin);
     }
 
     /// Frees the spare capacity of an idle connection's buffers.

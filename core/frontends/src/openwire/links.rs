@@ -61,6 +61,10 @@ impl LinkTable {
         }
     }
 
+    pub(super) fn on_moved(&mut self, origin: LinkRef) {
+        self.origin = origin;
+    }
+
     /// Returns a link reference whose number no open link has.
     pub(super) fn next_link(&mut self) -> LinkRef {
         loop {

@@ -65,6 +65,15 @@ impl Replies {
         }
     }
 
+    pub(super) fn on_moved(&mut self, origin: LinkRef) {
+        self.origin = origin;
+    }
+
+    pub(super) fn awaits_one_answer(&self) -> bool {
+        let missing = self.pending.iter().map(|(_, pending)| pending.missing);
+        missing.eq([1])
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }

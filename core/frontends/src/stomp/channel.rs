@@ -205,6 +205,17 @@ impl Channel {
         }
     }
 
+    /// Returns whether a link is opening, and no barrier is outstanding.
+    pub(crate) fn awaits_only_link(&self) -> bool {
+        matches!(self.wait, Some(Wait::Open(_))) && !self.receipts.has_barriers()
+    }
+
+    pub(crate) fn on_moved(&mut self, origin: LinkRef) {
+        if let Some(Wait::Open(link)) = &mut self.wait {
+            link.move_to(origin);
+        }
+    }
+
     pub(crate) fn find_transaction(&self, name: &str) -> Result<TxnHandle, Error> {
         let unknown = || invalid(format!("there is no open transaction \"{}\"", clip(name)));
         self.transactions.get(name).copied().ok_or_else(unknown)

@@ -15,7 +15,7 @@ use packhorse_engine::config::Config;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::greeting::Greeting;
 use packhorse_engine::io::{Level, Protocol};
-use packhorse_engine::mail::{CloseReason, TxnHandle};
+use packhorse_engine::mail::{CloseReason, LinkRef, TxnHandle};
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use packhorse_session::links::{Broker, Event};
 use packhorse_session::session::{Notice, Output, Part, Session, SessionOptions, Status};
@@ -210,6 +210,14 @@ impl Frontend for Connection {
             self.channel.close_channel(broker, CloseReason::Lost, None);
         }
         self.run_input(broker, &[]);
+    }
+
+    fn is_movable(&self) -> bool {
+        self.channel.awaits_only_link()
+    }
+
+    fn on_moved(&mut self, origin: LinkRef) {
+        self.channel.on_moved(origin);
     }
 
     fn shrink(&mut self) {

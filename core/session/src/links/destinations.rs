@@ -71,6 +71,9 @@ impl Broker<'_> {
     /// Asks the agent to carry out a declaration. The connection of `origin` gets one
     /// `Event::Declared`.
     pub fn declare(&mut self, origin: LinkRef, user: &Principal, request: Declaration) {
+        // The agent knows the members of hosts and the owners of queues by their addresses.
+        self.links.placement.pin(origin.connection);
+
         let mail = AgentMail::Declare(origin, user.clone(), request);
         self.cx.outbox.send(REGISTRY, mail.into());
     }

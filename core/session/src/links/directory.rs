@@ -72,6 +72,10 @@ impl DirectoryWatch {
         self.of_ordinary.len() + self.of_temporaries.len() + self.temporaries.len()
     }
 
+    pub(super) fn watches_ordinary(&self, connection: ConnectionId) -> bool {
+        self.of_ordinary.contains_key(&connection)
+    }
+
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.of_ordinary.remove(&connection);
         self.of_temporaries.remove(&connection);
@@ -143,17 +147,63 @@ impl Broker<'_> {
             .of_temporaries
             .insert(connection, user.clone());
 
+        let events = self
+            .all_temporaries()
+            .cloned()
+            .map(|about| DirectoryEvent::Temporary {
+                about,
+                exists: true,
+            });
+        events.filter(|event| self.may_see(user, event)).collect()
+    }
+
+    fn all_temporaries(&self) -> impl Iterator<Item = &TemporaryInfo> {
         let elsewhere = self
             .links
             .temporaries
             .index
             .except(self.cx.storage.broker_id());
-        let all = self.links.directory.temporaries.values().chain(elsewhere);
-        let events = all.cloned().map(|about| DirectoryEvent::Temporary {
-            about,
-            exists: true,
-        });
-        events.filter(|event| self.may_see(user, event)).collect()
+        self.links.directory.temporaries.values().chain(elsewhere)
+    }
+
+    /// Ends the watch of temporary destinations for a connection that leaves this shard. Returns
+    /// those that it has heard of, or `None` if it did not watch.
+    pub(super) fn suspend_watch(&mut self, connection: ConnectionId) -> Option<Vec<TemporaryInfo>> {
+        let user = self.links.directory.of_temporaries.remove(&connection)?;
+        let visible = self
+            .all_temporaries()
+            .filter(|about| self.may_see_temporary(&user, about));
+        Some(visible.cloned().collect())
+    }
+
+    /// Continues a watch that another shard has suspended. Returns the changes since then.
+    pub(super) fn resume_watch(
+        &mut self,
+        connection: ConnectionId,
+        user: &Principal,
+        known: Vec<TemporaryInfo>,
+    ) -> Vec<DirectoryEvent> {
+        let key = |about: &TemporaryInfo| (about.is_topic, about.alias.clone());
+        let mut missing: SortedMap<_, _> = known
+            .into_iter()
+            .map(|about| (key(&about), about))
+            .collect();
+
+        let mut changes = Vec::new();
+        for event in self.watch_temporaries(connection, user) {
+            if let DirectoryEvent::Temporary { about, .. } = &event
+                && missing.remove(&key(about)).is_none()
+            {
+                changes.push(event);
+            }
+        }
+        for about in missing.values().cloned() {
+            changes.push(DirectoryEvent::Temporary {
+                about,
+                exists: false,
+            });
+        }
+        changes
     }
 
     fn watch_queues(
@@ -191,12 +241,15 @@ impl Broker<'_> {
     /// Returns whether a user may hear of a destination. An ordinary one needs any right on it, and
     /// a temporary one is shown only to its creator and to administrators.
     fn may_see(&self, user: &Principal, event: &DirectoryEvent) -> bool {
-        let temporary = match event {
+        match event {
             DirectoryEvent::Ordinary { name, .. } => {
-                return !self.cx.access.rights(user, name.as_str()).is_empty();
+                !self.cx.access.rights(user, name.as_str()).is_empty()
             }
-            DirectoryEvent::Temporary { about, .. } => about,
-        };
+            DirectoryEvent::Temporary { about, .. } => self.may_see_temporary(user, about),
+        }
+    }
+
+    fn may_see_temporary(&self, user: &Principal, temporary: &TemporaryInfo) -> bool {
         let is_own = temporary.creator.as_ref() == user.user()
             && self.cx.may_use_temporary(user, &temporary.name);
         is_own || self.cx.access.role(user) == Some(Role::Admin)

@@ -242,6 +242,7 @@ impl Broker<'_> {
             peer,
             is_in_host,
         } = destination;
+        self.links.placement.on_link(link.connection);
 
         let exchange = match address {
             Some(address) if spec.is_producer() => {
@@ -654,6 +655,11 @@ impl Broker<'_> {
         if !spec.is_producer() && matches!(address, Address::Queue(_)) {
             self.addresses()
                 .check_not_exclusive(link, address.name().as_str())?;
+        }
+
+        if self.should_move(link, route.queue) {
+            self.reserve_place(link, route.queue);
+            return Ok(());
         }
 
         match *spec {

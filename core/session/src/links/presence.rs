@@ -44,6 +44,13 @@ pub(crate) struct Presence {
     ids: SortedMap<LinkRef, ConsumerKey>,
 }
 
+/// The records of a connection that is between two shards.
+#[derive(Debug)]
+pub(super) struct MovedPresence {
+    connection: Option<Connection>,
+    link_id: Option<ConsumerKey>,
+}
+
 impl Connection {
     fn describe(&self, id: ConnectionId) -> Option<Advisory> {
         let Client {
@@ -154,6 +161,31 @@ impl Presence {
         }
     }
 
+    /// Removes a connection and its opening link without announcing their end.
+    pub(super) fn depart(&mut self, link: LinkRef) -> MovedPresence {
+        MovedPresence {
+            connection: self.connections.remove(&link.connection),
+            link_id: self.ids.remove(&link),
+        }
+    }
+
+    pub(super) fn arrive(&mut self, cx: &mut Context, link: LinkRef, moved: MovedPresence) {
+        if let Some(id) = moved.link_id {
+            self.ids.insert(link, id);
+        }
+        let Some(connection) = moved.connection else {
+            return;
+        };
+
+        // The snapshots of both shards may have missed the connection. The agent ignores a repeat.
+        if is_watched(cx)
+            && let Some(advisory) = connection.describe(link.connection)
+        {
+            cx.advise(advisory);
+        }
+        self.connections.insert(link.connection, connection);
+    }
+
     pub(super) fn close_connection(&mut self, cx: &mut Context, id: ConnectionId) {
         let Some(connection) = self.connections.remove(&id) else {
             return;
@@ -240,6 +272,7 @@ impl Broker<'_> {
         topics: Vec<Pattern>,
         new: Option<(ConsumerKey, Vec<Pattern>)>,
     ) {
+        self.links.placement.pin(origin.connection);
         if let Some(connection) = self.links.presence.connections.get_mut(&origin.connection) {
             connection.watches = (!topics.is_empty()).then_some(origin);
             let watcher = Watcher {

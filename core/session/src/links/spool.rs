@@ -60,6 +60,7 @@ impl Spool {
         self.buffer.extend_from_slice(bytes);
         if self.length > LARGE_FROM_BYTES as u64 && self.buffer.len() as u64 >= CHUNK_BYTES {
             if let Place::Memory = self.place {
+                broker.links.placement.pin(origin.connection);
                 self.place = Place::File(broker.cx.storage.large().create_spool(origin));
             }
             self.flush(broker);

@@ -108,6 +108,11 @@ impl TxnWork {
         };
     }
 
+    /// Returns whether the connection has never turned to a transaction's home or to a full queue.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.last_question == 0 && self.last_handle == 0 && !self.may_be_blocked
+    }
+
     /// Returns the name that transactions record for this connection. It combines the client id and
     /// the user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {

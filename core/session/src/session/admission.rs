@@ -157,6 +157,14 @@ fn expired() -> Error {
 }
 
 impl Session {
+    /// Returns whether nothing in the session keeps the connection from moving to another shard.
+    pub fn is_movable(&self) -> bool {
+        !self.peer.is_lost
+            && !self.admission.is_logged_out
+            && matches!(self.admission.wait, Wait::Nothing | Wait::Handshake)
+            && self.txns.is_unused()
+    }
+
     /// Returns the SASL mechanisms to offer, strongest first.
     pub fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
         Mechanism::SUPPORTED

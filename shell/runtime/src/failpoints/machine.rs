@@ -3,7 +3,7 @@
 
 use super::store::{Kind, points};
 use super::{Seen, WatchedStore, pass};
-use packhorse_broker::{Effect, Input, Shard};
+use packhorse_broker::{ConnectionMove, Effect, Input, Shard};
 use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now};
 use packhorse_net::Machine;
@@ -66,6 +66,10 @@ impl<S: Store> Machine for WatchedMachine<S> {
 
     fn take_log_requests(&mut self) -> Vec<LogRequest> {
         self.shard.take_log_requests()
+    }
+
+    fn take_moves(&mut self) -> Vec<ConnectionMove> {
+        self.shard.take_moves()
     }
 
     fn next_deadline(&self) -> Option<u64> {

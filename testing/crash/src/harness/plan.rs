@@ -91,6 +91,10 @@ impl Plan {
             ));
         }
         let delivery_limit = [2, 4, 10][random.below(3)];
+        // In these runs, most messages cross shards.
+        if seed.is_multiple_of(2) {
+            settings.push("broker.moved_connections_per_queue=0".into());
+        }
         settings.push(format!("queues.delivery_limit={delivery_limit}"));
         let paths = crate::flush_paths();
         settings.push(paths[usize::from(seed.is_multiple_of(THREADS_EACH)) % paths.len()].into());

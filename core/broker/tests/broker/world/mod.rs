@@ -9,6 +9,7 @@ mod mesh;
 mod message;
 mod outbox;
 mod peer;
+mod placement;
 mod stomp;
 mod store;
 mod users;
@@ -650,6 +651,7 @@ impl World {
         let submitted = self.store.submitted();
         let loads = self.store.background_loads();
         let effects = self.drive();
+        self.follow_moves();
         busy |= self.exchange_with_log();
         busy |= self.store.submitted() > submitted;
         busy |= self.store.background_loads() > loads;
