@@ -4,6 +4,8 @@
 
 use alloc::vec::Vec;
 
+use crate::codec::PROTOCOL_HEADER;
+
 /// The unparsed input of one connection. The caller owns it, so that one read buffer can serve many
 /// connections.
 #[derive(Debug)]
@@ -18,6 +20,10 @@ pub struct Input<'b> {
 
 /// The capacity that an empty `partial` may keep.
 const KEEP_BYTES: usize = 4096;
+
+/// A unit gets all of its memory once that is at most this multiple of the bytes received. A peer
+/// thus cannot claim much memory with a header alone.
+const MAX_RESERVE_FACTOR: usize = 16;
 
 /// Returns the body of a complete frame whose header has been checked. Byte 4 is the data offset.
 #[inline]
@@ -47,6 +53,43 @@ impl<'b> Extent<'b> {
 }
 
 impl<'b> Input<'b> {
+    /// Removes the frame that began in an earlier read, if `fresh` completes it and it has at least
+    /// `min_bytes`. The frame is not checked: pass it to the engine as `fresh`, before the rest of
+    /// this input. The caller can then keep a transfer's payload without copying it.
+    #[inline]
+    pub fn take_split_frame(&mut self, min_bytes: usize) -> Option<Vec<u8>> {
+        let size_field = self.partial.first_chunk()?;
+        let size = u32::from_be_bytes(*size_field) as usize;
+        if size < min_bytes || PROTOCOL_HEADER.starts_with(size_field) {
+            return None;
+        }
+
+        // The engine may have consumed a complete frame already, but never an incomplete one.
+        if size <= self.partial.len() {
+            return None;
+        }
+
+        let (end, rest) = self.fresh.split_at_checked(size - self.partial.len())?;
+        self.buffer(end, Some(size));
+        self.fresh = rest;
+
+        let mut frame = core::mem::take(self.partial);
+        frame.shrink_to_fit();
+        Some(frame)
+    }
+
+    /// Appends to the incomplete unit in `partial`. Knowing its `size` saves the copies of growing
+    /// step by step.
+    fn buffer(&mut self, bytes: &[u8], size: Option<usize>) {
+        let held = self.partial.len();
+        if let Some(size) = size
+            && size / MAX_RESERVE_FACTOR <= held + bytes.len()
+        {
+            self.partial.reserve_exact(size - held);
+        }
+        self.partial.extend_from_slice(bytes);
+    }
+
     /// Returns the next complete unit, or buffers an incomplete one in `partial`. `size_of` reads
     /// the size from the unit's first bytes, and returns `None` if it needs more. Its error is
     /// returned at once, so an invalid unit is never buffered.
@@ -65,14 +108,15 @@ impl<'b> Input<'b> {
 
         // The usual case: the unit lies entirely in the new bytes, and is not copied.
         if self.partial.is_empty() {
-            if let Some(size) = size_of(self.fresh)?
+            let size = size_of(self.fresh)?;
+            if let Some(size) = size
                 && size <= self.fresh.len()
             {
                 let (frame, rest) = self.fresh.split_at(size);
                 self.fresh = rest;
                 return Ok(Some(Extent::Fresh(frame)));
             }
-            self.partial.extend_from_slice(self.fresh);
+            self.buffer(self.fresh, size);
             self.fresh = &[];
             return Ok(None);
         }
@@ -80,7 +124,8 @@ impl<'b> Input<'b> {
         // Complete the buffered unit, and copy no more than it needs.
         loop {
             let held = self.partial.len() - *taken;
-            let need = match size_of(&self.partial[*taken..])? {
+            let size = size_of(&self.partial[*taken..])?;
+            let need = match size {
                 Some(size) if size <= held => {
                     let from = *taken;
                     *taken += size;
@@ -96,7 +141,7 @@ impl<'b> Input<'b> {
                 return Ok(None);
             }
             let (more, rest) = self.fresh.split_at(need.min(self.fresh.len()));
-            self.partial.extend_from_slice(more);
+            self.buffer(more, size);
             self.fresh = rest;
         }
     }
@@ -173,6 +218,44 @@ mod tests {
         }
         assert!(input.next_unit(&mut taken, size_of).unwrap().is_none());
         assert_eq!(partial, [4]);
+    }
+
+    #[test]
+    fn a_unit_gets_its_memory_once_enough_has_arrived() {
+        let mut partial = Vec::new();
+        let mut capacity_after = |fresh: &[u8]| {
+            let mut input = Input {
+                partial: &mut partial,
+                fresh,
+            };
+            assert!(input.next_unit(&mut 0, size_of).unwrap().is_none());
+            partial.capacity()
+        };
+        assert!(capacity_after(&[250]) <= MAX_RESERVE_FACTOR);
+        assert_eq!(capacity_after(&[0; 20]), 250);
+        assert_eq!(capacity_after(&[0; 200]), 250);
+    }
+
+    #[test]
+    fn only_a_frame_that_the_fresh_bytes_complete_is_taken() {
+        let stream = [0, 0, 0, 9, 2, 0, 0, 0, 7, 0, 0];
+        for end in 0..=stream.len() {
+            for cut in 0..=end {
+                let mut input = Input {
+                    partial: &mut stream[..cut].to_vec(),
+                    fresh: &stream[cut..end],
+                };
+                assert_eq!(input.take_split_frame(10), None);
+
+                let frame = input.take_split_frame(9).unwrap_or_default();
+                let is_split = (4..9).contains(&cut) && end >= 9;
+                assert_eq!(frame.len(), if is_split { 9 } else { 0 });
+                assert_eq!(
+                    [&frame[..], &input.partial[..], input.fresh].concat(),
+                    stream[..end]
+                );
+            }
+        }
     }
 
     #[test]

@@ -648,3 +648,19 @@ fn one_that_is_sent_settled_is_sent_whole_before_its_file_goes() {
         });
     }
 }
+
+/// The sizes lie around the limits for keeping a frame's buffer, for one frame and for a file.
+#[test]
+fn frames_that_span_reads_arrive_intact_and_in_order() {
+    each(|world| {
+        let c = sender(world);
+        let lengths = [64 << 10, 300_000, 1 << 20, 2 << 20]
+            .into_iter()
+            .flat_map(|length| [length - 100, length - 20, length + 1, 100]);
+        for (n, length) in (0..).zip(lengths) {
+            world[c].send(0, Msg::new(n).length(length).durable(n % 3 != 0).bytes());
+        }
+        world.run();
+        assert_eq!(received(world), (0..16).collect::<Vec<_>>());
+    });
+}

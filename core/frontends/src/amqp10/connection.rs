@@ -8,6 +8,8 @@ use super::inspect::Visible;
 use super::link::{LinkTable, token_of};
 use super::remote::Remote;
 use super::rollback::Rollbacks;
+use super::transfer::FrameBuffer;
+use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::engine::{self, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig};
 use packhorse_engine::config::Config;
@@ -25,6 +27,10 @@ use packhorse_session::session::{
 /// Timeouts of a connection that this broker dials.
 const DIAL_HANDSHAKE_MS: u32 = 10_000;
 const DIAL_IDLE_MS: u32 = 15_000;
+
+/// Size from which a frame that spans reads passes its buffer on to its message. The shard would
+/// copy a smaller body anyway.
+const SHARE_FROM_BYTES: usize = 64 << 10;
 
 /// How the peer has reached the broker.
 pub(super) struct Listener {
@@ -174,9 +180,26 @@ impl Connection {
         }
     }
 
-    fn on_frame(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) {
+    /// Passes input to the engine, and handles its events.
+    fn consume(&mut self, broker: &mut Broker<'_>, mut input: Input<'_>, buffer: FrameBuffer<'_>) {
+        let now_ms = broker.env().mono_ms;
+        loop {
+            if let Some(pipelined) = &mut self.pipelined {
+                pipelined.extend_from_slice(input.fresh);
+                break;
+            }
+            match &self.engine.next(&mut input, now_ms) {
+                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, event) => {}
+                Ok(Some(event)) => self.on_frame(broker, event, buffer),
+                Ok(None) => break,
+                Err(fault) => self.on_fault(broker, fault),
+            }
+        }
+    }
+
+    fn on_frame(&mut self, broker: &mut Broker<'_>, event: &Event<'_>, buffer: FrameBuffer<'_>) {
         match *event {
-            Event::Transfer(ref transfer) => self.on_transfer(broker, transfer),
+            Event::Transfer(ref transfer) => self.on_transfer(broker, transfer, buffer),
             // The range covers no delivery that the engine knows.
             Event::Disposition {
                 count: 0,
@@ -324,23 +347,23 @@ impl Frontend for Connection {
         }
 
         let mut partial = std::mem::take(&mut self.unread);
-        let now_ms = broker.env().mono_ms;
         let mut input = Input {
             partial: &mut partial,
             fresh,
         };
-        loop {
-            if let Some(pipelined) = &mut self.pipelined {
-                pipelined.extend_from_slice(input.fresh);
-                break;
-            }
-            match &self.engine.next(&mut input, now_ms) {
-                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, event) => {}
-                Ok(Some(event)) => self.on_frame(broker, event),
-                Ok(None) => break,
-                Err(fault) => self.on_fault(broker, fault),
-            }
+
+        // Pipelined input lies between the unread and the fresh bytes.
+        if self.pipelined.is_none()
+            && let Some(frame) = input.take_split_frame(SHARE_FROM_BYTES)
+        {
+            let frame = Bytes::from(frame);
+            let whole = Input {
+                partial: &mut *input.partial,
+                fresh: &frame,
+            };
+            self.consume(broker, whole, FrameBuffer::Own(&frame));
         }
+        self.consume(broker, input, FrameBuffer::Reused);
 
         self.unread = partial;
         if let Some(remote) = &mut self.remote {

@@ -2,7 +2,7 @@
 
 use super::errors::Refused;
 use super::link::{Kind, Link};
-use super::transfer::{Envelope, Partial};
+use super::transfer::{Envelope, FrameBuffer, Partial};
 use super::{Connection, txn_id};
 use packhorse_amqp10::codec::{self, DeliveryState, Outcome, Rejected, TransactionalState};
 use packhorse_amqp10::engine::{self, TransferEvent};
@@ -81,7 +81,12 @@ impl Link {
 impl Connection {
     /// Handles a `transfer`. A message of one frame is published straight from the input, and a
     /// longer one is collected first.
-    pub(super) fn on_transfer(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
+    pub(super) fn on_transfer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        frame: &TransferEvent<'_>,
+        buffer: FrameBuffer<'_>,
+    ) {
         let token = frame.token;
         let Some((wire, inbound)) = self.links.inbound(token) else {
             // The only other links that receive transfers are those to the coordinator.
@@ -129,8 +134,12 @@ impl Connection {
             match read {
                 Ok((head, start)) => {
                     wire.owed += u32::from(envelope.confirm.is_some());
-                    let message = envelope
-                        .message(head, Body::Small(Payload::Slice(&frame.payload[start..])));
+                    let content = &frame.payload[start..];
+                    let payload = match buffer.try_share(content) {
+                        Some(shared) => Payload::Shared(shared),
+                        None => Payload::Slice(content),
+                    };
+                    let message = envelope.message(head, Body::Small(payload));
                     let result = self
                         .session
                         .publish(broker, &mut inbound.producer, message)
@@ -143,14 +152,19 @@ impl Connection {
             if frame.first {
                 inbound.partial = Some(Box::new(Partial::new(envelope, frame.tag)));
             }
-            self.on_fragment(broker, frame);
+            self.on_fragment(broker, frame, buffer);
         }
 
         self.renew_producer_credit(broker, token);
     }
 
     /// Handles one frame of a delivery that has several.
-    fn on_fragment(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
+    fn on_fragment(
+        &mut self,
+        broker: &mut Broker<'_>,
+        frame: &TransferEvent<'_>,
+        buffer: FrameBuffer<'_>,
+    ) {
         let Some((wire, inbound)) = self.links.inbound(frame.token) else {
             return;
         };
@@ -165,6 +179,7 @@ impl Connection {
                 &mut self.session,
                 &mut inbound.producer,
                 frame,
+                buffer,
                 &self.limits,
             )
         });

@@ -3,7 +3,7 @@
 
 use super::errors::Refused;
 use super::txn_id;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::DeliveryState;
 use packhorse_amqp10::engine::TransferEvent;
@@ -17,6 +17,34 @@ use packhorse_txn::Cause;
 
 /// The `message-format` of a message that consists of the standard's sections.
 const STANDARD_FORMAT: u32 = 0;
+
+/// The memory that an incoming frame lies in.
+#[derive(Clone, Copy)]
+pub(super) enum FrameBuffer<'a> {
+    /// Later input overwrites it.
+    Reused,
+    /// It holds only this frame, so a message can keep it.
+    Own(&'a Bytes),
+}
+
+impl FrameBuffer<'_> {
+    /// Returns a part of the frame without copying it. The part must nearly fill the frame, because
+    /// it keeps all of that in memory and only its own length counts against the limits.
+    #[inline]
+    pub(super) fn try_share(self, part: &[u8]) -> Option<Bytes> {
+        match self {
+            FrameBuffer::Own(frame) if part.len() >= frame.len() / 16 * 15 => {
+                Some(frame.slice_ref(part))
+            }
+            _ => None,
+        }
+    }
+
+    fn share_or_copy(self, part: &[u8]) -> Bytes {
+        self.try_share(part)
+            .unwrap_or_else(|| Bytes::copy_from_slice(part))
+    }
+}
 
 /// What the frames of a delivery have said about it so far.
 #[derive(Clone, Copy, Debug)]
@@ -159,7 +187,7 @@ pub(super) struct Partial {
 
 #[derive(Debug)]
 enum Body {
-    Memory(Vec<u8>),
+    Memory(Bytes),
     /// `scan` validates the sections as they pass. An opaque format has none.
     Large {
         head: Head,
@@ -172,7 +200,7 @@ impl Partial {
         Partial {
             envelope,
             tag: tag.into(),
-            body: Body::Memory(Vec::new()),
+            body: Body::Memory(Bytes::new()),
         }
     }
 
@@ -183,12 +211,26 @@ impl Partial {
         session: &mut Session,
         producer: &mut Producer,
         frame: &TransferEvent<'_>,
+        buffer: FrameBuffer<'_>,
         limits: &Limits,
     ) -> Result<Option<Message<'static>>, Refused> {
+        // Begin the file before the frame that makes the message large, which then needs no joining.
+        // An opaque format must wait, because nothing tells whether its user id has arrived.
+        let held = self.bytes_in_memory();
+        if held > LARGE_FROM_BYTES / 2
+            && held + frame.payload.len() > LARGE_FROM_BYTES
+            && self.envelope.format == STANDARD_FORMAT
+        {
+            self.move_to_file(broker, session, producer, limits)?;
+        }
+
         match &mut self.body {
+            Body::Memory(bytes) if bytes.is_empty() => *bytes = buffer.share_or_copy(frame.payload),
             Body::Memory(bytes) => {
-                bytes.extend_from_slice(frame.payload);
-                self.stream_if_large(broker, session, producer, limits)?;
+                // The buffer has no other owner, so the conversions copy nothing.
+                let mut joined = BytesMut::from(std::mem::take(bytes));
+                joined.extend_from_slice(frame.payload);
+                *bytes = joined.freeze();
             }
             Body::Large { scan, .. } => {
                 if let Some(scan) = scan {
@@ -197,9 +239,13 @@ impl Partial {
                 session.upload(
                     broker,
                     producer,
-                    Upload::Append(Bytes::copy_from_slice(frame.payload)),
+                    Upload::Append(buffer.share_or_copy(frame.payload)),
                 )?;
             }
+        }
+
+        if self.bytes_in_memory() > LARGE_FROM_BYTES {
+            self.move_to_file(broker, session, producer, limits)?;
         }
         if !frame.last {
             return Ok(None);
@@ -211,7 +257,7 @@ impl Partial {
                 let (head, start) = self
                     .envelope
                     .read(broker, addresses, producer, bytes, limits)?;
-                let content = Bytes::from(std::mem::take(bytes)).slice(start..);
+                let content = std::mem::take(bytes).slice(start..);
                 (head, session::Body::Small(Payload::Shared(content)))
             }
             Body::Large { head, scan } => {
@@ -224,17 +270,23 @@ impl Partial {
         Ok(Some(self.envelope.message(head, body)))
     }
 
-    /// Moves a message that has outgrown memory into its file.
-    fn stream_if_large(
+    fn bytes_in_memory(&self) -> usize {
+        match &self.body {
+            Body::Memory(bytes) => bytes.len(),
+            Body::Large { .. } => 0,
+        }
+    }
+
+    /// Moves the message from memory into its file, if its body has begun.
+    fn move_to_file(
         &mut self,
         broker: &mut Broker<'_>,
         session: &mut Session,
         producer: &mut Producer,
         limits: &Limits,
     ) -> Result<(), Refused> {
-        let bytes = match &mut self.body {
-            Body::Memory(bytes) if bytes.len() > LARGE_FROM_BYTES => bytes,
-            _ => return Ok(()),
+        let Body::Memory(bytes) = &mut self.body else {
+            return Ok(());
         };
 
         let addresses = &mut session.addresses;
@@ -256,7 +308,7 @@ impl Partial {
         session.upload(
             broker,
             producer,
-            Upload::Append(Bytes::from(std::mem::take(bytes)).slice(start..)),
+            Upload::Append(std::mem::take(bytes).slice(start..)),
         )?;
         self.body = Body::Large { head, scan };
         Ok(())
