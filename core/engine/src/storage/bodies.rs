@@ -150,7 +150,7 @@ impl Storage {
     /// Caches bodies that the store does not have. Returns the buffer's number.
     pub(crate) fn cache_volatile(&mut self, bytes: Bytes, entries: Vec<(u8, EntryKey)>) -> u64 {
         let buffer = self.cache.open();
-        let held = BUFFER_BYTES + bytes.len();
+        let held = BUFFER_BYTES + allocated_bytes(bytes.len());
         self.cache.fill_volatile(buffer, bytes, held, entries);
         buffer
     }
@@ -277,7 +277,12 @@ impl Storage {
         for (index, (piece, buffer)) in pieces.enumerate() {
             if buffer != NO_BUFFER {
                 // Piece 0 holds the copied bodies, and may have unused capacity.
-                let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
+                let allocated = if index == 0 {
+                    capacity
+                } else {
+                    allocated_bytes(piece.len())
+                };
+                let held = BUFFER_BYTES + allocated;
                 self.cache.fill(buffer, piece.clone(), held, self.ticket);
             }
         }
@@ -341,4 +346,13 @@ impl Storage {
             self.cache.spilled(spill, ticket);
         }
     }
+}
+
+/// Estimates the memory of a buffer whose capacity is unknown. The allocator rounds up to one of
+/// four sizes per doubling, so a body just above 64 KiB takes 80 KiB.
+fn allocated_bytes(length: usize) -> usize {
+    if length < SHARE_FROM_BYTES {
+        return length;
+    }
+    length.next_multiple_of(length.next_power_of_two() / 8)
 }
