@@ -58,6 +58,14 @@ impl Batch {
         }
     }
 
+    /// Moves the copied bodies to a buffer of their exact size. Returns the former one, emptied.
+    pub fn release_buffer(&mut self) -> Vec<u8> {
+        let exact = self.small.clone();
+        let mut buffer = core::mem::replace(&mut self.small, exact);
+        buffer.clear();
+        buffer
+    }
+
     /// Returns the capacity of the buffer of copied bodies in bytes, or 0 once the batch is sealed.
     pub fn copied_capacity(&self) -> usize {
         self.small.capacity()

@@ -16,6 +16,11 @@ const PEEK_BYTES: u32 = 255 << 10;
 /// Estimated overhead of a cache buffer. It is counted because it can exceed a small body.
 const BUFFER_BYTES: usize = 128;
 
+/// Copying fewer bytes than this costs less than caching a partly used buffer.
+const FEW_BYTES: usize = 16 << 10;
+/// The largest buffer that passes from one batch to the next. It holds the input of a whole turn.
+const MAX_REUSED_BYTES: usize = 384 << 10;
+
 /// Stands for a buffer that has not been opened. The cache numbers its buffers from 1.
 const NO_BUFFER: u64 = 0;
 
@@ -260,14 +265,7 @@ impl Storage {
             return None;
         }
 
-        // The next turn will probably need about as much as this one.
-        let copied = self.batch.copied_bytes();
-        let next_buffer = if copied == 0 {
-            Vec::new()
-        } else {
-            self.cache.buffer_for(copied)
-        };
-        let mut next = Batch::with_buffer(next_buffer);
+        let mut next = Batch::with_buffer(self.next_buffer());
         next.reserve(self.batch.ops().len());
 
         let mut batch = std::mem::replace(&mut self.batch, next);
@@ -287,6 +285,22 @@ impl Storage {
             }
         }
         Some(batch)
+    }
+
+    /// Returns the buffer for the bodies of the next batch.
+    ///
+    /// A batch with few bodies takes a copy of them and leaves its buffer, which then need not grow
+    /// again after each batch of acknowledgements.
+    fn next_buffer(&mut self) -> Vec<u8> {
+        let copied = self.batch.copied_bytes();
+        let capacity = self.batch.copied_capacity();
+        let has_few_bodies = copied < FEW_BYTES || copied < capacity / 2;
+        if has_few_bodies && capacity <= MAX_REUSED_BYTES {
+            return self.batch.release_buffer();
+        }
+
+        // The next turn will probably need about as much as this one.
+        self.cache.buffer_for(copied)
     }
 
     /// Evicts what the cache can drop, and returns the next buffer of non-persistent bodies that
