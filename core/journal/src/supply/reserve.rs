@@ -21,7 +21,14 @@ pub(super) struct Reserve {
 
 impl Supply {
     pub(crate) fn set_free_bytes(&mut self, bytes: u64) {
-        self.reserve.get_or_insert_default().free_bytes = bytes;
+        let is_complete = self.missing_spares() == 0;
+        let reserve = self.reserve.get_or_insert_default();
+        reserve.free_bytes = bytes;
+
+        // Recycled segments can complete the reserve without any allocation that succeeds.
+        if is_complete {
+            reserve.refused = false;
+        }
     }
 
     /// Spare files in any state.
