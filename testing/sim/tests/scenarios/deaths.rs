@@ -413,7 +413,7 @@ fn a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
         .enumerate()
     {
         let copying = Load {
-            rounds: 100,
+            rounds: 600,
             most_bytes: 8_000,
             kept_each: u64::MAX,
             fits: DiskOp::is_cold_write,
