@@ -344,16 +344,6 @@ fn fail_under_load(stage: &mut Stage, fault: Fault) {
     stage.layer.heal();
 }
 
-/// Like `fail_under_load`, without the consumer and the producer of large messages. Spare files are written only while
-/// no segment can be reused and no large message is being written.
-fn fail_while_writing_spares(stage: &mut Stage, fault: Fault) {
-    let queue = std::mem::replace(&mut stage.consumer.queue, "empty");
-    let large = stage.producers.pop();
-    fail_under_load(stage, fault);
-    stage.producers.extend(large);
-    stage.consumer.queue = queue;
-}
-
 fn fault(op: Faulty, path: &str, times: u64, pages: Pages) -> Fault {
     Fault {
         op,
@@ -433,20 +423,35 @@ fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
         (Faulty::SyncFolder, "journal"),
         (Faulty::Name, "journal"),
         (Faulty::Name, "pool"),
-        (Faulty::Sync, "pool/"),
         (Faulty::Sync, "large/"),
         (Faulty::Write, "large/"),
         (Faulty::SyncFolder, "large"),
     ] {
         println!("{op:?} {path}");
-        let fail_under_load = if path == "pool/" {
-            fail_while_writing_spares
-        } else {
-            fail_under_load
-        };
         fail_under_load(&mut stage, fault(op, path, u64::MAX, Pages::Dropped));
         stage.live_and_lose();
     }
+    stage.finish();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_failed_write_to_a_spare_stops_an_idle_broker() {
+    let mut stage = Stage::new();
+    stage
+        .layer
+        .fail(fault(Faulty::Sync, "pool/", u64::MAX, Pages::Dropped));
+
+    // A new broker fills its spares at once, so it may end before it is ready.
+    let ended = match Broker::from_command(stage.dir.path(), stage.command()) {
+        Ok(broker) => broker.end(),
+        Err(ended) => ended,
+    };
+    assert_eq!(ended.code, Some(70), "{}", ended.log);
+    assert!(ended.log.contains("pool/"), "{}", ended.log);
+
+    stage.layer.heal();
+    stage.live_and_lose();
     stage.finish();
 }
 
