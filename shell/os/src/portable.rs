@@ -52,7 +52,7 @@ pub fn time_since_boot() -> std::time::Duration {
 /// No flag: files are not opened for direct I/O.
 pub const DIRECT: rustix::fs::OFlags = rustix::fs::OFlags::empty();
 
-/// Returns false: direct writes need io_uring.
+/// Returns false: direct writes are used only on Linux.
 pub fn suits_direct_writes(_: &File) -> bool {
     false
 }
