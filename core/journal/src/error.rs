@@ -49,10 +49,11 @@ pub enum JournalError {
         /// The queues that existed before the damaged block, any of which may be affected.
         queues: Vec<QueueName>,
     },
-    /// No checkpoint is readable, and the log that it replaced has been reclaimed (exit code 65).
+    /// No checkpoint is readable, and the beginning of the log is gone (exit code 65).
     #[error(
         "both checkpoints (ckpt.A, ckpt.B) are missing or damaged, and the log before block {covers} was already \
-         reclaimed{ADVICE}"
+         reclaimed, or its files from {} on were deleted{ADVICE}",
+        FileName::Segment(1)
     )]
     CheckpointLost {
         /// A checkpoint has to cover the blocks up to this one.

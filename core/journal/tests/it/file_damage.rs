@@ -133,12 +133,8 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
                 disk.plant(name, content);
                 cases += 1;
                 if let Some(error) = recovers_or_refuses(&disk, messages, &case) {
-                    // Beside an unfinished first checkpoint, a missing first segment looks like one
-                    // that was reclaimed.
-                    let is_ambiguous = name == FileName::Segment(1)
-                        && matches!(error, JournalError::CheckpointLost { .. });
                     assert!(
-                        is_ambiguous || error.to_string().contains(&name.to_string()),
+                        error.to_string().contains(&name.to_string()),
                         "{case}: {error}"
                     );
                     assert!(
