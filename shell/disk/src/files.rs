@@ -7,6 +7,7 @@ pub(crate) use block::{Block, DirectSegment};
 use crate::descriptors::Descriptors;
 use crate::head::HeadFile;
 use crate::read_only::{ReadOnlyFiles, other};
+use block::write_aligned;
 use bytes::Bytes;
 use packhorse_journal::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume,
@@ -152,17 +153,17 @@ impl Files {
     /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses
     /// direct I/O.
     fn fill_directly(&self, name: FileName, offset: u64, pieces: &[Bytes]) -> io::Result<bool> {
-        let length: usize = pieces.iter().map(Bytes::len).sum();
-        let mut buffer = vec![0; length + packhorse_os::DIRECT_ALIGNMENT];
+        let zeros = Block {
+            name,
+            offset,
+            pieces,
+        };
 
         let file = self.descriptors.open(
             &name.to_string(),
             OFlags::WRONLY | OFlags::DSYNC | packhorse_os::DIRECT,
         );
-        let written = file.and_then(|file| {
-            let aligned = packhorse_os::gather_aligned(&mut buffer, pieces);
-            file.write_all_at(aligned, offset)
-        });
+        let written = file.and_then(|file| write_aligned(&file, &zeros, &mut Vec::new()));
 
         match written {
             // The caller falls back to a buffered write. If somebody has deleted the spare, that

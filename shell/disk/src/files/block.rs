@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The most that one call writes. Only a single batch makes a block much larger.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
-/// An operation of the flush lane, which is always a durable write to a segment.
+/// A durable write to a segment or a spare. Every operation of the flush lane is one.
 pub(crate) struct Block<'a> {
     pub(crate) name: FileName,
     pub(crate) offset: u64,
@@ -72,7 +72,11 @@ impl DirectSegment {
 }
 
 /// Copies a block to aligned memory in `buffer`, and writes that whenever it is full.
-fn write_aligned(file: &File, block: &Block<'_>, buffer: &mut Vec<u8>) -> io::Result<()> {
+pub(super) fn write_aligned(
+    file: &File,
+    block: &Block<'_>,
+    buffer: &mut Vec<u8>,
+) -> io::Result<()> {
     let capacity = block.length().min(MAX_WRITE_BYTES);
     if buffer.len() < capacity + DIRECT_ALIGNMENT {
         *buffer = vec![0; capacity.next_power_of_two() + DIRECT_ALIGNMENT];
