@@ -146,6 +146,12 @@ fn choose_flush_path(
     };
 
     let reason = match config.effective.text("data.io") {
+        "buffered" => {
+            tracing::info!(
+                "the journal is flushed by threads through the page cache, because data.io is set to buffered"
+            );
+            return Ok(());
+        }
         "threads" => "data.io is set to threads".into(),
         "auto" if cfg!(feature = "failpoints") => "failpoints watch them".into(),
         "auto" if !store.suits_direct_writes() => "the file system is neither ext4 nor XFS".into(),

@@ -66,7 +66,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "broker.shutdown_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(10_000), "Time allowed for a graceful shutdown before the broker exits anyway";
     "broker.watch_files_ms", Kind::Millis(0, DAY_MS), Value::Number(0), "How often to look for changes to the configuration file, certificates and cluster.secret_file, and reload; 0 turns it off";
     "data.dir", Kind::Text, text("./packhorse-data"), "Data directory; only one broker can use it at a time";
-    "data.io", Kind::Choice(&["auto", "io_uring", "threads"]), text("auto"), "How small journal blocks are flushed; auto means io_uring with direct I/O on ext4 and XFS if the system allows it, else threads";
+    "data.io", Kind::Choice(&["auto", "io_uring", "threads", "buffered"]), text("auto"), "How small journal blocks are flushed; auto means io_uring with direct I/O on ext4 and XFS if the system allows it, else threads; buffered means threads without direct I/O";
     "data.segment_bytes", Kind::Bytes(1 << 20, (4 << 30) - 4096), Value::Number(64 << 20), "Size of one journal file, rounded down to a multiple of 4096; reduced automatically on a small volume";
     "data.min_free_bytes", Kind::Bytes(0, USIZE), Value::Number(0), "Free disk space below which producers are paused; 0 means a tenth of the volume, at most 1 GiB";
     "data.allow_damaged_messages", Kind::Flag, Value::Flag(false), "Start even if files of large messages are missing or damaged; those messages are not delivered";
