@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-/// Descriptors outside the cache: two locks, the directory, one for each of four threads, one for
+/// Descriptors outside the cache: two locks, the directory, one for each of five threads, one for
 /// the scrub or a backup, and a segment and `HEAD` for direct writes.
-const UNCACHED: u64 = 10;
+const UNCACHED: u64 = 11;
 /// Pause before another attempt to open a file, when no descriptor is free and the cache is empty.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 const MAX_ATTEMPTS: u32 = 6_000;

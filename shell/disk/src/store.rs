@@ -1,9 +1,9 @@
 //! The threads around the journal, and each shard's handle on it.
 //!
-//! There are two flushers, a *side* thread for everything else that writes, and a thread for reads.
-//! Each takes an operation from the log under the lock, runs it without the lock, and reports the
-//! result under the lock again. The lock is thus held for microseconds, and never over a system
-//! call on a file.
+//! There are two flushers, a *side* thread for everything else that writes, a thread that syncs
+//! large messages for it, and a thread for reads. An operation is taken from the log under the
+//! lock, runs without the lock, and is reported under the lock again. The lock is thus held for
+//! microseconds, and never over a system call on a file.
 
 mod backup;
 mod direct;
@@ -11,6 +11,7 @@ mod flushers;
 mod maintenance;
 mod pressure;
 mod scrub;
+mod workers;
 mod writes;
 
 pub use backup::{Backup, BackupRefusal};
@@ -37,17 +38,11 @@ use std::io;
 use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const POISONED: &str = "a panic under this lock ends the process";
-const THREADS: [(&str, Lane); 4] = [
-    ("flush-1", Lane::Flush),
-    ("flush-2", Lane::Flush),
-    ("store-side", Lane::Side),
-    ("store-read", Lane::Read),
-];
 
 /// How to open a store.
 #[derive(Clone, Debug)]
@@ -254,53 +249,6 @@ impl Shared {
             self.flush.notify_one();
         }
     }
-
-    /// The loop of the side thread or the read thread.
-    fn worker(&self, lane: Lane) {
-        let mut wakes = Vec::new();
-        let condvar = if lane == Lane::Read {
-            &self.read
-        } else {
-            &self.side
-        };
-
-        loop {
-            let mut state = self.lock();
-            if state.stop {
-                return;
-            }
-
-            let now = self.now();
-            if lane == Lane::Side
-                && let Some(report) = state.due_compaction_report(now.mono_us)
-            {
-                drop(state);
-                report();
-                continue;
-            }
-
-            if let Some((id, op)) = state.log.next_io(lane, now) {
-                drop(state);
-                let result = self.files.run(op);
-                self.report(self.lock(), lane, id, result, &mut wakes);
-                continue;
-            }
-
-            // A review of the segments can make a block due without any operation.
-            if flushers::must_wake(self, &mut state, now) {
-                self.flush.notify_one();
-            }
-            self.notify_workers(&state);
-
-            match state.log.next_deadline(lane) {
-                Some(at_us) => {
-                    let timeout = Duration::from_micros(at_us.saturating_sub(now.mono_us).max(1));
-                    drop(condvar.wait_timeout(state, timeout).expect(POISONED));
-                }
-                None => drop(condvar.wait(state).expect(POISONED)),
-            }
-        }
-    }
 }
 
 /// An open data directory and its threads. Dropped, it stops at once, as if the process were
@@ -441,22 +389,32 @@ impl DiskStore {
     }
 
     fn start_threads(&mut self) -> Result<(), JournalError> {
-        for (index, (name, lane)) in THREADS.into_iter().enumerate() {
-            let shared = self.shared.clone();
-            let run = move || {
-                if lane == Lane::Flush {
-                    flushers::run(&shared, index)
-                } else {
-                    shared.worker(lane)
-                }
-            };
+        // Without a buffer, the channel takes a sync only while its thread is idle.
+        let (sender, receiver) = mpsc::sync_channel(0);
 
-            let thread = std::thread::Builder::new()
-                .name(name.into())
-                .spawn(run)
-                .map_err(crate::fault("start the thread", name))?;
-            self.threads.push(thread);
-        }
+        self.spawn("flush-1", |shared| flushers::run(shared, 0))?;
+        self.spawn("flush-2", |shared| flushers::run(shared, 1))?;
+        self.spawn("store-side", move |shared| {
+            workers::run_side(shared, &sender)
+        })?;
+        self.spawn("store-sync", move |shared| {
+            workers::run_syncs(shared, &receiver)
+        })?;
+        self.spawn("store-read", workers::run_reads)
+    }
+
+    fn spawn(
+        &mut self,
+        name: &'static str,
+        run: impl FnOnce(&Shared) + Send + 'static,
+    ) -> Result<(), JournalError> {
+        let shared = self.shared.clone();
+        let thread = std::thread::Builder::new()
+            .name(name.into())
+            .spawn(move || run(&shared))
+            .map_err(crate::fault("start the thread", name))?;
+
+        self.threads.push(thread);
         Ok(())
     }
 

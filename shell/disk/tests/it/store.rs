@@ -358,6 +358,42 @@ fn a_large_message_is_read_back_in_parts_and_removed_with_its_entry() {
 }
 
 #[test]
+fn each_of_many_concurrent_large_files_is_synced_once_or_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut s = open(dir.path());
+    let mut kept = Vec::new();
+    for number in 1..=100 {
+        let id = LargeId(1 << 40 | number);
+        let bytes = Bytes::from(vec![number as u8; 100_000]);
+        s.shards[0].large(LargeOp::Begin { id });
+        s.shards[0].large(LargeOp::Chunk { id, bytes });
+
+        if number % 5 == 0 {
+            s.shards[0].large(LargeOp::Abort { id });
+        } else {
+            s.shards[0].large(LargeOp::End { id });
+            kept.push((id, 100_000));
+        }
+    }
+    s.store.settle().unwrap();
+
+    let mut events = Vec::new();
+    s.shards[0].poll(&mut events);
+    let mut synced = Vec::new();
+    for event in events {
+        if let Event::LargeSynced { id, length } = event {
+            synced.push((id, length));
+        }
+    }
+    synced.sort();
+    assert_eq!(synced, kept);
+
+    let entries = std::fs::read_dir(dir.path().join("large")).unwrap();
+    let files = entries.filter(|entry| entry.as_ref().unwrap().path().is_file());
+    assert_eq!(files.count(), kept.len());
+}
+
+#[test]
 fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() {
     let dir = tempfile::tempdir().unwrap();
     let mut s = open(dir.path());
