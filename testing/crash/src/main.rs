@@ -393,11 +393,12 @@ fn programs() -> Result<[PathBuf; 2], String> {
 }
 
 fn another_seed() -> u64 {
+    // The seed names the run's directory, so harnesses that start in the same second must differ.
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
-        .as_secs()
-        % 1_000_000_000
+        .subsec_nanos()
+        .into()
 }
 
 fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
