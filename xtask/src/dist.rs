@@ -2,6 +2,7 @@
 
 mod installed;
 mod package;
+mod pgo;
 mod sandbox;
 mod verify;
 
@@ -9,15 +10,17 @@ use crate::command;
 use crate::workspace::{self, Metadata};
 use package::Packages;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Help text of the task.
 pub(crate) const USAGE: &str = "\
-cargo xtask dist [--verify] [--profile NAME]
+cargo xtask dist [--pgo] [--verify] [--profile NAME]
 
 Writes a tarball and a Debian package to target/packages.
 
+  --pgo            use profile-guided optimization, which builds twice; needs `rustup component add llvm-tools`, or
+                   LLVM_PROFDATA set to the llvm-profdata of the compiler's LLVM version
   --verify         install outside the checkout from both, from a path and from a git URL (the last commit), then send,
                    kill -9 and receive; also package the client library and use it from a new crate
   --profile NAME   build with this cargo profile instead of `dist`
@@ -28,6 +31,7 @@ Verification changes nothing on this machine: the Debian package goes into a pri
 /// Runs the task.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut arguments = arguments.to_vec();
+    let uses_pgo = command::take_flag(&mut arguments, "--pgo");
     let verifies = command::take_flag(&mut arguments, "--verify");
     let profile = command::take(&mut arguments, "--profile")?.unwrap_or_else(|| "dist".to_owned());
     if let Some(unknown) = arguments.first() {
@@ -35,17 +39,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     }
     let root = workspace::root();
     let target = Metadata::read(&root)?.target;
-    command::watch(command::cargo(&root).args([
-        "build",
-        "--locked",
-        "--package",
-        "packhorse",
-        "--profile",
-        &profile,
-    ]))?;
-    let binary = target
-        .join(if profile == "dev" { "debug" } else { &profile })
-        .join("packhorse");
+
+    let binary = if uses_pgo {
+        pgo::build(&root, &target.join("pgo"), &profile).map_err(|error| error.to_string())?
+    } else {
+        let build = ["build", "--locked", "--package", "packhorse"];
+        command::watch(
+            command::cargo(&root)
+                .args(build)
+                .args(["--profile", &profile]),
+        )?;
+        binary_in(&target, &profile)
+    };
+
     let packages = Packages::build(&root, &binary, &target.join("packages"))
         .map_err(|error| error.to_string())?;
     println!("{}", packages.tarball.display());
@@ -69,6 +75,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     } else {
         Err("verification failed".to_owned())
     }
+}
+
+/// Returns where cargo puts the broker of a profile.
+fn binary_in(target: &Path, profile: &str) -> PathBuf {
+    let folder = if profile == "dev" { "debug" } else { profile };
+    target.join(folder).join("packhorse")
 }
 
 /// Packages a binary that is already built, and verifies those packages.

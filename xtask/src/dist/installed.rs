@@ -27,6 +27,17 @@ impl Process {
     pub(super) fn id(&self) -> u32 {
         self.0.id()
     }
+
+    /// Sends SIGTERM, and waits for a successful exit.
+    pub(super) fn stop(mut self) -> io::Result<()> {
+        output(Command::new("sh").args(["-c", &format!("kill {}", self.id())]))?;
+
+        let status = self.0.wait()?;
+        ensure(
+            status.success(),
+            format!("the shutdown ended with {status}"),
+        )
+    }
 }
 
 impl Drop for Process {
@@ -46,7 +57,7 @@ pub(super) struct Installed<'a> {
 
 impl Installed<'_> {
     /// The caller's `PACKHORSE_` variables could point at real data, so the program gets none.
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         let mut command = (self.program)();
         command
             .env_clear()
