@@ -216,3 +216,27 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
         );
     }
 }
+
+#[test]
+fn buffered_io_opens_no_file_for_direct_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_from_shell(dir.path(), r#"exec "$@" --set data.io=buffered"#);
+    broker.logged(&["through the page cache", "buffered"]);
+
+    let mut producer = Peer::begun(broker.amqp());
+    producer.sender(0, "q").until_credit();
+    let message = [0x00, 0x53, 0x75, 0xa0, 1, 7];
+    let answer = producer.transfer(0, 0, &message).until("disposition");
+    assert_eq!(answer.state, "accepted");
+
+    let descriptors = format!("/proc/{}/fdinfo", broker.facts()["pid"]);
+    for entry in fs::read_dir(descriptors).unwrap() {
+        // A descriptor can be closed after it was listed.
+        let Ok(info) = fs::read_to_string(entry.unwrap().path()) else {
+            continue;
+        };
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+        let flags = u32::from_str_radix(flags.unwrap().trim(), 8).unwrap();
+        assert_eq!(flags & packhorse_os::DIRECT.bits(), 0, "{info}");
+    }
+}
