@@ -89,7 +89,10 @@ pub(super) fn build(root: &Path, dir: &Path, profile: &str) -> io::Result<PathBu
             .arg(&counts),
     )?;
 
-    compiler.build(&[&format!("-Cprofile-use={}", merged.display())], &[])
+    // The last crate was instrumented without optimization, so its counts no longer match. It is
+    // the command line, which does not need them.
+    let apply = format!("-Cprofile-use={}", merged.display());
+    compiler.build(&[&apply], &["-Cllvm-args=-no-pgo-warn-mismatch"])
 }
 
 /// What both builds must share, so that their functions have the same symbols.
