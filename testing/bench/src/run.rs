@@ -55,7 +55,7 @@ pub(crate) struct Options {
     /// Seconds to measure [default: as the scenario says]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Seconds of warm-up [default: 3; 10 for RabbitMQ; 20 for JVM brokers]
+    /// Seconds of warm-up [default: 3; 10 for RabbitMQ; 20 for JVM brokers; twice that in B1]
     #[arg(long)]
     warmup: Option<f64>,
     /// Seconds of each probe of the disk
@@ -238,7 +238,7 @@ fn one(
     csv: &mut Csv,
 ) -> Result<Row, String> {
     let times = Times {
-        warm_up: options.warmup.unwrap_or(system.warm_up_seconds()),
+        warm_up: options.warmup.unwrap_or(default_warm_up(system, case)),
         measured: options.seconds.unwrap_or(case.seconds),
         cooldown: options.cooldown,
     };
@@ -256,6 +256,15 @@ fn one(
             return Ok(row);
         }
         left -= 1;
+    }
+}
+
+/// A JVM compiles a method after a number of calls, which one message at a time reaches late.
+fn default_warm_up(system: &System, case: &Case) -> f64 {
+    if case.max_in_flight() == 1 {
+        2.0 * system.warm_up_seconds()
+    } else {
+        system.warm_up_seconds()
     }
 }
 
