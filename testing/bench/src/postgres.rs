@@ -66,6 +66,9 @@ pub(crate) struct Options {
     /// Leave out RabbitMQ, which needs micromamba
     #[arg(long)]
     no_rabbitmq: bool,
+    /// MiB of recycled write-ahead log with which the servers of `replicated` start, as after earlier load
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(32..=2048))]
+    recycled_wal: Option<u32>,
     /// Queue depths at which to take over
     #[arg(long, value_delimiter = ',', default_values_t = [1_000_000])]
     messages: Vec<u64>,

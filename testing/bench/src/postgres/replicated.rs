@@ -85,6 +85,10 @@ fn packhorse(
     let replicas = [primary.replica(), primary.replica()];
     primary.set("synchronous_standby_names", "ANY 1 (*)");
     primary.until("SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'");
+
+    if let Some(mib) = options.recycled_wal {
+        recycle_wal(&primary, &replicas, mib);
+    }
     rustix::fs::sync();
 
     options.measure(
@@ -97,6 +101,29 @@ fn packhorse(
             ..options.times()
         },
     )
+}
+
+/// Writes `mib` of log and lets a checkpoint recycle its files, so that commits need not wait for
+/// new files to be filled with zeros.
+fn recycle_wal(primary: &Postgres, replicas: &[Postgres], mib: u32) {
+    primary.query(&format!(
+        "SELECT pg_logical_emit_message(true, 'filler', repeat('x', 1 << 20))
+         FROM generate_series(1, {mib})"
+    ));
+
+    // A replication slot keeps the files until its replica has them.
+    await_replay(primary);
+    primary.query("CHECKPOINT");
+
+    // A replica can only repeat a checkpoint that it has replayed.
+    await_replay(primary);
+    for replica in replicas {
+        replica.query("CHECKPOINT");
+    }
+}
+
+fn await_replay(primary: &Postgres) {
+    primary.until("SELECT min(replay_lsn) >= pg_current_wal_flush_lsn() FROM pg_stat_replication");
 }
 
 /// Returns the id of the parent of all the server's processes.
