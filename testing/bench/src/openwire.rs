@@ -1,5 +1,6 @@
 //! B3 and B6 with a stock JMS client, beside Classic and Artemis. The load is `peers/JmsLoad.java`.
 
+use crate::slow_flush::{self, SlowFlush};
 use crate::stats::{print_target, report};
 use crate::system::{System, listener, text};
 use clap::Args;
@@ -30,6 +31,9 @@ pub(crate) struct Options {
     /// Use the Artemis Core client, which can also run B2; combine with `--with artemis-embedded`
     #[arg(long)]
     core: bool,
+    /// Add this many microseconds to each flush of every broker, and set data.io to threads
+    #[arg(long, value_name = "MICROSECONDS")]
+    flush_delay: Option<u32>,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
@@ -46,7 +50,11 @@ pub(crate) struct Options {
 
 /// Prints each measurement, then the medians. Ratios are taken within rounds.
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
-    let arguments = vec!["--openwire".into(), "127.0.0.1:0".into()];
+    let mut arguments = vec!["--openwire".into(), "127.0.0.1:0".into()];
+    if options.flush_delay.is_some() {
+        arguments.push(slow_flush::SERVE_ARGUMENT.into());
+    }
+
     let mut systems = vec![System::Ours {
         binary: options.broker.clone(),
         arguments,
@@ -106,33 +114,53 @@ fn measure(
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(&options.dir)?;
-    let (broker, _) = system.start_with(
-        dir.path(),
-        &["bench-0".into()],
-        &[("CLASSIC_OPENWIRE", "true".into())],
-    )?;
+    let slow_flush = options
+        .flush_delay
+        .map(|delay_us| SlowFlush::build(dir.path(), delay_us))
+        .transpose()?;
+
+    let mut environment = vec![("CLASSIC_OPENWIRE", "true".into())];
+    environment.extend(slow_flush.as_ref().map(SlowFlush::variable));
+    let (broker, _) = system.start_with(dir.path(), &["bench-0".into()], &environment)?;
+
     // A peer has only one port.
     let address = if system.is_peer() {
         broker.amqp.clone()
     } else {
         listener(dir.path(), "openwire")?
     };
+    let rate = run_client(options, &address, workers, batch)?;
+
+    if let Some(slow_flush) = slow_flush {
+        let count = slow_flush.count()?;
+        println!("{}: {count} flushes were delayed", system.name());
+    }
+    Ok(rate)
+}
+
+/// Returns the messages that the client received per second.
+fn run_client(
+    options: &Options,
+    address: &str,
+    workers: u32,
+    batch: u32,
+) -> Result<f64, Box<dyn Error>> {
+    let script = if options.core {
+        "artemis-embedded"
+    } else {
+        "classic"
+    };
     let numbers = [
         workers.into(),
         batch.into(),
         options.warm_up,
         options.seconds,
-    ]
-    .map(|number| number.to_string());
-    Ok(text(
-        Command::new(Path::new(PEERS).join(if options.core {
-            "artemis-embedded"
-        } else {
-            "classic"
-        }))
-        .args(["load", &address])
-        .args(numbers),
-    )?
-    .trim()
-    .parse()?)
+    ];
+
+    let output = text(
+        Command::new(Path::new(PEERS).join(script))
+            .args(["load", address])
+            .args(numbers.map(|number| number.to_string())),
+    )?;
+    Ok(output.trim().parse()?)
 }
