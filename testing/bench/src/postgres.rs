@@ -81,6 +81,13 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.recycled_wal.is_some() && !options.parts.contains(&Part::Replicated) {
+        return Err(
+            "--recycled-wal applies only to `replicated`; add that part or remove the option"
+                .into(),
+        );
+    }
+
     println!(
         "{}, with {}",
         options.server()?.query("SELECT version()")[0],
