@@ -6,7 +6,6 @@
 //! [`Event`].
 
 mod access;
-mod ack_modes;
 mod consumer;
 mod credit;
 mod destinations;
@@ -148,7 +147,6 @@ pub struct Links {
     directory: DirectoryWatch,
     whole_reads: large::WholeReads,
     client_sessions: SortedSet<(ClientSession, ConnectionId)>,
-    ordered_sessions: ack_modes::OrderedSessions,
     /// The client ids in use. Only the registry's shard has any.
     pub(crate) client_ids: client_ids::ClientIds,
     pub(crate) searches: xa::Searches,

@@ -130,7 +130,8 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),
         Some(MetaKind::InTransit) => lanes.recover_in_transit(cx, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
-        Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
+        // Only version 0.2 wrote and used these records.
+        Some(MetaKind::OrderedSession) => {}
         Some(MetaKind::BranchStarts) => links.recover_branch_starts(cx, meta),
         Some(MetaKind::Generation) => topology.recover_generation(cx, meta),
         Some(MetaKind::HostGeneration) => definitions.recover_host(cx, meta),

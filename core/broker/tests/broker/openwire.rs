@@ -3,6 +3,7 @@
 
 mod addressing;
 mod advisories;
+mod audit;
 pub(crate) mod client;
 mod cluster;
 mod connections;

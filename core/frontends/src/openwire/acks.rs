@@ -1,9 +1,9 @@
 //! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in
 //! it.
 
-use super::deliveries::{self, Deliveries, State};
+use super::audit::{RENUMBER, reports_duplicate};
+use super::deliveries::{Deliveries, State};
 use super::output::Output;
-use super::redelivery::{Duplicate, RENUMBER};
 use super::subscriber::Subscriber;
 use super::transactions::WorkKind;
 use super::{Connection, Key, deferred};
@@ -11,7 +11,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{DecidedBy, TxnHandle};
 use packhorse_model::Outcome;
 use packhorse_openwire::{AckKind, MessageAck, TransactionId};
-use packhorse_session::links::{Broker, Settlement, TxnMark, TxnWork};
+use packhorse_session::links::{Broker, Settlement, TxnMark};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
 
@@ -45,24 +45,6 @@ fn covered(
     }
 }
 
-/// Returns whether the ack reports a suppressed duplicate. That is a redelivery which the client
-/// has not passed on, because its application had received the message before a failover.
-fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
-    let cause = ack.poison_cause.and_then(|cause| cause.message);
-    match ack.kind {
-        AckKind::Poison => cause.is_some_and(|text| {
-            // The second text comes from sessions of the resource adapter.
-            ["Suppressing duplicate delivery", "Duplicate delivery to "]
-                .iter()
-                .any(|start| text.as_bytes().starts_with(start.as_bytes()))
-        }),
-        // The client sends such an ack for a duplicate that its open transaction has received
-        // already. All its other `Delivered` acks name a first message.
-        AckKind::Delivered => ack.first_message_id.is_none(),
-        _ => false,
-    }
-}
-
 impl Subscriber {
     /// Decides whether the consumer holds enough messages that further ones can be batched.
     /// `acknowledged` is the range of its latest ack, if that was in a transaction.
@@ -78,73 +60,10 @@ impl Subscriber {
             output.send_deferred();
         }
     }
-
-    /// Returns the duplicates that a transacted session has hidden, to be delivered again under new
-    /// numbers. They cannot have been committed, because a committed message is never redelivered.
-    ///
-    /// The first and last message of the ack's `range` are exceptions: by naming them, the client
-    /// shows that its application has them.
-    #[cold]
-    fn renumber_suppressed(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        range: Option<&RangeInclusive<i64>>,
-    ) {
-        let ends: Vec<_> = range
-            .iter()
-            .flat_map(|range| [*range.start(), *range.end()])
-            .collect();
-        self.settle_suppressed(broker, txns, &RENUMBER, &ends);
-    }
-
-    /// Settles the deliveries that the client has hidden as duplicates, except for the sequence
-    /// numbers in `kept`.
-    #[cold]
-    fn settle_suppressed(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        outcome: &Outcome,
-        kept: &[i64],
-    ) {
-        let Subscriber {
-            deliveries,
-            sources,
-            has_suppressed,
-            ..
-        } = self;
-        *has_suppressed = false;
-        deliveries.update(deliveries::ALL, |delivery| {
-            if delivery.state != State::Suppressed {
-                return Some(delivery.state);
-            }
-            if kept.contains(&delivery.sequence) {
-                *has_suppressed = true;
-                return Some(State::Suppressed);
-            }
-
-            let settlement = Settlement {
-                delivery: delivery.id,
-                outcome: Some(outcome.clone()),
-                confirm: None,
-                txn: None,
-            };
-            sources
-                .get_mut(&delivery.link)?
-                .pump
-                .consumer
-                .settle(broker, txns, settlement);
-            None
-        });
-    }
 }
 
 impl Connection {
     /// Applies an ack to the deliveries that it covers, or adds it to its transaction.
-    ///
-    /// The protocol does not state a session's acknowledgement mode, so this also infers the mode
-    /// from the ack. The mode decides what happens to messages that the client hides as duplicates.
     pub(super) fn on_ack(
         &mut self,
         broker: &mut Broker<'_>,
@@ -158,16 +77,10 @@ impl Connection {
         let mut txn = if consumes { ack.transaction_id } else { None };
         let mut range = None;
         let mut browses = false;
-        let mut is_first_standard = false;
 
-        let acks_individually = self.consumers.acks_individually;
         if let Some(subscriber) = self.consumers.wake(key) {
             if let Some(TransactionId::Local(_)) = ack.transaction_id {
                 subscriber.is_transacted = true;
-            }
-            if ack.kind == AckKind::Standard {
-                is_first_standard = !subscriber.acks_in_order;
-                subscriber.acks_in_order = true;
             }
             if subscriber.browses {
                 browses = true;
@@ -180,27 +93,6 @@ impl Connection {
                 let transacted = if txn.is_some() { range.as_ref() } else { None };
                 subscriber.note_backlog(&mut self.output, transacted);
             }
-
-            if subscriber.has_suppressed && txn.is_some() {
-                subscriber.renumber_suppressed(broker, &mut self.session.txns, range.as_ref());
-            } else if subscriber.has_suppressed
-                && ack.kind == AckKind::Standard
-                && !acks_individually
-            {
-                // A session that sends standard acks hides only messages that its application has
-                // finished with.
-                subscriber.settle_suppressed(
-                    broker,
-                    &mut self.session.txns,
-                    &Outcome::Acknowledge,
-                    &[],
-                );
-            }
-        }
-
-        self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
-        if is_first_standard && self.client.resends && txn.is_none() && !browses {
-            broker.note_ordered_session(self.output.session_digest(key));
         }
 
         match (txn, range) {
@@ -213,7 +105,7 @@ impl Connection {
             (None, None) => {}
         }
 
-        if suppresses_duplicate(ack)
+        if reports_duplicate(ack)
             && let Some(subscriber) = self.consumers.wake(key)
         {
             subscriber.resume_pull();
@@ -268,11 +160,6 @@ impl Connection {
         range: RangeInclusive<i64>,
         ack: &MessageAck<'_>,
     ) {
-        // A restart can lose acks. A session that acknowledges in order suppresses only messages
-        // that it has finished with, so its report of a duplicate can replace the lost ack.
-        let trusts_report = ack.kind == AckKind::Poison
-            && !self.consumers.acks_individually
-            && broker.is_ordered_session(self.output.session_digest(key));
         let Some(subscriber) = self.consumers.wake(key) else {
             return;
         };
@@ -281,31 +168,14 @@ impl Connection {
             deliveries,
             sources,
             browses,
-            has_suppressed,
             ..
         } = subscriber;
         deliveries.update(range, |delivery| {
             let pump = &mut sources.get_mut(&delivery.link)?.pump;
             let outcome = match (ack.kind, delivery.state) {
                 (_, State::Enlisted(_)) => return Some(delivery.state),
-                (
-                    AckKind::Delivered | AckKind::Redelivered | AckKind::Poison,
-                    State::Suppressed,
-                ) => {
-                    return Some(State::Suppressed);
-                }
                 (AckKind::Delivered, _) => return Some(State::Seen),
-                (AckKind::Poison, _) if suppresses_duplicate(ack) => match delivery.duplicate {
-                    Duplicate::OfOtherEntry => RENUMBER,
-                    Duplicate::AfterRestart if trusts_report => Outcome::Acknowledge,
-                    Duplicate::AfterRestart | Duplicate::AfterLoss => {
-                        *has_suppressed = true;
-                        return Some(State::Suppressed);
-                    }
-                    Duplicate::Unexplained => Outcome::Reject {
-                        detail: poison_cause(ack),
-                    },
-                },
+                (AckKind::Poison, _) if reports_duplicate(ack) => RENUMBER,
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
                         pump.consumer.on_redelivered(broker, delivery.id);

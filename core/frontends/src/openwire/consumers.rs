@@ -1,5 +1,6 @@
 //! Opens, schedules and closes a connection's consumers.
 
+use super::audit::Remembered;
 use super::deliveries::{self, State};
 use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
@@ -64,9 +65,6 @@ pub(super) struct Consumers {
     /// For each undecided transaction, the sequence numbers within which it has acknowledged
     /// deliveries.
     pub(super) enlisted: SortedMap<TxnHandle, SortedMap<Key, RangeInclusive<i64>>>,
-    /// A session uses individual acks, so the application may hold messages that the client hides
-    /// as duplicates.
-    pub(super) acks_individually: bool,
     due: VecDeque<Key>,
     /// Consumers that wait for space in the output.
     blocked: VecDeque<Key>,
@@ -165,7 +163,7 @@ fn queue(name: &QueueName) -> Member<'static> {
 }
 
 /// Drops each member of a composite that another member's wildcard covers. Its messages would
-/// arrive twice, and the client would dead-letter them as duplicates.
+/// arrive twice, and the client would take them for duplicates.
 fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
     let mut kept: Vec<Member<'static>> = Vec::new();
     for member in members {
@@ -543,7 +541,7 @@ impl Connection {
             }
 
             let outcome = match delivery.state {
-                State::RolledBack | State::Redelivered | State::Suppressed => Outcome::ReturnUnseen,
+                State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
                 State::Seen if is_clients_doing => RETURN_SEEN,
                 State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
                 // These are left to the link's close or to their transaction.
@@ -563,6 +561,11 @@ impl Connection {
             );
             None
         });
+
+        if self.client.has_audit() && !links_with_deliveries.is_empty() {
+            let generation = self.output.sequence;
+            self.output.remembered = Remembered::Any { generation };
+        }
 
         for (number, mut source) in sources {
             self.links.open.remove(&number);

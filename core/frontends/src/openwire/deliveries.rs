@@ -2,7 +2,6 @@
 //! follows from it.
 
 use super::producers::digest;
-use super::redelivery::Duplicate;
 use packhorse_engine::mail::TxnHandle;
 use packhorse_model::DuplicateId;
 use packhorse_openwire::MessageId;
@@ -25,9 +24,6 @@ pub(super) enum State {
     RolledBack,
     /// The client has reported a redelivery, and that is counted.
     Redelivered,
-    /// The client has hidden it as a duplicate, and the application may not have acknowledged the
-    /// original yet.
-    Suppressed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +33,6 @@ pub(super) struct Delivery {
     pub(super) link: u32,
     pub(super) id: DeliveryId,
     pub(super) state: State,
-    pub(super) duplicate: Duplicate,
     /// The digest of its message id.
     pub(super) message: DuplicateId,
 }

@@ -2,6 +2,7 @@
 //! client id.
 
 use super::Connection;
+use super::audit::Remembered;
 use super::connection::Phase;
 use super::replies::Expects;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -30,6 +31,13 @@ pub(super) struct Client {
     pub(super) resends: bool,
     pub(super) has_reconnected: bool,
     pub(super) expects: Expects,
+}
+
+impl Client {
+    /// Returns whether the client may hide messages as duplicates.
+    pub(super) fn has_audit(&self) -> bool {
+        self.resends && !self.is_broker
+    }
 }
 
 fn read_id(what: &str, id: Text<'_>) -> Result<Arc<str>, Error> {
@@ -63,6 +71,11 @@ impl Connection {
             // from the old socket. Start above all such numbers, so that no new delivery counts as
             // seen.
             self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
+
+            if self.client.has_audit() {
+                let generation = self.output.sequence;
+                self.output.remembered = Remembered::Redeliveries { generation };
+            }
         }
 
         let user = info.user_name.map(Text::to_str);

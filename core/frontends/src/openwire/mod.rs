@@ -6,6 +6,7 @@
 
 mod acks;
 mod advisories;
+mod audit;
 mod connection;
 mod consumers;
 mod deferred;

@@ -1,12 +1,12 @@
 //! The frames that wait to be written, and the Java exceptions that errors become.
 
 use super::Key;
+use super::audit::{IdBuffers, Remembered};
 use super::deferred::Deferred;
 use super::probe::Probe;
 use packhorse_content::openwire::{Scratch, Strings};
 use packhorse_content::schedule::REPEAT_TOO_LARGE;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_model::DuplicateId;
 use packhorse_openwire::{
     Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch,
     Throwable,
@@ -32,6 +32,8 @@ pub(crate) struct Output {
     pub(super) uses_jakarta: bool,
     pub(super) strings: Strings,
     pub(super) scratch: Scratch,
+    pub(super) remembered: Remembered,
+    pub(super) id_buffers: IdBuffers,
 }
 
 impl Output {
@@ -59,6 +61,7 @@ impl Output {
     pub(super) fn shrink(&mut self) {
         self.deferred.shrink();
         self.scratch = Scratch::default();
+        self.id_buffers = IdBuffers::default();
     }
 
     pub(super) fn on_written(&mut self) {
@@ -136,12 +139,6 @@ impl Output {
             self.send_deferred();
             self.send_frame(&Frame::request(0, Command::KeepAliveInfo));
         }
-    }
-
-    /// Identifies the session of a consumer, also after a failover.
-    #[cold]
-    pub(super) fn session_digest(&self, key: Key) -> DuplicateId {
-        DuplicateId::of(&[self.connection_id.as_bytes(), &key.session.to_be_bytes()].concat())
     }
 
     /// Builds a dispatch, and gives its message the next sequence number.

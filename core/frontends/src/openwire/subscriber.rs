@@ -10,8 +10,7 @@ use super::groups::Groups;
 use super::members::Member;
 use super::output::Output;
 use super::producers::digest;
-use super::redelivery::{self, Duplicate};
-use super::{Key, destinations};
+use super::{Key, destinations, redelivery};
 use bytes::Bytes;
 use packhorse_content as content;
 use packhorse_content::stream::{Outline, Target};
@@ -99,10 +98,6 @@ pub(super) struct Subscriber {
     pub(super) has_backlog: bool,
     /// The consumer has acknowledged a message in a local transaction.
     pub(super) is_transacted: bool,
-    /// Some deliveries may be in the state `Suppressed`.
-    pub(super) has_suppressed: bool,
-    /// The consumer has sent a standard (cumulative) ack on this socket.
-    pub(super) acks_in_order: bool,
     groups: Groups,
     /// Links that must open before the first dispatch.
     pub(super) unopened: usize,
@@ -554,11 +549,21 @@ impl Dispatcher<'_> {
 
         let mut scratch = std::mem::take(&mut output.scratch);
         let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
-        let mut buffers;
-        if deliver.deliveries > 0 || deliver.overlay.is_some() {
-            buffers = redelivery::Buffers::default();
-            message = redelivery::adapt(message, deliver, &source, &mut buffers)?;
+        let mut properties;
+        if deliver.deliveries > 0 {
+            properties = Vec::new();
+            message = redelivery::lift_limit(message, deliver, &mut properties)?;
         }
+
+        let mut id_buffers = None;
+        let remembered = output.remembered;
+        if let Some(generation) =
+            remembered.generation(deliver, &message.message_id, output.sequence)
+        {
+            let buffers = id_buffers.insert(std::mem::take(&mut output.id_buffers));
+            message.message_id = buffers.renumber(message.message_id, generation);
+        }
+
         message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
         message.group_first_for_consumer =
             !self.browses && !member.is_topic() && self.groups.record(link, &message);
@@ -592,17 +597,18 @@ impl Dispatcher<'_> {
         }
 
         let sequence = output.sequence;
-        let duplicate = Duplicate::of(deliver);
         let message = digest(&message.message_id);
         self.deliveries.push(deliveries::Delivery {
             sequence,
             link,
             id,
             state: State::Prefetched,
-            duplicate,
             message,
         });
         output.scratch = scratch;
+        if let Some(buffers) = id_buffers {
+            output.id_buffers = buffers;
+        }
         if self.demand.pull.is_some() {
             self.demand.answered_pull = self.demand.pull.take();
         }

@@ -12,7 +12,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::Waiter;
-use packhorse_model::{DuplicateId, QueueId, QueueKind, QueueName};
+use packhorse_model::{QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
 impl Broker<'_> {
@@ -61,11 +61,6 @@ impl Broker<'_> {
         self.links
             .temporaries
             .insert(link, name, REGISTRY, Some(alias));
-    }
-
-    /// Records that the client session with this digest acknowledges in order.
-    pub fn note_ordered_session(&mut self, session: DuplicateId) {
-        self.links.note_ordered_session(self.cx, session);
     }
 
     /// Asks the agent to carry out a declaration. The connection of `origin` gets one

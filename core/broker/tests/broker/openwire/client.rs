@@ -16,7 +16,7 @@ pub(super) const DENIED: &str = "java.lang.SecurityException";
 pub(crate) struct Jms {
     pub(super) pipe: usize,
     name: &'static str,
-    last_command: i32,
+    pub(super) last_command: i32,
     /// Results by command id: `ok`, a vote, a number of xids, an XA error code or an exception's
     /// class.
     results: BTreeMap<i32, String>,
@@ -309,6 +309,28 @@ impl Jms {
             .iter()
             .filter_map(|bytes| message(Frame::decode(bytes).unwrap().command))
             .collect()
+    }
+
+    /// Returns the id under which a message was last delivered, or else the id that it was sent with.
+    pub(super) fn latest_id(&self, number: i64) -> MessageId<'static> {
+        let id_in = |bytes: &Vec<u8>| match Frame::decode(bytes.clone().leak()).unwrap().command {
+            Command::MessageDispatch(dispatch) => Some(dispatch.message?.message_id),
+            _ => None,
+        };
+        self.frames
+            .iter()
+            .filter_map(id_in)
+            .rfind(|id| id.producer_sequence_id == number)
+            .unwrap_or(message("", number).message_id)
+    }
+
+    /// As [`ack`], but names the latest deliveries, which may have been renumbered.
+    pub(super) fn ack(&self, kind: AckKind, first: i64, last: i64) -> MessageAck<'static> {
+        MessageAck {
+            first_message_id: Some(self.latest_id(first)),
+            last_message_id: Some(self.latest_id(last)),
+            ..ack(kind, first, last)
+        }
     }
 
     fn read(&mut self, world: &mut World) {

@@ -229,44 +229,33 @@ fn a_pull_gets_one_message_or_an_empty_dispatch() {
 
 #[test]
 fn a_pull_continues_when_the_client_suppresses_its_answer_as_a_duplicate() {
-    let poison = |number, text: &'static str| {
-        let cause = Throwable {
-            class: "java.lang.Throwable".into(),
-            message: Some(text.into()),
-        };
-        MessageAck {
-            poison_cause: Some(cause),
-            ..ack(AckKind::Poison, number, number)
-        }
+    let known_to_transaction = |jms: &Jms, number| MessageAck {
+        first_message_id: None,
+        ..jms.ack(Delivered, number, number)
     };
-    let duplicate = "Suppressing duplicate delivery on connection, consumer ID:test:1:1";
 
     each(|world| {
-        consuming(world, 4, 9).cut(world);
+        consuming(world, 3, 9).cut(world);
         let mut jms = consuming(world, 0, 0);
         jms.tell(world, pull(1000));
         assert_eq!(jms.events(world), "1*");
 
+        super::audit::hide(world, &mut jms, 1);
+        assert_eq!(jms.events(world), "1*");
+
         for (ack, expected) in [
-            (poison(1, duplicate), "2*"),
-            (
-                MessageAck {
-                    first_message_id: None,
-                    ..ack(AckKind::Delivered, 2, 2)
-                },
-                "3*",
-            ),
-            (ack(AckKind::Delivered, 3, 3), ""),
-            (poison(3, "Delivery[7] exceeds redelivery policy limit"), ""),
+            (known_to_transaction(&jms, 1), "2*"),
+            (ack(Delivered, 2, 2), ""),
+            (ack(Poison, 2, 2), ""),
         ] {
             jms.tell(world, ack);
             assert_eq!(jms.events(world), expected);
         }
 
         jms.tell(world, pull(1000));
-        assert_eq!(jms.events(world), "4*");
+        assert_eq!(jms.events(world), "3*");
         world.pass(600);
-        jms.tell(world, poison(4, duplicate));
+        jms.tell(world, known_to_transaction(&jms, 3));
         assert_eq!(jms.events(world), "");
 
         world.pass(400);

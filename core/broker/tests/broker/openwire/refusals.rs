@@ -1,8 +1,8 @@
 //! Messages that the client hands back as expired, failed or duplicate.
 
+use super::audit::hide;
 use super::client::*;
 use super::consuming::consuming;
-use super::failover::reconnect;
 use crate::address_settings::declare;
 use crate::amqp091::client::Rabbit;
 use crate::world::{World, each};
@@ -38,13 +38,6 @@ fn poison(number: i64, text: &'static str) -> MessageAck<'static> {
         poison_cause: Some(cause),
         ..ack(AckKind::Poison, number, number)
     }
-}
-
-fn duplicate(number: i64) -> MessageAck<'static> {
-    poison(
-        number,
-        "Suppressing duplicate delivery on connection, consumer ID:test:1:1",
-    )
 }
 
 fn roll_back(world: &mut World, jms: &mut Jms) {
@@ -143,105 +136,12 @@ fn the_clients_limit_is_lifted_only_for_a_message_that_never_failed() {
     });
 }
 
-/// A failover client acknowledges message 1 with `kind`, and after a restart reports message 2 as a
-/// duplicate.
-fn report_after_restart(kind: Option<AckKind>, left: &str) {
-    for is_orderly in [true, false] {
-        each(|world| {
-            let mut jms = reconnect(world);
-            jms.fill(world, "q", 1..=3);
-            jms.ok(world, consume("q", 9));
-            if let Some(kind) = kind {
-                jms.ok(world, ack(kind, 1, 1));
-            }
-            if is_orderly {
-                world.stop();
-                world.pass(3_000);
-            }
-            world.crash(1);
-            let mut jms = reconnect(world);
-            jms.ok(world, consume("q", 9));
-            jms.ok(world, duplicate(2));
-            jms.close(world);
-            assert_eq!([peek(world, "q"), peek(world, "DLQ")], [left, ""]);
-        });
-    }
-}
-
 #[test]
-fn a_duplicate_report_after_a_restart_is_an_acknowledgement() {
-    report_after_restart(Some(AckKind::Standard), "3*");
-}
-
-#[test]
-fn a_duplicate_report_does_not_remove_a_message_that_the_application_may_still_hold() {
-    report_after_restart(Some(AckKind::Individual), "2* 3*");
-    report_after_restart(None, "1* 2* 3*");
-}
-
-#[test]
-fn a_duplicate_report_after_a_cut_counts_only_once_the_session_is_known_to_use_standard_acks() {
-    for (kind, left) in [(AckKind::Standard, "3*"), (AckKind::Individual, "1* 3*")] {
-        each(|world| {
-            consuming(world, 3, 9).cut(world);
-            let mut jms = reconnect(world);
-            jms.ok(world, consume("q", 9));
-            jms.ok(world, duplicate(1));
-            jms.ok(world, ack(kind, 2, 2));
-            jms.close(world);
-            assert_eq!([peek(world, "q"), peek(world, "DLQ")], [left, ""]);
-        });
-    }
-}
-
-#[test]
-fn a_message_that_a_transacted_session_hides_is_delivered_again() {
-    for (first, left) in [(1, "2"), (3, "1 2")] {
-        each(|world| {
-            consuming(world, 3, 9).cut(world);
-            let mut jms = reconnect(world);
-            jms.ok(world, consume("q", 9));
-            assert_eq!(jms.events(world), "1* 2* 3*");
-
-            jms.ok(world, duplicate(2));
-            jms.tell(world, txn(Begin, local(1)));
-            jms.tell(
-                world,
-                MessageAck {
-                    transaction_id: local(1),
-                    ..ack(AckKind::Standard, first, 3)
-                },
-            );
-            jms.ok(world, txn(CommitOnePhase, local(1)));
-
-            assert_eq!(jms.events(world), "2*");
-            let ids: Vec<_> = jms
-                .messages()
-                .iter()
-                .map(|message| message.message_id)
-                .collect();
-            assert_eq!(ids[3].to_string(), ids[1].to_string());
-            assert_ne!(
-                ids[3].producer_id, ids[1].producer_id,
-                "the client does not know the new number"
-            );
-
-            jms.close(world);
-            assert_eq!(peek(world, "q").replace('*', ""), left);
-        });
-    }
-}
-
-#[test]
-fn a_hidden_message_that_a_transaction_acknowledges_survives_its_rollback() {
+fn a_message_that_the_resource_adapter_hides_is_delivered_again() {
     each(|world| {
-        consuming(world, 1, 9).cut(world);
-        let mut jms = reconnect(world);
-        jms.ok(world, consume("q", 9));
+        let mut jms = consuming(world, 1, 9);
         jms.ok(world, poison(1, "Duplicate delivery to ActiveMQSession"));
-        roll_back(world, &mut jms);
-        jms.close(world);
-        assert_eq!(peek(world, "q"), "1**");
+        assert_eq!(jms.events(world), "1 1");
     });
 }
 
@@ -263,8 +163,8 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
         world.ask(crate::repair::on("Expiry", retry));
         assert_eq!(jms.events(world), "1 1");
 
-        jms.ok(world, duplicate(1));
-        assert_eq!(jms.events(world), "2");
+        hide(world, &mut jms, 1);
+        assert_eq!(jms.events(world), "1");
         let ids: Vec<_> = jms
             .messages()
             .iter()
@@ -279,10 +179,10 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
 
         world.crash(1);
         let jms = consuming(world, 0, 9);
-        assert_eq!(
+        assert_ne!(
             jms.messages()[0].message_id.producer_id,
-            ids[2].producer_id,
-            "the new number is durable"
+            ids[0].producer_id,
+            "the report is durable"
         );
         assert_eq!(peek(world, "DLQ"), "");
     });

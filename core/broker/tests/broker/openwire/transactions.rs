@@ -23,7 +23,7 @@ pub(super) fn work(world: &mut World, jms: &mut Jms, transaction_id: Option<Tran
         world,
         MessageAck {
             transaction_id,
-            ..ack(Standard, 1, 1)
+            ..jms.ack(Standard, 1, 1)
         },
     );
 }

@@ -1,5 +1,6 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertNotNull;
 import static org.junit.Assert.assertTrue;
 
 import jakarta.jms.Connection;
@@ -9,6 +10,7 @@ import jakarta.jms.MessageConsumer;
 import jakarta.jms.MessageProducer;
 import jakarta.jms.Queue;
 import jakarta.jms.Session;
+import jakarta.jms.TextMessage;
 import jakarta.jms.TransactionRolledBackException;
 import jakarta.jms.XAConnection;
 import jakarta.jms.XASession;
@@ -43,7 +45,7 @@ final class FailoverCuts {
       try (var proxy = new CuttingProxy(cut)) {
         new FailoverCuts(cut).converse(proxy.url(), direct);
         if (!proxy.hasCut()) {
-          System.out.println(cut - 1 + " cuts, nothing lost or repeated");
+          System.out.println(cut - 1 + " cuts, nothing lost or stored twice");
           return;
         }
       } catch (Exception | AssertionError failure) {
@@ -78,12 +80,24 @@ final class FailoverCuts {
     MessageConsumer consumer = session.createConsumer(input);
     MessageProducer producer = session.createProducer(output);
     for (String text : INPUT) {
-      assertEquals(text, Checks.receiveText(consumer));
+      assertEquals(text, receiveNew(consumer));
       producer.send(session.createTextMessage(text));
       confirmed.add(text);
     }
     // This fails unless the temporary queue has survived.
     session.createConsumer(temporary).close();
+  }
+
+  /** Skips messages whose acknowledgement the cut has lost. They must be flagged. */
+  private String receiveNew(MessageConsumer consumer) throws JMSException {
+    while (true) {
+      TextMessage message = (TextMessage) consumer.receive(30_000);
+      assertNotNull("no message arrived", message);
+      if (!confirmed.contains(message.getText())) {
+        return message.getText();
+      }
+      assertTrue("a repeat is flagged", message.getJMSRedelivered());
+    }
   }
 
   /** The client reports a commit without an answer as rolled back, so the retry needs a duplicate id. */
