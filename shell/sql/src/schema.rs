@@ -80,6 +80,10 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../migrations/0014_retention.sql"),
         older_brokers: CannotStart,
     },
+    Migration {
+        sql: include_str!("../migrations/0015_undo.sql"),
+        older_brokers: Unaffected,
+    },
 ];
 
 /// The schema version that this build writes.

@@ -3,7 +3,7 @@
 //! Vacuum itself needs a little space, for visibility maps. The table `reserve` holds that back. It
 //! has no rows, and any broker may create or empty it.
 
-use crate::{Connection, Error};
+use crate::{Connection, Error, Lease};
 use tokio_postgres::types::Type;
 
 /// Names what has the oldest transaction id or snapshot, and that id. Only its own role can see
@@ -45,6 +45,56 @@ const VACUUM_OTHERS: &str = "
     VACUUM packhorse.tip, packhorse.mark, packhorse.queue, packhorse.definition, packhorse.page, packhorse.work,
         packhorse.producer, packhorse.duplicate, packhorse.session, packhorse.prepared, packhorse.completed,
         packhorse.lane";
+
+/// The fewest moved rows that are worth a vacuum.
+const MIN_MOVED_ROWS: u64 = 4096;
+/// A vacuum reads whole indexes, so one pass over a large table gets only this many.
+const VACUUMS_PER_TABLE: u64 = 32;
+
+const DESCRIBE_REFS: &str = "
+    SELECT greatest(reltuples, 0)::int8 AS rows, pg_has_role(relowner, 'USAGE') AS may_vacuum
+    FROM pg_class WHERE oid = 'packhorse.ref'::regclass";
+const VACUUM_REFS: &str = "VACUUM (SKIP_LOCKED, PROCESS_TOAST false) packhorse.ref";
+
+/// Vacuums during a large removal, so that the rows that are kept for undo take the space of those
+/// before them. Autovacuum would come only after the table has doubled.
+#[derive(Default)]
+pub(crate) struct UndoVacuum {
+    /// The rows that have moved since the last vacuum.
+    moved_rows: u64,
+    /// The server's estimate at the last vacuum.
+    table_rows: u64,
+}
+
+impl UndoVacuum {
+    /// Counts the rows that a durable block has moved, and vacuums if that is due.
+    pub(crate) async fn after_block(&mut self, lease: &Lease, moved_rows: u64) {
+        self.moved_rows += moved_rows;
+        if self.moved_rows < MIN_MOVED_ROWS.max(self.table_rows / VACUUMS_PER_TABLE) {
+            return;
+        }
+        self.moved_rows = 0;
+
+        // A long vacuum must raise the alarm for a slow block.
+        lease.set_writing(true);
+        if let Err(error) = self.run(lease).await {
+            tracing::debug!("cannot vacuum during a removal: {error}");
+        }
+        lease.set_writing(false);
+    }
+
+    async fn run(&mut self, lease: &Lease) -> Result<(), Error> {
+        let mut connection = Connection::new(lease.database(), "vacuum");
+        let table = connection.query_one(DESCRIBE_REFS, &[]).await?;
+        self.table_rows = table.get::<_, i64>("rows") as u64;
+
+        let may_vacuum: bool = table.get("may_vacuum");
+        if may_vacuum {
+            connection.batch(VACUUM_REFS).await?;
+        }
+        Ok(())
+    }
+}
 
 /// Extends the reserve to `pages`, as far as the disk and the role's rights allow.
 pub(crate) async fn fill_reserve(connection: &mut Connection, pages: i64) {

@@ -44,6 +44,8 @@ const STEPS: i32 = 3;
 /// messages.
 const MAX_ROUNDS: i32 = 16;
 const MAX_ROWS: u64 = 32_768;
+/// The same for rows that are kept for undo, whose former space is unusable until the block ends.
+const MAX_UNDO_ROWS: u64 = 2048;
 
 /// A closed range of one queue's messages.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -105,7 +107,7 @@ pub(super) enum Change {
         attempts: u32,
         overlay: Box<StoredOverlay>,
     },
-    /// Copies the messages into a companion of their queue.
+    /// Copies the messages into a companion of their queue. For undo, it moves them.
     Retain {
         to_queue: u64,
         left_ms: u64,
@@ -230,6 +232,8 @@ pub(super) struct Block {
     rounds: i32,
     /// An upper bound for the changes to messages.
     rows: u64,
+    /// An upper bound for the rows that it moves, so that their removal can be undone.
+    pub(super) undo_rows: u64,
     inserts: Vec<Insert>,
     deletes: Vec<Delete>,
     pieces: Vec<Piece>,
@@ -240,7 +244,7 @@ impl Block {
     /// Returns whether the block should take no further batch, because it is much work for its
     /// size.
     pub(super) fn is_full(&self) -> bool {
-        self.rounds >= MAX_ROUNDS || self.rows >= MAX_ROWS
+        self.rounds >= MAX_ROUNDS || self.rows >= MAX_ROWS || self.undo_rows >= MAX_UNDO_ROWS
     }
 
     /// Returns the queue and range of all touched messages, and whether they end up deleted.

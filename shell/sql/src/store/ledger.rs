@@ -246,6 +246,10 @@ impl Ledger {
                 overlay: StoredOverlay::new(retain.overlay),
             };
             self.block.change(span, change);
+
+            if to == to.source().companion(Companion::Undo) {
+                self.block.undo_rows += u64::from(retain.count);
+            }
         }
     }
 

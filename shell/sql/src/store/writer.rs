@@ -10,6 +10,7 @@ use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
 use crate::fence::Reclaimer;
+use crate::vacuum::UndoVacuum;
 use crate::{Error, Fence};
 use packhorse_model::{BrokerClock, QueueId, ShardId};
 use packhorse_store::{
@@ -94,6 +95,7 @@ pub(super) struct Writer<'a> {
     was_slow: bool,
     /// A batch of this run has used retention.
     has_retained: bool,
+    undo_vacuum: UndoVacuum,
     pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
@@ -145,6 +147,7 @@ impl<'a> Writer<'a> {
             heartbeat_until: now,
             was_slow: false,
             has_retained: false,
+            undo_vacuum: UndoVacuum::default(),
             clock: BrokerClock::new(start.now_ms, started_us),
             origin,
             status: StoreStatus::default(),
@@ -292,6 +295,7 @@ impl<'a> Writer<'a> {
             .uploads
             .write(&mut self.ledger.block, &mut self.completion);
         let block = self.ledger.take_block();
+        let undo_rows = block.undo_rows;
         let completion = std::mem::take(&mut self.completion);
 
         // If the block's first rows were inserted ahead, it continues their transaction.
@@ -311,7 +315,9 @@ impl<'a> Writer<'a> {
         } else {
             None
         };
-        let writes = if fence.allows_overlap() { writes } else { None };
+        // The next block's open transaction would hold back the vacuum after this one.
+        let may_overlap = fence.allows_overlap() && undo_rows == 0;
+        let writes = if may_overlap { writes } else { None };
         let failures = fence.failures();
         let mut status = self.status;
 
@@ -363,6 +369,9 @@ impl<'a> Writer<'a> {
         self.outbox.on_durable();
 
         self.schedule_clock_update(sent);
+        if undo_rows > 0 {
+            Box::pin(self.undo_vacuum.after_block(lease, undo_rows)).await;
+        }
         Ok(())
     }
 

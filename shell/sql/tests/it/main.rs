@@ -11,3 +11,4 @@ mod pages;
 mod sample;
 mod tables;
 mod times;
+mod undo;
