@@ -6,6 +6,7 @@ mod policies;
 mod quorum;
 pub mod single_host;
 mod users;
+mod values;
 
 pub use users::{NO_HTTP_TAG, is_management_tag, stored_tags};
 
@@ -162,6 +163,7 @@ pub fn translate_onto(
     }
 
     single_host::expand(&mut root, vhost)?;
+    values::parse_flags(&mut root);
 
     let mut translator = Translator {
         check,
@@ -312,19 +314,24 @@ impl Translator<'_> {
             let parameters = list(&root["parameters"]).iter().filter(|parameter| {
                 parameter["component"] == "vhost-limits" && host(parameter) == name
             });
-            let limits = Vec::from_iter(own.chain(parameters.map(|parameter| &parameter["value"])));
-            let limit = |key: &str| limits.iter().find_map(|limits| limits[key].as_u64());
             let default_queue_type = self.default_queue_type(root, name);
             self.has_quorum_queues |= default_queue_type.is_some();
 
             let mut fields = json!({
                 "name": name,
-                "max_connections": limit("max-connections"),
-                "max_queues": limit("max-queues"),
                 "default_queue_type": default_queue_type,
             });
+            let what = format!("vhost {name:?}");
+            for limits in own.chain(parameters.map(|parameter| &parameter["value"])) {
+                self.add_limits(
+                    &what,
+                    limits,
+                    &["max-connections", "max-queues"],
+                    &mut fields,
+                );
+            }
             metadata::add_to_host(self, root, &mut fields);
-            self.define("vhost", name.into(), &format!("vhost {name:?}"), &fields);
+            self.define("vhost", name.into(), &what, &fields);
         }
     }
 

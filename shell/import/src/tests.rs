@@ -1,6 +1,7 @@
 //! Tests of the translation.
 
 mod artemis;
+mod rabbitmq;
 
 use super::*;
 use toml::{Table, toml};

@@ -1,5 +1,6 @@
 //! Translates policies and operator policies.
 
+use super::values::integer;
 use super::{Translator, describe, host, list, object, text};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -41,18 +42,47 @@ impl Source<'_> {
     }
 
     fn priority(&self) -> i64 {
-        self.body["priority"].as_i64().unwrap_or(0)
+        integer(&self.body["priority"]).unwrap_or(0)
+    }
+
+    /// Returns whether the policy has a key for mirroring, which RabbitMQ 4 has removed.
+    fn mirrors(&self) -> bool {
+        let definition = object(&self.body["definition"]);
+        definition.keys().any(|key| key.starts_with("ha-"))
+    }
+
+    /// Keeps the policy with these `fields` from quorum queues. Returns false if it is left without
+    /// any queue.
+    fn restrict_to_classic_queues(&self, fields: &mut Value) -> bool {
+        // This key has no other effect, and lets the policy still apply to exchanges. An operator
+        // policy cannot have it.
+        if !self.is_operator {
+            let mode = &mut fields["definition"]["queue-mode"];
+            if mode.is_null() {
+                *mode = "default".into();
+            }
+            return true;
+        }
+
+        fields["apply_to"] = "classic_queues".into();
+        !matches!(
+            text(&self.body["apply-to"]),
+            "quorum_queues" | "streams" | "exchanges"
+        )
     }
 
     /// Returns the fields of the table `[[policy]]`, with this definition.
     fn fields(&self, definition: &Map<String, Value>) -> Value {
+        let given = &self.body["priority"];
+        let priority = integer(given).map_or(given.clone(), Value::from);
+
         json!({
             "name": self.item["name"],
             "vhost": host(self.item),
             "operator": self.is_operator,
             "regex": self.body["pattern"],
             "apply_to": self.body["apply-to"],
-            "priority": self.body["priority"],
+            "priority": priority,
             "definition": definition,
         })
     }
@@ -65,11 +95,7 @@ impl Source<'_> {
     }
 
     /// Returns the keys that the broker accepts, and reports the others.
-    fn definition(
-        &self,
-        translator: &mut Translator<'_>,
-        is_version_3: bool,
-    ) -> Map<String, Value> {
+    fn definition(&self, translator: &mut Translator<'_>) -> Map<String, Value> {
         let what = self.describe();
         let given = object(&self.body["definition"]);
         let mut accepted = Map::new();
@@ -89,12 +115,6 @@ impl Source<'_> {
                 let why = format!("{key} only decides which queues the policy applies to");
                 translator.omit(&what, &why);
             }
-        }
-
-        // RabbitMQ 3 applies a policy that mirrors only to classic queues. This key has the same
-        // effect, and no other.
-        if is_version_3 && !self.is_operator && given.contains_key("ha-mode") {
-            accepted.entry("queue-mode").or_insert("default".into());
         }
         accepted
     }
@@ -122,9 +142,7 @@ pub(super) struct Policies<'v> {
 impl<'v> Policies<'v> {
     /// Defines the policies of a file.
     pub(super) fn read(translator: &mut Translator<'_>, root: &'v Value) -> Policies<'v> {
-        let is_version_3 = ["rabbit_version", "rabbitmq_version"]
-            .iter()
-            .any(|key| text(&root[key]).starts_with("3."));
+        let is_version_3 = is_version_3(root);
         let mut policies = Policies {
             has_default_delivery_limit: !is_version_3,
             hosts_with_lost_limit: BTreeSet::new(),
@@ -154,8 +172,17 @@ impl<'v> Policies<'v> {
             }
 
             translator.report_quorum_policy(&what, source.body);
-            let definition = source.definition(translator, is_version_3);
-            translator.define("policy", what.clone(), &what, &source.fields(&definition));
+            let mut fields = source.fields(&source.definition(translator));
+
+            // RabbitMQ 3 applies a policy that mirrors only to classic queues.
+            if is_version_3 && source.mirrors() && !source.restrict_to_classic_queues(&mut fields) {
+                translator.omit(
+                    &what,
+                    "it is left out, because only classic queues are mirrored",
+                );
+                continue;
+            }
+            translator.define("policy", what.clone(), &what, &fields);
         }
         policies
     }
@@ -176,6 +203,17 @@ impl<'v> Policies<'v> {
         }
         Vec::new()
     }
+}
+
+/// Returns whether a file is for RabbitMQ 3 or older. Without a version, only mirroring shows that.
+fn is_version_3(root: &Value) -> bool {
+    for key in ["rabbit_version", "rabbitmq_version"] {
+        let major = text(&root[key]).split('.').next().unwrap_or_default();
+        if let Ok(major) = major.parse::<u32>() {
+            return major < 4;
+        }
+    }
+    sources(root).any(|source| source.mirrors())
 }
 
 /// Returns the policies of a file, followed by its operator policies.

@@ -80,9 +80,10 @@ fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     let mut fields = json!({
         "name": name,
         "password": user["password"],
-        "max_connections": user["limits"]["max-connections"].as_u64(),
-        "max_channels": user["limits"]["max-channels"].as_u64(),
     });
+    let known = ["max-connections", "max-channels"];
+    translator.add_limits(&what, &user["limits"], &known, &mut fields);
+
     match text(&user["password_hash"]) {
         "" => {}
         _ if text(&user["hashing_algorithm"]).ends_with("md5") => {

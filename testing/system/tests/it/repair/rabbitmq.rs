@@ -6,6 +6,7 @@ use serde_json::json;
 
 fn definitions() -> Value {
     json!({
+        "rabbit_version": "4.2.5",
         "vhosts": [{ "name": "shop", "limits": { "max-queues": 9 } }],
         "policies": [{ "vhost": "shop", "name": "ttl", "pattern": "^ord", "definition": { "message-ttl": 600_000, "ha-mode": "all" } }],
         "queues": [
