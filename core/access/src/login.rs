@@ -78,6 +78,8 @@ pub struct Attempt {
     pub provider: Option<Provider>,
     /// That provider's answer, which the shell sets before the verdict.
     pub identity: OnceLock<Result<Identity, Error>>,
+    /// The proof is to replace the token of an open connection.
+    pub is_renewal: bool,
 }
 
 impl Attempt {
@@ -160,6 +162,7 @@ impl Access {
             proof,
             provider,
             identity: OnceLock::new(),
+            is_renewal: false,
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::checker::{Job, Source, source_of};
 use crate::fair::FairQueue;
-use packhorse_access::{Error, ErrorKind, Identity, Proof, Provider, Verdict};
+use packhorse_access::{Attempt, Error, ErrorKind, Identity, Proof, Provider, Verdict};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -29,6 +29,16 @@ pub trait IdentityProvider: Send + Sync {
 
     /// Checks a password or token that a client has presented at the time `arrived`.
     fn verify(&self, user: &str, secret: &str, arrived: Instant) -> Result<Identity, Error>;
+
+    /// As [`IdentityProvider::verify`], for a secret that renews the login of an open connection.
+    fn verify_renewal(
+        &self,
+        user: &str,
+        secret: &str,
+        arrived: Instant,
+    ) -> Result<Identity, Error> {
+        self.verify(user, secret, arrived)
+    }
 
     /// Returns the provider's login for browsers, if one is configured.
     fn browser_login(self: Arc<Self>) -> Option<Arc<dyn BrowserLogin>> {
@@ -118,8 +128,14 @@ impl Pool {
 
     /// A library may panic at an answer that it cannot parse. That counts as a refusal, so that
     /// guesses stay throttled.
-    fn verify(&self, user: &str, secret: &str, arrived: Instant) -> Result<Identity, Error> {
-        let verify = AssertUnwindSafe(|| self.provider.verify(user, secret, arrived));
+    fn verify(&self, attempt: &Attempt, secret: &str, arrived: Instant) -> Result<Identity, Error> {
+        let verify = AssertUnwindSafe(|| {
+            if attempt.is_renewal {
+                self.provider.verify_renewal(&attempt.user, secret, arrived)
+            } else {
+                self.provider.verify(&attempt.user, secret, arrived)
+            }
+        });
         catch_unwind(verify).unwrap_or_else(|_| {
             let kind = self.provider.kind().name();
             Err(ErrorKind::Denied.error(format!("the answer of the {kind} server is malformed")))
@@ -141,7 +157,7 @@ impl Pool {
         let kind = self.provider.kind().name();
         let answer = attempt
             .identity
-            .get_or_init(|| self.verify(&attempt.user, secret, job.arrived));
+            .get_or_init(|| self.verify(&attempt, secret, job.arrived));
         match answer {
             Err(error) if error.kind == ErrorKind::Unavailable => {
                 let was_down = self.is_down.swap(true, Relaxed);
@@ -151,6 +167,8 @@ impl Pool {
                 return (job.reply)(Verdict::Busy);
             }
             Err(_) => {}
+            // A renewal can succeed during an outage.
+            Ok(_) if attempt.is_renewal => {}
             Ok(_) => {
                 let was_down = self.is_down.swap(false, Relaxed);
                 if was_down {

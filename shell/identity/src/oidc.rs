@@ -3,6 +3,8 @@
 mod browser;
 mod issuer;
 mod signatures;
+#[cfg(test)]
+mod tests;
 
 use crate::{SecretSource, denied};
 use issuer::{Issuer, Published};
@@ -62,6 +64,13 @@ impl Audience<'_> {
     }
 }
 
+/// What happens to a token if the issuer's keys are due for a download, and that fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnOutage {
+    Refuse,
+    UseKnownKeys,
+}
+
 /// An OpenID Connect provider.
 pub struct Oidc {
     options: OidcOptions,
@@ -99,6 +108,7 @@ impl Oidc {
         token: &str,
         audience: Audience<'_>,
         arrived: Instant,
+        on_outage: OnOutage,
     ) -> Result<Value, Error> {
         let header = jsonwebtoken::decode_header(token)
             .map_err(|_| denied("the token is malformed or unsigned"))?;
@@ -116,7 +126,13 @@ impl Oidc {
 
         // An unknown key causes a download, because the issuer may have rotated its keys.
         let has_key = |published: &Published| published.keys_for(&header).next().is_some();
-        let published = self.issuer.published(arrived, has_key)?;
+        let published = match self.issuer.published(arrived, has_key) {
+            Err(error) if on_outage == OnOutage::UseKnownKeys => {
+                let known = self.issuer.last_published();
+                known.filter(|known| has_key(known)).ok_or(error)?
+            }
+            result => result?,
+        };
 
         let mut rules = Validation::new(header.alg);
         rules.leeway = CLOCK_SKEW_S;
@@ -138,6 +154,20 @@ impl Oidc {
             }
         }
         Err(denied("no key of the issuer has signed the token"))
+    }
+
+    fn check_token(
+        &self,
+        token: &str,
+        arrived: Instant,
+        on_outage: OnOutage,
+    ) -> Result<Identity, Error> {
+        let audience = Audience {
+            claim: &self.options.audience_claim,
+            accepted: &self.options.audience,
+        };
+        let claims = self.claims(token.trim(), audience, arrived, on_outage)?;
+        self.identity(&claims)
     }
 
     /// Reads the user's name and groups from verified claims.
@@ -233,12 +263,16 @@ impl IdentityProvider for Oidc {
     }
 
     fn verify(&self, _user: &str, token: &str, arrived: Instant) -> Result<Identity, Error> {
-        let audience = Audience {
-            claim: &self.options.audience_claim,
-            accepted: &self.options.audience,
-        };
-        let claims = self.claims(token.trim(), audience, arrived)?;
-        self.identity(&claims)
+        self.check_token(token, arrived, OnOutage::Refuse)
+    }
+
+    fn verify_renewal(
+        &self,
+        _user: &str,
+        token: &str,
+        arrived: Instant,
+    ) -> Result<Identity, Error> {
+        self.check_token(token, arrived, OnOutage::UseKnownKeys)
     }
 
     fn browser_login(self: Arc<Self>) -> Option<Arc<dyn BrowserLogin>> {

@@ -8,7 +8,7 @@ use packhorse_access::{Permit, Provider, Resource, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientIdEvent, Declaration, Exclusivity, Principal};
 use packhorse_model::{ClientSession, host_prefix};
-use packhorse_sasl::Mechanism;
+use packhorse_sasl::{Mechanism, TOKEN_LIMIT_BYTES};
 use std::sync::Arc;
 
 /// How long a connection waits for a client id in use, whose holder may have just closed or lost
@@ -244,9 +244,16 @@ impl Session {
         if broker.access().provider_for("", token) != Some(Provider::Oidc) {
             return Err(refusal("the new secret is not a token"));
         }
+        if token.len() > TOKEN_LIMIT_BYTES {
+            let text = format!(
+                "a token must have at most {TOKEN_LIMIT_BYTES} bytes, got {}",
+                token.len()
+            );
+            return Err(refusal(text));
+        }
 
-        let step = self.login.authenticate_password(broker, None, Some(token));
-        self.advance_renewal(broker, step)
+        let step = self.login.renew(broker, token);
+        self.advance_renewal(broker, Ok(step))
     }
 
     fn advance_renewal(

@@ -215,6 +215,14 @@ impl Login {
         }
     }
 
+    /// Begins to check the token that is to replace that of the login.
+    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, token: &str) -> LoginStep {
+        let proof = Proof::Password(token.into());
+        let mut attempt = broker.access().attempt(&self.channel, "", proof);
+        attempt.is_renewal = true;
+        self.submit_attempt(broker, attempt, None)
+    }
+
     /// Takes the client's response to a challenge.
     pub(super) fn continue_login(
         &mut self,

@@ -2,7 +2,7 @@
 //! secret, so an unfinished login takes no memory here.
 
 use super::issuer::{Metadata, secure_url};
-use super::{Audience, Oidc};
+use super::{Audience, Oidc, OnOutage};
 use crate::{denied, unavailable};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -97,7 +97,9 @@ impl CodeFlow {
             claim: "aud",
             accepted: std::slice::from_ref(client_id),
         };
-        let claims = self.oidc.claims(id_token, audience, Instant::now())?;
+        let claims = self
+            .oidc
+            .claims(id_token, audience, Instant::now(), OnOutage::Refuse)?;
 
         // `azp` names the client that the token was issued to.
         if claims["nonce"] != derive(secret, "nonce")

@@ -182,6 +182,12 @@ impl Issuer {
         }
     }
 
+    /// Returns the latest download that has succeeded, however old.
+    pub(super) fn last_published(&self) -> Option<Arc<Published>> {
+        let (_, published) = lock(&self.cache).keys.clone()?;
+        Some(published)
+    }
+
     /// Downloads into the cache, no sooner than [`MIN_INTERVAL`] after the previous download ended.
     fn refresh(&self, previous_end: Option<Instant>) {
         if let Some(ended) = previous_end {
