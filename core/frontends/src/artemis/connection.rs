@@ -20,7 +20,7 @@ use packhorse_session::frontend::{Closing, Frontend, Unwritten};
 use packhorse_session::links::{Broker, Event, LARGE_FROM_BYTES};
 use packhorse_session::session::{
     KEPT_BYTES, Link, MAX_FIELDS_BYTES, Notice, Output, Pause, Session, SessionOptions, SplitFrame,
-    Status, Turn,
+    Status, Turn, earliest,
 };
 
 /// The limit for a packet before the login. The longest token fits as UTF-16.
@@ -596,8 +596,10 @@ impl Frontend for Connection {
 
         let mut buffered_bytes = self.unread.len();
         let mut reply_bytes = 0;
+        let mut deadline_ms = None;
         self.channels.retain(|_, channel| {
             channel.consumers.resume(broker, shared, &self.names);
+            deadline_ms = earliest(deadline_ms, channel.consumers.deadline_ms());
             buffered_bytes += channel.sender.buffered_bytes();
             reply_bytes += channel.replies.waiting_bytes();
             !channel.is_closed || channel.replies.waiting_bytes() > 0
@@ -621,10 +623,9 @@ impl Frontend for Connection {
             self.fail(broker, CloseReason::Stolen, &text);
         }
 
-        let deadline_ms = match self.shared.wait {
-            Some(Wait::Until(at_ms)) => Some(at_ms),
-            _ => None,
-        };
+        if let Some(Wait::Until(at_ms)) = self.shared.wait {
+            deadline_ms = earliest(deadline_ms, Some(at_ms));
+        }
         let turn = Turn {
             has_output: !self.shared.output.fill().is_empty,
             pause,

@@ -12,6 +12,20 @@ use packhorse_session::links::Broker;
 use packhorse_session::session::Link;
 use std::collections::VecDeque;
 
+/// How many attempts in a row a consumer may use for failures that may have been another one's.
+const MAX_GUESSES: u32 = 2;
+/// The shortest time for which the other consumers wait for an isolated one.
+const ISOLATION_MS: u64 = 1_000;
+/// Limits that time to about an hour.
+const MAX_DOUBLINGS: u32 = 12;
+
+/// A consumer that alone gets messages, so that the next failure can only be its own.
+struct Isolation {
+    consumer: i64,
+    /// The monotonic time at which the others resume, because nobody may be reading this one.
+    until_ms: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Consumers {
     /// The consumers, by the client's ids.
@@ -20,6 +34,10 @@ pub(super) struct Consumers {
     ids: SortedMap<u32, i64>,
     /// The consumers that have yet to resume after a listener's failure, in order.
     resuming: VecDeque<i64>,
+    isolation: Option<Isolation>,
+    /// The isolations that have timed out since a failure last used an attempt. Each doubles the
+    /// next one, which therefore outlasts a slow listener in the end.
+    timeouts: u32,
     is_started: bool,
     pre_acknowledges: bool,
 }
@@ -169,24 +187,50 @@ impl Consumers {
     /// the order of arrival, so the oldest delivery uses an attempt. Listeners that were set late
     /// can run in another order, and so the next message of each other consumer is flagged as
     /// redelivered.
+    ///
+    /// The oldest delivery may also belong to a consumer that nobody reads. So after
+    /// [`MAX_GUESSES`], it uses further attempts only if it fails in an [`Isolation`].
     pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        let Some(oldest) = self
-            .all
-            .values()
-            .filter_map(Subscriber::oldest_unacknowledged)
-            .min()
-        else {
+        let candidates = Vec::from_iter(
+            self.all
+                .values()
+                .filter_map(Subscriber::oldest_unacknowledged),
+        );
+        let Some(&oldest) = candidates.iter().min() else {
             return;
         };
 
-        for subscriber in self.all.values_mut() {
-            if subscriber.oldest_unacknowledged() == Some(oldest) {
+        self.isolation = None;
+        for (id, subscriber) in self.all.iter_mut() {
+            if subscriber.oldest_unacknowledged() != Some(oldest) {
+                subscriber.flag_next(broker, shared);
+                continue;
+            }
+
+            let is_guess = candidates.len() > 1;
+            let guesses = if is_guess {
+                subscriber.guesses.saturating_add(1)
+            } else {
+                0
+            };
+            if guesses <= MAX_GUESSES {
                 // The rollback counts an attempt for each acknowledged delivery.
                 let is_cumulative = false;
                 subscriber.acknowledge(oldest, is_cumulative);
-                subscriber.last_failed = oldest;
+                self.timeouts = 0;
             } else {
                 subscriber.flag_next(broker, shared);
+            }
+            subscriber.guesses = guesses;
+            subscriber.last_failed = oldest;
+
+            // Between two isolations, the other consumers get their turn to go first.
+            if is_guess && guesses.is_multiple_of(MAX_GUESSES) {
+                let duration_ms = ISOLATION_MS << self.timeouts.min(MAX_DOUBLINGS);
+                self.isolation = Some(Isolation {
+                    consumer: *id,
+                    until_ms: broker.env().mono_ms + duration_ms,
+                });
             }
         }
         if self.all.len() > 1 {
@@ -196,9 +240,7 @@ impl Consumers {
 
     /// Makes the consumers resume in the order of their latest failures.
     ///
-    /// A healthy listener then runs before the failing one. The broker cannot tell a consumer that
-    /// nobody reads from a failing listener. With this order the two are blamed in turn, so the
-    /// unread consumer's message uses no more delivery attempts than the failing one's.
+    /// A healthy listener then runs before the failing one, unless that is isolated.
     fn order_resumption(&mut self) {
         let mut order = Vec::new();
         for (id, subscriber) in self
@@ -209,8 +251,15 @@ impl Consumers {
             subscriber.wait_to_resume();
             order.push(*id);
         }
-        order.sort_by_key(|id| self.all[id].last_failed);
+
+        let isolated = self.isolation.as_ref().map(|isolation| isolation.consumer);
+        order.sort_by_key(|id| (Some(*id) != isolated, self.all[id].last_failed));
         self.resuming = order.into();
+    }
+
+    /// Returns the monotonic time at which [`Consumers::resume`] must run.
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.isolation.as_ref().map(|isolation| isolation.until_ms)
     }
 
     /// Resumes the consumers whose turn has come.
@@ -220,10 +269,29 @@ impl Consumers {
         shared: &mut Shared,
         names: &Destinations,
     ) {
-        while let Some(id) = self.resuming.front()
+        if self
+            .deadline_ms()
+            .is_some_and(|at_ms| at_ms <= broker.env().mono_ms)
+        {
+            self.isolation = None;
+            self.timeouts = self.timeouts.saturating_add(1);
+        }
+
+        while let Some(&id) = self.resuming.front()
             && self.is_started
         {
-            if let Some(subscriber) = self.all.get_mut(id)
+            if let Some(Isolation { consumer, .. }) = self.isolation
+                && consumer != id
+            {
+                // An acknowledgement shows that the isolated consumer works.
+                let isolated = self.all.get(&consumer);
+                if isolated.is_some_and(|other| other.guesses > 0 && other.has_unacknowledged()) {
+                    return;
+                }
+                self.isolation = None;
+            }
+
+            if let Some(subscriber) = self.all.get_mut(&id)
                 && !subscriber.resume(broker, shared, names)
             {
                 return;

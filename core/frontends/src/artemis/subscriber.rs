@@ -120,6 +120,8 @@ pub(super) struct Subscriber {
     pub(super) awaits_turn: bool,
     /// The number of the latest delivery that was blamed for a listener's failure, or 0.
     pub(super) last_failed: i64,
+    /// How often in a row the consumer was blamed for a failure that may have been another one's.
+    pub(super) guesses: u32,
     flow: Flow,
     /// Deliveries that the client has acknowledged, and that are neither settled nor part of a
     /// transaction yet.
@@ -152,6 +154,7 @@ impl Subscriber {
             source,
             awaits_turn: false,
             last_failed: 0,
+            guesses: 0,
             flow,
             held: Vec::new(),
             deferred: None,
@@ -322,6 +325,8 @@ impl Subscriber {
         let Some(last) = self.position(number) else {
             return self.flow.needs_no_acks;
         };
+        self.guesses = 0;
+
         let first = if is_cumulative { 0 } else { last };
         let acknowledged = self.flow.sent.drain(first..=last);
         self.held.extend(acknowledged.map(|sent| sent.delivery));

@@ -98,38 +98,43 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
 }
 
 #[test]
-fn an_idle_consumer_uses_no_more_attempts_than_the_listener_that_throws() {
-    each_with(
-        |config| config.delivery_limit = 3,
-        |world| {
-            world.declare("empty");
-            world.fill("idle", 1..=5);
-            world.fill("failing", [6, 7]);
-            let mut core = Core::connect(world);
-            core.consume(world, "empty");
-            core.consume(world, "idle");
-            let listener = core.consume(world, "failing");
+fn a_listener_that_throws_dead_letters_no_message_of_an_idle_consumer() {
+    for work_ms in [100, 5_000] {
+        each_with(
+            |config| config.delivery_limit = 3,
+            |world| {
+                world.declare("empty");
+                world.fill("idle", 1..=5);
+                world.fill("failing", [6, 7]);
+                let mut core = Core::connect(world);
+                core.consume(world, "empty");
+                core.consume(world, "idle");
+                let listener = core.consume(world, "failing");
 
-            for _ in 0..50 {
-                if core
-                    .deliveries
-                    .iter()
-                    .any(|delivery| delivery.consumer == listener)
-                {
-                    throw(world, &mut core);
+                for _ in 0..200 {
                     core.read(world);
+                    let is_called = core
+                        .deliveries
+                        .iter()
+                        .any(|delivery| delivery.consumer == listener);
+                    // Any packet keeps the connection alive.
+                    core.credit(world, listener, -1);
+                    world.pass(work_ms);
+                    if is_called {
+                        throw(world, &mut core);
+                    }
                 }
-            }
-            assert_eq!(world.queue("failing").counters.depth, 0);
-            assert_eq!(world.queue("idle").counters.depth, 3);
+                assert_eq!(peek(world, "DLQ"), "6 7");
+                assert_eq!(world.queue("idle").counters.depth, 5);
 
-            core.events(world);
-            world.fill("empty", [8]);
-            world.fill("idle", [9]);
-            world.fill("failing", [10]);
-            assert_eq!(core.events(world), "8 9 10");
-        },
-    );
+                core.events(world);
+                world.fill("empty", [8]);
+                world.fill("idle", [9]);
+                world.fill("failing", [10]);
+                assert_eq!(core.events(world), "8 9 10");
+            },
+        );
+    }
 }
 
 #[test]
