@@ -12,5 +12,5 @@ mod queues;
 mod quorum;
 mod rejected;
 mod rules;
-mod update_secret;
+pub(crate) mod update_secret;
 pub(crate) mod virtual_hosts;

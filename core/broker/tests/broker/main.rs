@@ -62,6 +62,7 @@ mod policies;
 mod purge;
 mod random;
 mod relay;
+mod removals;
 mod repair;
 mod replay;
 mod restart_counts;

@@ -9,7 +9,7 @@ use crate::io::Level;
 use crate::mail::AdvisoryKind;
 use crate::outbox::Outbox;
 use packhorse_catalog::stable_hash;
-use packhorse_model::{QueueName, Reason, SortedMap};
+use packhorse_model::{QueueName, QueueSettings, Reason, SortedMap};
 use packhorse_queue::{DiscardReason, Discards, Queue};
 
 const INTERVAL_US: u64 = 10_000_000;
@@ -33,6 +33,8 @@ pub(crate) enum Notice {
     /// A connection is no longer read, because its queue has used up the overflow allowance.
     Paused,
     Discarded(DiscardReason),
+    /// A dead letter was discarded, because its queue has no dead-letter exchange.
+    NoExchange(Reason),
     /// A message found no route. The notice's detail names the place, and the field is a hash of
     /// that name, so that each place has its own counter.
     NoRoute(u64),
@@ -47,6 +49,7 @@ impl Notice {
             self,
             Notice::Discarded(Expired | Superseded | Unrouted | SubscriberLeft | TemporaryEnded)
                 | Notice::NoRoute(_)
+                | Notice::NoExchange(_)
         )
     }
 }
@@ -126,6 +129,8 @@ impl Context {
             // Later lines of a shared counter must not blame the first place for all others.
             if is_shared && matches!(notice, Notice::NoRoute(_)) {
                 detail = "reason unrouted: at further exchanges or queues".into();
+            } else if is_shared && let Notice::NoExchange(reason) = notice {
+                detail = explain_letter(reason, None);
             }
             self.notices
                 .counters
@@ -172,6 +177,20 @@ impl Context {
         let detail = || format!("reason unrouted: {why} \"{}\"", name.escape_debug());
         let place = stable_hash(name.as_bytes()) ^ stable_hash(why.as_bytes());
         self.record_notices(None, Notice::NoRoute(place), 1, &detail);
+    }
+
+    /// Counts and logs a dead letter of a queue without a dead-letter exchange. `settings` is `None`
+    /// if the queue has been deleted.
+    #[cold]
+    pub fn record_discarded_letter(
+        &mut self,
+        queue: &QueueName,
+        reason: Reason,
+        settings: Option<&QueueSettings>,
+    ) {
+        self.notices.discards.add(DiscardReason::Unrouted, 1);
+        let detail = || explain_letter(reason, settings);
+        self.record_notice(Some(queue), Notice::NoExchange(reason), detail);
     }
 
     /// Reports what a queue has discarded since its last dispatch.
@@ -240,6 +259,28 @@ fn explain(reason: DiscardReason, why: &str) -> String {
     format!("reason {}: {why}", reason.as_str())
 }
 
+fn explain_letter(reason: Reason, settings: Option<&QueueSettings>) -> String {
+    let cause = match (reason, settings) {
+        (Reason::Overflow, Some(QueueSettings { limits, .. })) => {
+            let messages = limits
+                .max_messages
+                .map(|max| format!("max_messages = {max}"));
+            let bytes = limits.max_bytes.map(|max| format!("max_bytes = {max}"));
+            let values = Vec::from_iter(messages.into_iter().chain(bytes)).join(", ");
+            format!("they exceed the length limit ({values}), and ")
+        }
+        (Reason::DeliveryLimit, Some(settings)) => {
+            let max = settings.delivery_limit;
+            format!("they have reached the delivery limit (max_deliveries = {max}), and ")
+        }
+        _ => String::new(),
+    };
+    format!(
+        "reason {}: {cause}the queue has no dead-letter exchange",
+        reason.as_str()
+    )
+}
+
 fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
     let (level, what) = match notice {
         Notice::NoRoute(_) => {
@@ -258,6 +299,7 @@ fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &s
             (Level::Info, "undelivered messages were dropped")
         }
         Notice::Discarded(_) if notice.is_routine() => (Level::Info, "messages were discarded"),
+        Notice::NoExchange(_) => (Level::Info, "messages were discarded"),
         Notice::Discarded(_) => (Level::Warn, "messages were discarded"),
         Notice::Overflowed => (Level::Warn, "a message was stored above the limits"),
         Notice::Paused => (Level::Warn, "a connection was paused"),

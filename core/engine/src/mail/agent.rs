@@ -56,6 +56,8 @@ pub enum AgentMail {
     Count(Caller, QueueId, QueueCounts),
     /// The last consumer of a queue on this node has left, and it was an AMQP 0-9-1 consumer.
     Unused(QueueId),
+    /// As [`AgentMail::Unused`], but the broker has ended that consumer, which may return.
+    Dismissed(QueueId),
     /// In a cluster: a queue has a new consumer here, whose end can cause [`AgentMail::Unused`].
     Consumed(QueueId),
     /// A `basic.get` or a cancelled consumer has just stopped using a quorum queue. This counts as

@@ -304,6 +304,9 @@ pub enum CloseReason {
     Failed,
     /// As `Failed`, but another link took over, so no message uses a delivery attempt.
     Stolen,
+    /// As `Failed`, but for a cause that is no message's fault, such as an expired token. No
+    /// message uses a delivery attempt.
+    Dismissed,
     /// The connection or session broke, and the link can receive no more answers.
     Lost,
 }

@@ -272,7 +272,9 @@ impl Consumers<'_> {
             // `Evict` returns the consumer's messages without counting a delivery attempt. No
             // message is to blame when a bridge fails, a link is taken over or the broker stops.
             _ if subscriber.subscription.bridges => Input::Evict { consumer },
-            CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
+            CloseReason::Stolen | CloseReason::Dismissed | CloseReason::Shutdown => {
+                Input::Evict { consumer }
+            }
             _ => Input::Unsubscribe {
                 consumer,
                 lost: reason != CloseReason::Clean,
@@ -281,7 +283,7 @@ impl Consumers<'_> {
         self.driver.apply(self.cx, subscriber.slot, input);
 
         if reason != CloseReason::Shutdown {
-            self.on_role_ended(subscriber.slot, subscriber.role);
+            self.on_role_ended(subscriber.slot, subscriber.role, reason);
         }
         let id = self.driver.slots[subscriber.slot].id();
         if let Some(tracer) = &mut self.cx.spans {
@@ -313,7 +315,7 @@ impl Consumers<'_> {
         if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
             let slot = subscriber.slot;
             let former = subscriber.role.replace(role);
-            self.on_role_ended(slot, former);
+            self.on_role_ended(slot, former, CloseReason::Clean);
 
             if let ConsumerRole::Passive(passive) = role {
                 self.driver.slots[slot].set_passive(consumer, passive);
@@ -324,7 +326,7 @@ impl Consumers<'_> {
 
     /// Tells the agent that an AMQP 0-9-1 consumer has given up `role`, as far as that affects the
     /// queue's expiry (`x-expires`) or automatic deletion.
-    fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
+    fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>, reason: CloseReason) {
         let queue = &self.driver.slots[slot];
 
         // An idle consumer only holds unacknowledged messages. That keeps a quorum queue in use, so
@@ -340,10 +342,11 @@ impl Consumers<'_> {
         // An auto-delete queue may end with its last active consumer.
         let was_active = role.is_some_and(|role| !role.is_passive());
         if was_active && self.driver.subscribers.active(slot).next().is_none() {
-            self.cx.outbox.send(
-                REGISTRY,
-                AgentMail::Unused(self.driver.slots[slot].id()).into(),
-            );
+            let mail = match reason {
+                CloseReason::Failed | CloseReason::Dismissed => AgentMail::Dismissed(queue.id()),
+                _ => AgentMail::Unused(queue.id()),
+            };
+            self.cx.outbox.send(REGISTRY, mail.into());
         }
     }
 

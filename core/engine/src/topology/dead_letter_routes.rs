@@ -311,6 +311,14 @@ impl Topology {
         })
     }
 
+    /// Returns whether an argument or a policy gives a queue RabbitMQ's `delivery-limit`. Only such
+    /// a limit has all of its effects in RabbitMQ, which can cost messages.
+    pub fn has_rabbitmq_delivery_limit(&self, queue: &str) -> bool {
+        let declared = self.queue_in_force(queue);
+        let limit = declared.and_then(|declared| declared.effective("x-delivery-limit"));
+        limit.is_some_and(|limit| !limit.starts_with('-'))
+    }
+
     pub(crate) fn is_quorum_queue(&self, id: QueueId) -> bool {
         self.policy(id)
             .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))

@@ -29,6 +29,8 @@ const MAX_STALLED_BYTES: usize = 256 << 10;
 const CLOSE_TIMEOUT_MS: u64 = 1_000;
 /// The class id and method id to report in a close that no method has caused.
 const NO_METHOD: (u16, u16) = (0, 0);
+/// The class id and method id of `connection.update-secret`.
+const UPDATE_SECRET: (u16, u16) = (10, 70);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -258,6 +260,14 @@ impl Connection {
         self.shared.write(id, method);
     }
 
+    /// Closes a channel for a cause other than one of its frames.
+    fn end_channel(&mut self, broker: &mut Broker<'_>, id: u16, reason: CloseReason, why: &str) {
+        if let Some(channel) = self.channels.get_mut(&id) {
+            channel.shut(broker, &mut self.shared, reason);
+        }
+        self.raise(broker, id, super::PRECONDITION_FAILED, why, NO_METHOD);
+    }
+
     /// Closes the connection with an error, and waits briefly for the client's answer.
     #[cold]
     fn fail(
@@ -278,7 +288,14 @@ impl Connection {
             format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
         );
 
-        self.shut(broker, CloseReason::Stolen);
+        let is_dismissed = code == CONNECTION_FORCED.0 || (class, method) == UPDATE_SECRET;
+        let reason = if is_dismissed {
+            CloseReason::Dismissed
+        } else {
+            CloseReason::Stolen
+        };
+        self.shut(broker, reason);
+
         let method = Method::Close {
             code,
             text: &format!("{name} - {why}"),
@@ -342,7 +359,7 @@ impl Connection {
             let text = format!(
                 "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
             );
-            self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
+            self.end_channel(broker, id, CloseReason::Failed, &text);
         }
     }
 
@@ -537,10 +554,16 @@ impl Frontend for Connection {
                     broker.env().config.sasl_timeout_ms
                 )
             }
-            Notice::IdleTimeout => format!(
-                "the client missed three heartbeats of {} ms",
-                self.login.heartbeat_ms
-            ),
+            Notice::IdleTimeout => {
+                // A message may have hung its consumer, so this uses an attempt.
+                for channel in self.channels.values_mut() {
+                    channel.shut(broker, &mut self.shared, CloseReason::Failed);
+                }
+                format!(
+                    "the client missed three heartbeats of {} ms",
+                    self.login.heartbeat_ms
+                )
+            }
             _ => return,
         };
 
@@ -682,7 +705,7 @@ impl Inspect for Connection {
             channel.link.generation == number || channel.links().any(|part| part.number == number)
         });
         match found {
-            Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
+            Some((&id, _)) => self.end_channel(broker, id, CloseReason::Dismissed, reason),
             None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
         }
         self.receive(broker, &[]);

@@ -16,7 +16,7 @@ use packhorse_engine::mail::{
     Answer, Applicant, ApplicantKey, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction,
     Subscription, TxnHandle,
 };
-use packhorse_model::{FullName, Outcome, QueueName, QueueType, SortedMap};
+use packhorse_model::{FullName, Outcome, QueueName, QueueType, SortedMap, SortedSet};
 use packhorse_queue::{ConsumerOptions, Passive};
 use packhorse_session::links::arguments::consumer_options;
 use packhorse_session::links::{
@@ -153,6 +153,7 @@ impl Consumers {
             link,
             queue,
             shows_count,
+            is_quorum: pump.consumer.queue_type(broker) == Some(QueueType::Quorum),
             mode: Mode::Idle,
             no_ack: false,
             prefetch: self.prefetch,
@@ -488,9 +489,11 @@ impl Consumers {
             }
 
             Answer::Ended(error) => {
-                match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
+                match self.remove(broker, shared, link.generation, CloseReason::Dismissed) {
                     Some(Mode::Fetching(_)) => return Err(error.into()),
                     Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => {
+                        // The error closes the channel, through no fault of its other consumers.
+                        self.shut(broker, shared, CloseReason::Dismissed);
                         return Err(error.into());
                     }
                     Some(Mode::Consuming(tag)) if shared.wants_cancel => {
@@ -690,7 +693,7 @@ impl Consumers {
         pump.consumer.revoke_credit(broker);
         // After a loss, even unsent deliveries return flagged as redelivered. The client may have
         // received later messages on a new connection, and only a redelivery may be out of order.
-        let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
+        let is_lost = !matches!(reason, CloseReason::Clean | CloseReason::Shutdown);
         if is_lost {
             pump.consumer.abandon_pending(broker);
         } else {
@@ -726,13 +729,22 @@ impl Consumers {
         }
 
         self.roll_back_deferred();
+        let mut subscribers = SortedSet::new();
         for sent in std::mem::take(&mut self.ledger.unacked) {
             if let Some(subscriber) = self.all.get_mut(&sent.subscriber)
                 && subscriber.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
             {
+                let is_oldest = subscribers.insert(sent.subscriber);
+                let max_attempts = subscriber.pump.consumer.max_prefetched_attempts(broker);
+                let outcome = if is_oldest || u32::from(sent.deliveries) < max_attempts {
+                    RETURN_SEEN
+                } else {
+                    Outcome::ReturnLost { attempted: false }
+                };
+
                 let settlement = Settlement {
                     delivery: sent.delivery,
-                    outcome: Some(RETURN_SEEN),
+                    outcome: Some(outcome),
                     confirm: None,
                     txn: None,
                 };
@@ -751,7 +763,8 @@ impl Consumers {
         shared: &mut Shared,
         reason: CloseReason,
     ) {
-        if reason != CloseReason::Shutdown && !broker.is_closed_to_clients() {
+        let is_interrupted = matches!(reason, CloseReason::Shutdown | CloseReason::Dismissed);
+        if !is_interrupted && !broker.is_closed_to_clients() {
             self.fail_quorum_deliveries(broker, shared);
         }
 

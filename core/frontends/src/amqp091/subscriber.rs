@@ -15,6 +15,8 @@ use std::collections::VecDeque;
 
 /// The limit on unacknowledged messages when the client sets none.
 pub(super) const MAX_PREFETCH: u32 = 1 << 20;
+/// The same for a quorum queue, as in RabbitMQ. It bounds how many messages a closing channel charges.
+const QUORUM_PREFETCH: u32 = 2_000;
 
 pub(super) enum Mode {
     /// The link serves the consumer with this tag.
@@ -34,6 +36,7 @@ pub(super) struct Terms {
     pub(super) no_ack: bool,
     /// Whether redeliveries carry the header `x-delivery-count`.
     pub(super) shows_count: bool,
+    pub(super) is_quorum: bool,
     /// The channel's prefetch count when the subscriber began.
     pub(super) prefetch: u32,
     pub(super) unacked: u32,
@@ -48,6 +51,8 @@ pub(super) struct Sent {
     /// Whether the message went to a consumer rather than to `basic.get`. Only such deliveries
     /// count towards the global prefetch.
     pub(super) is_consumed: bool,
+    /// The message's earlier deliveries.
+    pub(super) deliveries: u16,
 }
 
 /// A channel's deliveries, and its limits on them.
@@ -127,10 +132,16 @@ impl Ledger {
 impl Terms {
     /// Returns how many messages the subscriber's own prefetch count allows.
     fn own_credit(&self, ledger: &Ledger) -> u32 {
-        ledger
-            .late_prefetch
-            .map_or(self.prefetch, |late| late.max(self.prefetch))
-            .saturating_sub(self.unacked)
+        let limit = |count: u32| {
+            if self.is_quorum && count == MAX_PREFETCH {
+                QUORUM_PREFETCH
+            } else {
+                count
+            }
+        };
+
+        let late = ledger.late_prefetch.map_or(0, limit);
+        limit(self.prefetch).max(late).saturating_sub(self.unacked)
     }
 
     /// Returns how many more messages the subscriber may be sent now.
@@ -318,6 +329,7 @@ impl Writer<'_> {
             subscriber: terms.link.generation,
             delivery,
             is_consumed,
+            deliveries: about.deliveries.try_into().unwrap_or(u16::MAX),
         }))
     }
 

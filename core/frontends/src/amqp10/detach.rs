@@ -440,7 +440,28 @@ impl Connection {
         session: Option<SessionId>,
         reason: CloseReason,
     ) {
-        for token in self.links.tokens(session) {
+        // The rollback charges what a lost consumer was processing, so its other deliveries were
+        // only prefetched. Find those consumers first, because a transaction ends with its link.
+        let tokens = self.links.tokens(session);
+        let mut transacted = SortedSet::new();
+        for &token in &tokens {
+            if matches!(reason, CloseReason::Lost | CloseReason::PeerError)
+                && let Some((_, outbound)) = self.links.outbound(token)
+                && outbound
+                    .pump
+                    .consumer
+                    .has_uncommitted_settlement(&self.session.txns)
+            {
+                transacted.insert(token);
+            }
+        }
+
+        for token in tokens {
+            let reason = if transacted.contains(&token) {
+                CloseReason::Stolen
+            } else {
+                reason
+            };
             self.close_link(broker, token, reason);
         }
 

@@ -246,6 +246,6 @@ impl Inspect for Connection {
     /// Closes the connection, because STOMP cannot tell a client that one subscription has ended.
     fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, _: u32, reason: &str) {
         self.channel
-            .fail_channel(broker, CloseReason::Stolen, reason);
+            .fail_channel(broker, CloseReason::Dismissed, reason);
     }
 }

@@ -230,7 +230,7 @@ impl Connection {
                 }
             }
             Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
-                channel.fail_channel(broker, CloseReason::Stolen, &error.text)
+                channel.fail_channel(broker, CloseReason::Dismissed, &error.text)
             }
             Notice::Evicted => channel.fail_channel(
                 broker,

@@ -73,6 +73,8 @@ pub struct Consumer {
     pub(super) spec: ConsumerSpec,
     pub(super) unsettled: Unsettled,
     pub(super) id: ConsumerId,
+    /// The latest transaction in which the consumer has settled a delivery.
+    pub(super) last_txn: Option<TxnHandle>,
     /// Deliveries received from the queue so far.
     received: u64,
     /// The total that the queue was last allowed to dispatch.
@@ -110,6 +112,7 @@ impl Consumer {
             spec,
             unsettled: Unsettled::default(),
             id,
+            last_txn: None,
             received: 0,
             granted: 0,
             mean_bytes: 1024,
@@ -238,6 +241,26 @@ impl Consumer {
     /// Returns the type that the queue was declared with, if any.
     pub fn queue_type(&self, broker: &Broker<'_>) -> Option<QueueType> {
         broker.topology.policy(self.queue)?.queue_type
+    }
+
+    /// Returns how many attempts a message of a quorum queue may use while it is only prefetched.
+    /// Unless RabbitMQ's limit was asked for, half of them are reserved for its own failures.
+    pub fn max_prefetched_attempts(&self, broker: &Broker<'_>) -> u32 {
+        let topology = &broker.topology;
+        if let Some(queue) = topology.directory().by_id(self.queue)
+            && let Some(policy) = topology.policy(self.queue)
+            && policy.queue.delivery_limit > 0
+            && !topology.has_rabbitmq_delivery_limit(queue.name.as_str())
+        {
+            return policy.queue.delivery_limit / 2;
+        }
+        u32::MAX
+    }
+
+    /// Returns whether the consumer has settled a delivery in a transaction that is still open.
+    pub fn has_uncommitted_settlement(&self, txns: &TxnWork) -> bool {
+        let state = self.last_txn.and_then(|handle| txns.txn_state(handle));
+        state.is_some_and(|state| state.is_active)
     }
 
     /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing
@@ -614,6 +637,13 @@ impl Consumer {
             self.return_pending(broker);
         }
 
+        // The peer cannot have failed on a message that it was never sent.
+        let reason = match reason {
+            _ if self.unsettled.len() > 0 => reason,
+            CloseReason::Lost | CloseReason::PeerError => CloseReason::Stolen,
+            CloseReason::Failed => CloseReason::Dismissed,
+            _ => reason,
+        };
         let request = Request::Unsubscribe {
             consumer: self.id,
             reason,

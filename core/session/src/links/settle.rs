@@ -205,6 +205,8 @@ impl Consumer {
         outcome: Outcome,
         confirm: Option<u64>,
     ) {
+        self.last_txn = Some(handle);
+
         let wants_confirm = confirm.is_some();
         match self.unsettled.enlisted.get(&id) {
             // One delivery cannot be part of two transactions, so neither may commit.
@@ -286,6 +288,7 @@ impl Consumer {
         let Some((txn, control)) = txns.consume_in(handle) else {
             return 0;
         };
+        self.last_txn = Some(handle);
 
         let keys = txns.key_buffer();
         keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));

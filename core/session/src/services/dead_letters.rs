@@ -88,7 +88,11 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
         Some(DeadLetterRoute::Exchange { .. }) if follows_policy(broker, queue) => present_route(),
         Some(route) => route,
     };
-    if is_given_up && matches!(route, DeadLetterRoute::Discard) {
+
+    // Nobody has asked to lose the messages that reach a default limit.
+    let is_at_default_limit = letter.reason == Reason::DeliveryLimit
+        && !broker.topology.has_rabbitmq_delivery_limit(queue);
+    if (is_given_up || is_at_default_limit) && matches!(route, DeadLetterRoute::Discard) {
         route = DeadLetterRoute::Unknown;
     }
 
@@ -199,10 +203,14 @@ fn choose_queues(
     let headers = letter.headers.unwrap_or_default();
     let is_allowed = match &origin.route {
         DeadLetterRoute::Discard => {
-            broker.cx.record_unrouted(
-                &origin.host.qualify(origin.queue),
-                "there is no dead-letter exchange for the queue",
-            );
+            let name = QueueName::new(&origin.host.qualify(origin.queue))?;
+            let source = broker.topology.directory().by_name(name.as_str());
+            let policy = source.and_then(|source| broker.topology.policy(source.id));
+            let settings = policy.map(|policy| &policy.queue);
+            broker
+                .cx
+                .record_discarded_letter(&name, origin.reason, settings);
+
             producer.address_next(Addressee::Routed(Vec::new()));
             return Ok(());
         }

@@ -8,6 +8,7 @@ mod adoption;
 mod auto_delete;
 mod consumers;
 mod creation;
+mod dismissals;
 mod exchanges;
 mod lock_wait;
 mod owners;
@@ -27,6 +28,7 @@ use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
 use consumers::Admissions;
+use dismissals::Dismissals;
 use exchanges::change_exchange;
 use owners::Owners;
 use packhorse_catalog::{Holder, Kind, Lease, Mode};
@@ -64,6 +66,7 @@ const EXPIRIES_PER_TURN: usize = 256;
 pub(super) struct Declarations {
     leases: Leases,
     consumed: ConsumedQueues,
+    dismissals: Dismissals,
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
@@ -98,6 +101,12 @@ fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
     let is_ordinary =
         id.kind() == QueueKind::Queue && !id.is_transient() && !is_system_queue(name.as_str());
     is_ordinary.then_some(id)
+}
+
+/// Returns whether a queue is auto-delete, and does not end with a connection.
+fn is_shared_auto_delete(broker: &Broker<'_>, name: &QueueName) -> bool {
+    let declared = broker.topology.exchanges().queues().get(name.as_str());
+    declared.is_some_and(|queue| queue.auto_delete && queue.owner.is_none())
 }
 
 fn is_clustered(broker: &Broker<'_>) -> bool {
@@ -305,6 +314,9 @@ impl Declarations {
         self.leases.renew(broker, name);
         self.consumed.on_redeclared(broker.cx, name);
         self.quorum_warnings.check(broker, name);
+        if !is_shared_auto_delete(broker, name) {
+            self.dismissals.remove(broker.cx, name);
+        }
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
         if is_clustered(broker)
@@ -326,9 +338,7 @@ impl Declarations {
 
     pub(super) fn on_consumed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue)
-            && let Some(declared) = broker.topology.exchanges().queues().get(name.as_str())
-            && declared.auto_delete
-            && declared.owner.is_none()
+            && is_shared_auto_delete(broker, &name)
             && let Some(generation) = broker.topology.generation(queue)
         {
             self.consumed
@@ -338,6 +348,17 @@ impl Declarations {
 
     pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            self.dismissals.remove(broker.cx, &name);
+            self.leases.renew(broker, &name);
+            self.add_if_unused(broker, name, QueueAction::Collect);
+        }
+    }
+
+    pub(super) fn on_dismissed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
+        if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            if is_shared_auto_delete(broker, &name) {
+                self.dismissals.insert(broker.cx, &name);
+            }
             self.leases.renew(broker, &name);
             self.add_if_unused(broker, name, QueueAction::Collect);
         }
@@ -556,7 +577,11 @@ impl Declarations {
         let command = match call {
             Call::Count | Call::CountUsers | Call::CountRivals => {
                 let expects_consumer = match call {
-                    Call::CountUsers => self.is_being_touched(&name),
+                    // Only this node knows that it waits for a dismissed consumer.
+                    Call::CountUsers => {
+                        self.is_being_touched(&name)
+                            || (caller.node != broker.env().id && self.dismissals.contains(&name))
+                    }
                     Call::CountRivals => self.admissions.has_admitted(queue),
                     _ => false,
                 };
@@ -638,6 +663,11 @@ impl Declarations {
                     self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
+            ServiceEvent::Timer(dismissals::TIMER) => {
+                while let Some(name) = self.dismissals.pop_due(broker.cx) {
+                    self.add_if_unused(broker, name, QueueAction::Collect);
+                }
+            }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
             ServiceEvent::Timer(_) => {
                 for name in self.leases.take_due(broker, EXPIRIES_PER_TURN) {
@@ -654,6 +684,7 @@ impl Declarations {
             } if let Some(task) = self.tasks.get_mut(&token) => {
                 let is_last = task.round.on_response(from, result.ok().as_deref());
                 if is_last {
+                    task.removal.keeps_backlog = self.dismissals.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }

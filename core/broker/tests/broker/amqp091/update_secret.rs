@@ -6,7 +6,7 @@ use crate::world::{World, each};
 use packhorse_access::{Group, Policy, Provider};
 
 /// Admits tokens, whose groups `a` and `b` have all rights on the queue of their name.
-fn set_up(world: &mut World) {
+pub(crate) fn set_up(world: &mut World) {
     let groups = ["a", "b"].map(|name| {
         let mut group = Group::default();
         group.name = name.into();
@@ -21,12 +21,12 @@ fn set_up(world: &mut World) {
     world.set_access(Some(users(&[("root", "admin")])), policy);
 }
 
-fn token(world: &World, user: &str, group: &str, life_ms: i64) -> String {
+pub(crate) fn token(world: &World, user: &str, group: &str, life_ms: i64) -> String {
     let expires_ms = world.now.wall_ms + life_ms;
     format!("eyJhbGciOiJSUzI1NiJ9.{user}/{group}/{expires_ms}.valid")
 }
 
-fn connect(world: &mut World) -> Rabbit {
+pub(crate) fn connect(world: &mut World) -> Rabbit {
     let token = token(world, "app", "a", 1_000);
     Rabbit::log_in(world, "", &token, "/", "")
 }

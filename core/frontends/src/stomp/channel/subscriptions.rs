@@ -310,7 +310,7 @@ impl Channel {
         let (found, could_be_late) = match target {
             AckTarget::Id(id) => (
                 unacked.contains(id).then_some(id),
-                id.number <= unacked.last_number(),
+                unacked.was_delivered(id.number),
             ),
             AckTarget::Message { id, subscription } => {
                 // An unknown subscription name becomes generation 0, which matches no subscriber.
@@ -323,9 +323,10 @@ impl Channel {
                     Some(group) => unacked
                         .find_all(id, None)
                         .find(|found| group.links.contains(&found.subscriber)),
-                    None => unacked.find_all(id, named).next(),
+                    // The client may not have read a later copy, or the messages before that.
+                    None => unacked.find_all(id, named).min_by_key(|found| found.number),
                 };
-                (found, !is_exact && unacked.last_number() > 0)
+                (found, !is_exact && unacked.has_delivered())
             }
         };
 
@@ -337,6 +338,10 @@ impl Channel {
     }
 
     pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
+        if self.subscriptions.unacked.last_number() == 0 {
+            self.subscriptions.unacked.randomize(broker.nonce());
+        }
+
         let generation = pump.consumer.state().link.generation;
         let (terms, receipt) = match self.groups.on_opened(generation) {
             Some(member) => member,
@@ -646,14 +651,14 @@ impl Channel {
             turns.remove(index);
         }
 
+        let is_transacted = pump.consumer.has_uncommitted_settlement(&self.session.txns);
         let reason = match reason {
             // The application may have seen the messages, so they return flagged, but without using
             // an attempt.
             CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
-            CloseReason::Clean | CloseReason::Shutdown => reason,
-            // Only unsent deliveries return. They are flagged, because later messages may have gone
-            // to others meanwhile.
-            _ if prefetch.unacked == 0 => CloseReason::Stolen,
+            // The rollback charges what the application was processing.
+            CloseReason::Lost if is_transacted => CloseReason::Stolen,
+            CloseReason::Failed if is_transacted => CloseReason::Dismissed,
             _ => reason,
         };
         self.session

@@ -47,10 +47,27 @@ pub(super) struct Unacked {
     by_message: SortedSet<(u64, AckId)>,
     /// The deliveries that are settled in open transactions. `None` acknowledges.
     deferred: SortedMap<(TxnHandle, AckId), (Sent, Option<Outcome>)>,
+    /// The number before that of the first delivery.
+    base: u64,
     last_number: u64,
 }
 
 impl Unacked {
+    /// Makes the numbers begin at a random one, before the first delivery. Otherwise a client that
+    /// reconnects and then acknowledges an earlier delivery would remove another message.
+    pub(super) fn randomize(&mut self, nonce: [u8; 16]) {
+        self.base = u64::from(u128::from_le_bytes(nonce) as u32);
+        self.last_number = self.base;
+    }
+
+    pub(super) fn has_delivered(&self) -> bool {
+        self.last_number > self.base
+    }
+
+    pub(super) fn was_delivered(&self, number: u64) -> bool {
+        self.base < number && number <= self.last_number
+    }
+
     pub(super) fn next_id(&mut self, subscriber: u32) -> AckId {
         self.last_number += 1;
         AckId {

@@ -20,6 +20,8 @@ pub(super) struct QueueRemoval {
     pub(super) closed_on: Option<ShardId>,
     /// When deleting an unused queue, the condition that no client has touched it since.
     pub(super) untouched: Option<Condition>,
+    /// An auto-delete queue stays if it has messages, because its consumer may return.
+    pub(super) keeps_backlog: bool,
 }
 
 impl QueueRemoval {
@@ -114,6 +116,12 @@ impl QueueRemoval {
             }
             QueueAction::Delete { if_empty, .. } => {
                 !if_empty || consumers > 0 || unacknowledged > 0
+            }
+            // A node that has not answered may have messages too.
+            QueueAction::Collect
+                if self.keeps_backlog && (depth > 0 || !round.silent.is_empty()) =>
+            {
+                return Ok(Step::Done);
             }
             QueueAction::Collect if consumers == 0 => true,
             QueueAction::Expire

@@ -100,3 +100,17 @@ fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding() {
         }
     });
 }
+
+#[test]
+fn a_dismissed_consumer_finds_its_backlog_at_another_node() {
+    const DECLARE: &str = "queue q +auto-delete x-consumer-timeout=1000";
+
+    cluster(|mesh| {
+        let mut client = Client::connect(mesh, C);
+        client.expect(mesh, &format!("{DECLARE}; send - q x; consume q"), "x");
+        mesh.pass(12_000);
+        assert_eq!(client.read(mesh), "406");
+
+        run(mesh, A, &format!("{DECLARE}; consume q +no-ack"), "*x");
+    });
+}

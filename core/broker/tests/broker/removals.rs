@@ -1,0 +1,7 @@
+//! Only a client's frame or an operator's rule removes a message or charges an attempt
+//! (`docs/internals/removals.md`).
+
+mod delivery_limits;
+mod dismissals;
+mod lost_consumers;
+mod stomp_acks;

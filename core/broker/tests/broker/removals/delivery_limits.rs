@@ -1,0 +1,87 @@
+//! The limits of queues without a dead-letter exchange.
+
+use crate::amqp091::client::Rabbit;
+use crate::world::{World, each, four_shards};
+use packhorse_broker::Lost;
+
+/// Lets a worker die before it acknowledges anything. Returns how many messages it was sent.
+fn crash_worker(world: &mut World, commands: &str) -> usize {
+    let mut worker = Rabbit::connect(world);
+    let received = worker.exchange(world, commands);
+    world.cut_pipe(worker.pipe, Lost::Eof);
+    world.run();
+    received.split_whitespace().count()
+}
+
+#[test]
+fn a_worker_without_a_prefetch_count_holds_2000_messages_of_a_quorum_queue() {
+    four_shards(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum", "");
+        client.expect(world, &format!("send - q{}", " m".repeat(2_100)), "");
+
+        assert_eq!(crash_worker(world, "consume q"), 2_000);
+        assert_eq!(crash_worker(world, "qos 1; consume q; qos 0"), 2_000);
+        assert_eq!(crash_worker(world, "qos 2050; consume q"), 2_050);
+        assert_eq!(crash_worker(world, "consume q +no-ack"), 2_100);
+    });
+}
+
+#[test]
+fn the_default_limit_dead_letters_only_the_message_that_crashes_its_worker() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum; send - q a b c", "");
+
+        // The last crash shows that the others have attempts left.
+        for _ in 0..22 {
+            crash_worker(world, "consume q");
+        }
+
+        client.drain(world, "q", "*b *c");
+        client.drain(world, "DLQ", "a");
+    });
+}
+
+#[test]
+fn only_a_limit_that_somebody_has_set_discards() {
+    for (argument, is_kept) in [("", true), ("x-delivery-limit=20", false)] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            let commands = format!("queue q x-queue-type=quorum {argument}; send - q a");
+            client.expect(world, &commands, "");
+
+            for tag in 1..=21 {
+                client.exchange(world, "get q");
+                client.exchange(world, &format!("reject {tag} +requeue"));
+            }
+
+            client.expect(world, "count q", "0/0");
+            assert_eq!(world.exists("DLQ"), is_kept);
+        });
+    }
+}
+
+#[test]
+fn the_log_names_the_rule_that_has_discarded_a_message() {
+    for (argument, settlement, expected) in [
+        ("x-max-length=1", "", "length limit (max_messages = 1)"),
+        ("x-max-length-bytes=1", "", "length limit (max_bytes = 1)"),
+        (
+            "x-delivery-limit=0",
+            "reject 1 +requeue",
+            "delivery limit (max_deliveries = 1)",
+        ),
+        ("", "reject 1", "reason rejected"),
+    ] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            client.exchange(world, &format!("queue q {argument}; send - q a b"));
+            client.exchange(world, "get q");
+            client.exchange(world, settlement);
+
+            assert!(world.logged(expected), "{:?}", world.logs);
+            assert!(!world.logged("unrouted"));
+        });
+    }
+}

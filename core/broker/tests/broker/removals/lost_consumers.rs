@@ -1,0 +1,78 @@
+//! Which message is charged when a consumer's connection is lost.
+
+use crate::artemis::client::peek;
+use crate::coordinator::{controlled, declare, discharge};
+use crate::world::{World, each_with};
+use packhorse_amqp10::codec::Outcome;
+
+fn with_one_attempt(test: impl Fn(&mut World)) {
+    each_with(|config| config.delivery_limit = 1, test);
+}
+
+#[test]
+fn a_crash_in_a_transaction_charges_no_prefetched_message() {
+    for (commits, remaining, dead) in [(false, "2* 3*", "1"), (true, "3*", "2")] {
+        with_one_attempt(|world| {
+            world.fill("q", 1..=3);
+            let (client, control) = controlled(world, "app");
+            let link = world[client].receiver("q", 10);
+            let txn = declare(world, client, control);
+
+            // Qpid JMS accepts a message before it calls the listener.
+            world[client].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
+            world.run();
+            if commits {
+                discharge(world, client, control, &txn, false);
+                declare(world, client, control);
+            }
+            world.kill(client);
+            world.run();
+
+            assert_eq!(peek(world, "q"), remaining);
+            assert_eq!(peek(world, "DLQ"), dead);
+        });
+    }
+}
+
+#[test]
+fn a_crash_in_a_stomp_transaction_charges_no_prefetched_message() {
+    with_one_attempt(|world| {
+        world.fill("q", 1..=3);
+        let client = world.stomp("");
+        let received = client.exchange(world, "SUBSCRIBE id:0 destination:q ack:client");
+
+        let id = received[0].get("ack");
+        client.exchange(
+            world,
+            &format!("BEGIN transaction:t; ACK id:{id} transaction:t"),
+        );
+        client.hang_up(world, "");
+        world.run();
+
+        assert_eq!(peek(world, "q"), "2* 3*");
+        assert_eq!(peek(world, "DLQ"), "1");
+    });
+}
+
+#[test]
+fn a_message_that_was_never_sent_is_not_charged() {
+    with_one_attempt(|world| {
+        world.declare("q");
+        let client = world.client("app");
+        world[client].receiver("q", 10);
+        world.run();
+
+        // Another queue's messages fill the output.
+        world.pipe_of(client).room = 0;
+        world[client].receiver("other", 10);
+        world.stomp("").exchange(
+            world,
+            &format!("SEND destination:other|{};", "x".repeat(900_000)).repeat(5),
+        );
+        world.fill("q", [1]);
+        world.kill(client);
+        world.run();
+
+        assert_eq!(world.queue("q").counters.depth, 1);
+    });
+}

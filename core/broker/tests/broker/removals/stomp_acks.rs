@@ -1,0 +1,53 @@
+//! An `ACK` of STOMP covers no message that its client cannot have meant.
+
+use crate::amqp091::client::Rabbit;
+use crate::stomp::{drain, sends};
+use crate::world::each;
+
+#[test]
+fn an_ack_from_an_earlier_connection_removes_nothing() {
+    const SUBSCRIBE: &str = "SUBSCRIBE id:0 destination:q ack:client";
+
+    each(|world| {
+        world
+            .stomp("")
+            .exchange(world, &sends("destination:q", "123"));
+        let first = world.stomp("");
+        let received = first.expect(world, SUBSCRIBE, "1, 2, 3");
+        first.hang_up(world, &format!("ACK id:{}", received[0].get("ack")));
+        world.run();
+
+        // The application finishes message 2 after its library has reconnected.
+        let second = world.stomp("");
+        second.expect(world, SUBSCRIBE, "2, 3");
+        second.hang_up(world, &format!("ACK id:{}", received[1].get("ack")));
+        world.run();
+
+        drain(world, "q", "2, 3");
+    });
+}
+
+#[test]
+fn an_ack_without_a_subscription_names_the_copy_that_was_sent_first() {
+    each(|world| {
+        let client = world.stomp("accept-version:1.0");
+        client.expect(
+            world,
+            "SUBSCRIBE id:a destination:a ack:client; SUBSCRIBE id:b destination:b ack:client",
+            "",
+        );
+        let mut producer = Rabbit::connect(world);
+        producer.expect(world, "send - b x message-id=same", "");
+        producer.expect(world, "send - a y; send - a z message-id=same", "");
+        let received = client.expect(world, "", "x, y, z");
+
+        client.hang_up(
+            world,
+            &format!("ACK message-id:{}", received[0].get("message-id")),
+        );
+        world.run();
+
+        drain(world, "a", "y, z");
+        drain(world, "b", "");
+    });
+}
