@@ -8,6 +8,8 @@ mod rivals;
 mod tenure;
 mod wire;
 
+pub(crate) use tenure::{claim_name, claimed_id};
+
 use crate::links::{Broker, Links};
 use claims::Claims;
 use packhorse_engine::context::Context;

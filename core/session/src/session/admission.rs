@@ -3,6 +3,7 @@
 
 use super::login::refusal;
 use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
+use crate::cluster::client_ids::{claim_name, claimed_id};
 use crate::links::{Broker, XaMode};
 use packhorse_access::{Permit, Provider, Resource, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -131,7 +132,7 @@ impl Admission {
             ClientIdEvent::Unavailable => {
                 let text = format!(
                     "the client id \"{}\" may be held on a cluster node that is unreachable; retry later or at another node",
-                    clip(self.claims.last()?)
+                    clip(claimed_id(self.claims.last()?))
                 );
                 Some(Notice::ClientIdUnavailable(Error::new(
                     ErrorKind::NotJoined,
@@ -386,6 +387,7 @@ impl Session {
         id: Arc<str>,
         exclusivity: Option<Exclusivity>,
     ) {
+        let id = claim_name(id, self.peer.user.user().map(|name| &**name));
         broker.claim_client_id(
             self.peer.origin.connection,
             id.clone(),

@@ -455,3 +455,22 @@ fn a_shutdown_still_confirms_what_it_stores() {
         },
     );
 }
+
+#[test]
+fn another_user_cannot_keep_a_client_out_with_its_generated_ids() {
+    const ID: &str = "ID:app-40001-1700000000000-1:1";
+
+    each(|world| {
+        world.set_users(users(&[("ann", "q=send,create"), ("eve", "")]));
+        let mut eve = Jms::connect_with(world, ID, as_user(ID, "eve", "secret"));
+
+        let login = ConnectionInfo {
+            failover_reconnect: true,
+            ..as_user(ID, "ann", "secret")
+        };
+        let mut ann = Jms::connect_with(world, ID, login);
+
+        ann.fill(world, "q", [1]);
+        assert!(!eve.is_closed(world));
+    });
+}

@@ -296,10 +296,29 @@ fn reject(cx: &mut Context, rivals: &Rivals) {
     }
 }
 
+/// Returns the name under which a user claims an id.
+///
+/// Message ids reveal a generated id, and its client cannot choose another. So each user has their
+/// own generated ids, and nobody can keep another user's client out by claiming its id first.
+pub(crate) fn claim_name(id: Arc<str>, user: Option<&str>) -> Arc<str> {
+    if !is_generated(&id) {
+        return id;
+    }
+    format!("\0{id}\0{}", user.unwrap_or_default()).into()
+}
+
+/// Returns the id in a result of [`claim_name`].
+pub(crate) fn claimed_id(name: &str) -> &str {
+    let scoped = name
+        .strip_prefix('\0')
+        .and_then(|rest| rest.rsplit_once('\0'));
+    scoped.map_or(name, |(id, _user)| id)
+}
+
 /// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's
 /// clients generate.
 fn is_generated(id: &str) -> bool {
-    // The OpenWire front end claims a connection id with a NUL in front of it.
+    // An OpenWire connection id has a NUL in front of it, as does the claim of any generated id.
     if id.starts_with('\0') {
         return true;
     }
