@@ -2,8 +2,10 @@
 //! it.
 
 use super::audit::{RENUMBER, reports_duplicate};
-use super::deliveries::{Deliveries, State};
+use super::coverage::{Covered, Span};
+use super::deliveries::State;
 use super::output::Output;
+use super::progress::{LastAck, RETURN_FLAGGED};
 use super::subscriber::Subscriber;
 use super::transactions::WorkKind;
 use super::{Connection, Key, deferred};
@@ -14,36 +16,6 @@ use packhorse_openwire::{AckKind, MessageAck, TransactionId};
 use packhorse_session::links::{Broker, Settlement, TxnMark};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
-
-/// Returns the sequence numbers that an ack covers, or `None` if the ack is stale. With
-/// `needs_first`, an ack is also stale if its first message is not among the deliveries.
-fn covered(
-    deliveries: &Deliveries,
-    ack: &MessageAck<'_>,
-    needs_first: bool,
-) -> Option<RangeInclusive<i64>> {
-    let last = deliveries.find(ack.last_message_id.as_ref()?)?;
-    if ack.kind == AckKind::Individual || ack.first_message_id == ack.last_message_id {
-        return Some(last..=last);
-    }
-
-    match ack.first_message_id.map(|id| deliveries.find(&id)) {
-        // The first message was dispatched after the last, so the client has reordered them. It may
-        // not have seen the messages in between, and the transaction must not commit.
-        Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
-        Some(Some(first)) => Some(first.min(last)..=last),
-        Some(None) if needs_first => None,
-        // Expired and poison acks remove messages that were not processed. They cover only
-        // `message_count` deliveries, because the client may still hold earlier ones.
-        _ if matches!(ack.kind, AckKind::Expired | AckKind::Poison) => {
-            Some(deliveries.first_of_run(last, ack.message_count.max(1) as usize)..=last)
-        }
-        // Without a known first message, the ack covers everything up to the last. After a
-        // suspended branch, for example, the client names a first message that is committed
-        // already.
-        _ => Some(i64::MIN..=last),
-    }
-}
 
 impl Subscriber {
     /// Decides whether the consumer holds enough messages that further ones can be batched.
@@ -60,6 +32,38 @@ impl Subscriber {
             output.send_deferred();
         }
     }
+
+    /// Records that the application has seen an ack's deliveries, which returns their credit.
+    fn note_seen(&mut self, span: &Span) {
+        self.deliveries.update(span.range(), |delivery| {
+            Some(match delivery.state {
+                State::Enlisted(_) => delivery.state,
+                _ if delivery.position().precedes(span.last) => State::Seen,
+                state => state.possibly_seen(),
+            })
+        });
+    }
+
+    #[inline]
+    fn note_acknowledged(&mut self, span: &Span, kind: AckKind) {
+        let is_individual = kind == AckKind::Individual;
+        let is_behind = |last: LastAck| span.last.sequence < last.position.sequence;
+        if is_individual && self.last_ack.is_some_and(is_behind) {
+            return;
+        }
+
+        self.last_ack = Some(LastAck {
+            position: span.last,
+            is_individual,
+        });
+    }
+}
+
+fn consumes(kind: AckKind) -> bool {
+    matches!(
+        kind,
+        AckKind::Standard | AckKind::Individual | AckKind::Unmatched
+    )
 }
 
 impl Connection {
@@ -70,38 +74,34 @@ impl Connection {
         ack: &MessageAck<'_>,
     ) -> Result<(), Error> {
         let key = ack.consumer_id.into();
-        let consumes = matches!(
-            ack.kind,
-            AckKind::Standard | AckKind::Individual | AckKind::Unmatched
-        );
-        let mut txn = if consumes { ack.transaction_id } else { None };
-        let mut range = None;
-        let mut browses = false;
+        let mut txn = if consumes(ack.kind) {
+            ack.transaction_id
+        } else {
+            None
+        };
+        let mut span = None;
 
         if let Some(subscriber) = self.consumers.wake(key) {
-            if let Some(TransactionId::Local(_)) = ack.transaction_id {
-                subscriber.is_transacted = true;
-            }
+            subscriber.is_transacted |= ack.transaction_id.is_some();
             if subscriber.browses {
-                browses = true;
                 txn = None;
             }
 
-            let needs_first = txn.is_some() && self.client.has_reconnected;
-            range = covered(&subscriber.deliveries, ack, needs_first);
+            span = Span::of(&subscriber.deliveries, ack);
+            let mut transacted = None;
+            if txn.is_some() {
+                let has_reconnected = self.client.has_reconnected;
+                span = span.filter(|span| span.can_commit(&subscriber.deliveries, has_reconnected));
+                transacted = span.as_ref().map(Span::range);
+            }
             if ack.kind != AckKind::Delivered {
-                let transacted = if txn.is_some() { range.as_ref() } else { None };
-                subscriber.note_backlog(&mut self.output, transacted);
+                subscriber.note_backlog(&mut self.output, transacted.as_ref());
             }
         }
 
-        match (txn, range) {
-            (Some(id), range) => self.ack_in_transaction(broker, key, range, ack, &id)?,
-            // A browser consumes nothing, so the kind of its ack is ignored.
-            (None, Some(range)) if browses => {
-                self.apply_ack(broker, key, range, &MessageAck::default())
-            }
-            (None, Some(range)) => self.apply_ack(broker, key, range, ack),
+        match (txn, span) {
+            (Some(id), span) => self.ack_in_transaction(broker, key, span, &id)?,
+            (None, Some(span)) => self.apply_ack(broker, key, &span, ack),
             (None, None) => {}
         }
 
@@ -116,34 +116,28 @@ impl Connection {
         Ok(())
     }
 
-    /// Adds an ack to its transaction. `range` is `None` if the ack is stale, which fails the
+    /// Adds an ack to its transaction. `span` is `None` if the ack is stale, which fails the
     /// transaction.
     fn ack_in_transaction(
         &mut self,
         broker: &mut Broker<'_>,
         key: Key,
-        range: Option<RangeInclusive<i64>>,
-        ack: &MessageAck<'_>,
+        span: Option<Span>,
         id: &TransactionId<'_>,
     ) -> Result<(), Error> {
-        match (self.transactions.work_in(id, WorkKind::Ack), range) {
-            (Ok(Some(handle)), Some(range)) => self.enlist(broker, key, range, handle),
+        match (self.transactions.work_in(id, WorkKind::Ack), span) {
+            (Ok(Some(handle)), Some(span)) => self.enlist(broker, key, span.range(), handle),
 
             // Advisories are no deliveries, so their acks cover nothing.
             (Ok(Some(_)), None) if self.listeners.contains(key) => {}
-            (Ok(Some(handle)), None) => self
-                .session
-                .txns
-                .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
+            (Ok(Some(handle)), None) => self.on_stale_ack(broker, key, handle),
 
             // The transaction takes no work, so the ack only shows that the messages were seen.
-            (no_work @ (Ok(None) | Err(_)), range) => {
-                if let Some(range) = range {
-                    let ack = MessageAck {
-                        kind: AckKind::Delivered,
-                        ..*ack
-                    };
-                    self.apply_ack(broker, key, range, &ack);
+            (no_work @ (Ok(None) | Err(_)), span) => {
+                if let Some(span) = span
+                    && let Some(subscriber) = self.consumers.wake(key)
+                {
+                    subscriber.note_seen(&span);
                 }
                 no_work?;
             }
@@ -152,16 +146,46 @@ impl Connection {
         Ok(())
     }
 
-    /// Applies an ack outside a transaction to each delivery in `range`.
-    fn apply_ack(
-        &mut self,
-        broker: &mut Broker<'_>,
-        key: Key,
-        range: RangeInclusive<i64>,
-        ack: &MessageAck<'_>,
-    ) {
+    #[cold]
+    fn on_stale_ack(&mut self, broker: &mut Broker<'_>, key: Key, handle: TxnHandle) {
+        self.session
+            .txns
+            .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
+
+        if let Some(subscriber) = self.consumers.wake(key)
+            && subscriber.stale_transactions.add(handle)
+        {
+            self.revoke_copies(broker);
+        }
+    }
+
+    /// Applies an ack outside a transaction to each delivery that it covers.
+    fn apply_ack(&mut self, broker: &mut Broker<'_>, key: Key, span: &Span, ack: &MessageAck<'_>) {
         let Some(subscriber) = self.consumers.wake(key) else {
             return;
+        };
+
+        // A browser consumes nothing, so the kind of its ack is ignored.
+        let kind = if subscriber.browses {
+            AckKind::Standard
+        } else {
+            ack.kind
+        };
+        if kind == AckKind::Delivered {
+            return subscriber.note_seen(span);
+        }
+        if consumes(kind) {
+            subscriber.note_acknowledged(span, kind);
+        }
+
+        // A copy from the old socket fails its whole batch, which is no fault of the other messages.
+        let has_old_copy =
+            span.first.is_none() && ack.first_message_id.is_some() && self.client.has_reconnected;
+        let covered = match kind {
+            AckKind::Redelivered | AckKind::Poison if has_old_copy && subscriber.is_transacted => {
+                Covered::Range(span.range())
+            }
+            _ => subscriber.covered_by(span),
         };
 
         let Subscriber {
@@ -170,12 +194,13 @@ impl Connection {
             browses,
             ..
         } = subscriber;
-        deliveries.update(range, |delivery| {
+        covered.update(deliveries, |delivery| {
             let pump = &mut sources.get_mut(&delivery.link)?.pump;
-            let outcome = match (ack.kind, delivery.state) {
-                (_, State::Enlisted(_)) => return Some(delivery.state),
-                (AckKind::Delivered, _) => return Some(State::Seen),
-                (AckKind::Poison, _) if reports_duplicate(ack) => RENUMBER,
+            let outcome = match (kind, delivery.state) {
+                (_, State::Enlisted(_)) | (AckKind::Delivered, _) => return Some(delivery.state),
+                (AckKind::Redelivered, state) if has_old_copy => {
+                    return Some(state.possibly_seen());
+                }
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
                         pump.consumer.on_redelivered(broker, delivery.id);
@@ -186,6 +211,8 @@ impl Connection {
                     pump.consumer.on_expired(broker, delivery.id);
                     return None;
                 }
+                (AckKind::Poison, _) if reports_duplicate(ack) => RENUMBER,
+                (AckKind::Poison, _) if has_old_copy => RETURN_FLAGGED,
                 (AckKind::Poison, state) => Outcome::Fail {
                     detail: poison_cause(ack),
                     is_charged: state == State::RolledBack,
@@ -284,11 +311,16 @@ impl Connection {
             let Some(Subscriber {
                 deliveries,
                 sources,
+                stale_transactions,
                 ..
             }) = self.consumers.wake(key)
             else {
                 continue;
             };
+            if committed {
+                stale_transactions.reset();
+            }
+
             client_has_copies = true;
             deliveries.update(range, |delivery| {
                 if delivery.state != State::Enlisted(handle) {

@@ -5,6 +5,7 @@ use super::deliveries::{self, State};
 use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
 use super::output::Output;
+use super::progress::Progress;
 use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -506,6 +507,7 @@ impl Connection {
             mut sources,
             mut deliveries,
             is_transacted,
+            last_ack,
             ..
         }) = self.consumers.remove(key)
         else {
@@ -525,6 +527,10 @@ impl Connection {
             reason = CloseReason::Stolen;
         }
 
+        // A client rolls back a local transaction before it closes, but leaves a branch open.
+        let reports_all = is_transacted && !self.transactions.has_open_branch();
+        let progress = Progress::new(last_seen, &deliveries, last_ack, reports_all);
+
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
         for source in sources.values_mut() {
             source.pump.consumer.revoke_credit(broker);
@@ -540,12 +546,14 @@ impl Connection {
                 reason = CloseReason::Stolen;
             }
 
+            // A delivery without an outcome is left to the link's close or to its transaction.
             let outcome = match delivery.state {
                 State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
-                State::Seen if is_clients_doing => RETURN_SEEN,
-                State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
-                // These are left to the link's close or to their transaction.
-                State::Prefetched | State::Seen | State::Enlisted(_) => return None,
+                State::Seen if is_clients_doing && !delivery.may_be_acked => RETURN_SEEN,
+                State::Prefetched | State::PossiblySeen | State::Seen => {
+                    progress.outcome(&delivery)?
+                }
+                State::Enlisted(_) => return None,
             };
 
             let settlement = Settlement {

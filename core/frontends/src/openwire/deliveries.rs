@@ -15,6 +15,8 @@ pub(super) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 pub(super) enum State {
     /// No ack has covered the delivery yet, so it counts against the prefetch.
     Prefetched,
+    /// The application may have seen the message, depending on the order in the client.
+    PossiblySeen,
     /// The application has seen the message, and the queue has not counted that attempt yet.
     Seen,
     /// The delivery is acknowledged in a transaction that has no outcome yet.
@@ -26,6 +28,31 @@ pub(super) enum State {
     Redelivered,
 }
 
+impl State {
+    /// Returns the state after an ack that may have included the delivery.
+    pub(super) fn possibly_seen(self) -> State {
+        match self {
+            State::Prefetched => State::PossiblySeen,
+            known => known,
+        }
+    }
+}
+
+/// What decides when the client gives a delivery to its application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) sequence: i64,
+    pub(super) priority: i8,
+}
+
+impl Position {
+    /// Returns whether the application gets this delivery no later than `other`, even if the client
+    /// sorts by priority.
+    pub(super) fn precedes(self, other: Position) -> bool {
+        self.sequence <= other.sequence && self.priority >= other.priority
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delivery {
     /// The `brokerSequenceId`.
@@ -35,6 +62,20 @@ pub(super) struct Delivery {
     pub(super) state: State,
     /// The digest of its message id.
     pub(super) message: DuplicateId,
+    pub(super) priority: i8,
+    /// A standard ack may have included the delivery.
+    pub(super) may_be_acked: bool,
+    /// A report of a redelivery has or may have included the delivery.
+    pub(super) may_be_rolled_back: bool,
+}
+
+impl Delivery {
+    pub(super) fn position(&self) -> Position {
+        Position {
+            sequence: self.sequence,
+            priority: self.priority,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -55,30 +96,47 @@ impl Deliveries {
         self.list.push_back(delivery);
     }
 
-    /// Returns the sequence number of a message's delivery.
+    /// Returns the position of a message's delivery.
     ///
     /// The sequence number in `id` is tried first, because it tells apart copies of one message
     /// from several queues. It may stem from an earlier connection, so the whole list is searched
     /// next.
-    pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
+    pub(super) fn find(&self, id: &MessageId<'_>) -> Option<Position> {
         let message = digest(id);
-        let hint = self.list.get(self.index_of(id.broker_sequence_id));
-        let hint = hint.filter(|delivery| delivery.sequence == id.broker_sequence_id);
+        let hint = self.get(id.broker_sequence_id);
         hint.into_iter()
             .chain(&self.list)
             .find(|delivery| delivery.message == message)
-            .map(|delivery| delivery.sequence)
+            .map(Delivery::position)
+    }
+
+    #[inline]
+    pub(super) fn get(&self, sequence: i64) -> Option<&Delivery> {
+        let delivery = self.list.get(self.index_of(sequence));
+        delivery.filter(|delivery| delivery.sequence == sequence)
+    }
+
+    pub(super) fn iter(
+        &self,
+        range: RangeInclusive<i64>,
+    ) -> impl ExactSizeIterator<Item = &Delivery> {
+        let start = self.index_of(*range.start());
+        let end = self.index_of(range.end().saturating_add(1));
+        self.list.range(start..end)
+    }
+
+    /// Gives access to the flags. Only [`Deliveries::update`] may change a state.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Delivery> {
+        self.list.iter_mut()
+    }
+
+    pub(super) fn count_that(&self, counts: impl Fn(&Delivery) -> bool) -> usize {
+        self.list.iter().filter(|delivery| counts(delivery)).count()
     }
 
     /// Returns how many deliveries have a sequence number from `start` up to, but excluding, `end`.
     pub(super) fn count(&self, start: i64, end: i64) -> usize {
         self.index_of(end).saturating_sub(self.index_of(start))
-    }
-
-    /// Returns the sequence number at which the run of `count` deliveries that ends with `last`
-    /// begins.
-    pub(super) fn first_of_run(&self, last: i64, count: usize) -> i64 {
-        self.list[(self.index_of(last) + 1).saturating_sub(count)].sequence
     }
 
     /// Returns the index of the first delivery whose number is at least `sequence`.
@@ -111,6 +169,7 @@ impl Deliveries {
             if let Some(state) = next(delivery) {
                 self.prefetched += u32::from(state == State::Prefetched);
                 self.list[kept] = Delivery { state, ..delivery };
+                self.list[kept].may_be_rolled_back |= state == State::Redelivered;
                 kept += 1;
             }
             end += 1;

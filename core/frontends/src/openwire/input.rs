@@ -273,6 +273,10 @@ impl Connection {
 
     #[inline]
     fn run_command(&mut self, broker: &mut Broker<'_>, frame: &Frame<'_>) {
+        if self.client.has_reconnected {
+            self.transactions.observe_replay(frame);
+        }
+
         self.replies.current = expects(frame.response_required, frame.command_id);
         let result = self.execute(broker, &frame.command);
         self.replies.end_command(broker, &mut self.output, result);
@@ -384,7 +388,9 @@ impl Connection {
     fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) {
         // A number below -1 means that the client does not say what its application has seen.
         let departure = match info.last_delivered_sequence_id {
-            ..-1 => Departure::Abrupt(CloseReason::Lost),
+            ..-1 => Departure::Orderly {
+                last_seen: i64::MAX,
+            },
             last_seen => Departure::Orderly { last_seen },
         };
         match info.object_id {

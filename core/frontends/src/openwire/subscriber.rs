@@ -5,11 +5,14 @@
 //! link reads ahead by a share of the prefetch. Messages that the consumer has no credit for are
 //! the *surplus*, which goes back to its queue after a short time.
 
+use super::coverage::{Coverage, Covered, Span};
 use super::deliveries::{self, Deliveries, State};
+use super::failover::StaleTransactions;
 use super::groups::Groups;
 use super::members::Member;
 use super::output::Output;
 use super::producers::digest;
+use super::progress::LastAck;
 use super::{Key, destinations, redelivery};
 use bytes::Bytes;
 use packhorse_content as content;
@@ -60,6 +63,8 @@ struct Loading {
 #[derive(Debug, Default)]
 struct Demand {
     prefetch: u32,
+    /// Credit for acknowledged deliveries that still count as prefetched.
+    extra_credit: u32,
     pull: Option<Pull>,
     /// The latest pull that a message has answered.
     answered_pull: Option<Pull>,
@@ -74,7 +79,7 @@ impl Demand {
     fn credit(&self, deliveries: &Deliveries) -> u32 {
         match self.prefetch {
             0 => self.pull.is_some().into(),
-            prefetch => prefetch.saturating_sub(deliveries.prefetched()),
+            prefetch => (prefetch + self.extra_credit).saturating_sub(deliveries.prefetched()),
         }
     }
 
@@ -96,8 +101,13 @@ pub(super) struct Subscriber {
     pub(super) deliveries: Deliveries,
     /// The consumer holds so many messages that further ones can be batched.
     pub(super) has_backlog: bool,
-    /// The consumer has acknowledged a message in a local transaction.
+    /// The consumer has acknowledged a message in a transaction.
     pub(super) is_transacted: bool,
+    /// What the consumer leaves can be delivered again, unlike in a non-durable subscription.
+    can_return: bool,
+    coverage: Coverage,
+    pub(super) last_ack: Option<LastAck>,
+    pub(super) stale_transactions: StaleTransactions,
     groups: Groups,
     /// Links that must open before the first dispatch.
     pub(super) unopened: usize,
@@ -129,6 +139,9 @@ impl Subscriber {
         member: Member<'static>,
         is_initial: bool,
     ) {
+        let ends_with_consumer = member.is_topic() && pump.consumer.state().queue.is_transient();
+        self.can_return |= !self.browses && !ends_with_consumer;
+
         let source = Source {
             pump,
             member,
@@ -156,6 +169,19 @@ impl Subscriber {
             None
         };
         self.set_pull(pull);
+    }
+
+    /// Returns the deliveries that an ack outside a transaction covers.
+    #[inline]
+    pub(super) fn covered_by(&mut self, span: &Span) -> Covered {
+        // The client has its own copies, so only a return to the queue could tell the difference.
+        if !self.can_return {
+            return Covered::Range(span.range());
+        }
+
+        let covered = self.coverage.resolve(&mut self.deliveries, span);
+        self.demand.extra_credit = self.coverage.unidentified() as u32;
+        covered
     }
 
     /// Asks for one message. A timeout of 0 waits indefinitely, and a negative one not at all.
@@ -597,13 +623,15 @@ impl Dispatcher<'_> {
         }
 
         let sequence = output.sequence;
-        let message = digest(&message.message_id);
         self.deliveries.push(deliveries::Delivery {
             sequence,
             link,
             id,
             state: State::Prefetched,
-            message,
+            message: digest(&message.message_id),
+            priority: message.priority.clamp(0, 9),
+            may_be_acked: false,
+            may_be_rolled_back: false,
         });
         output.scratch = scratch;
         if let Some(buffers) = id_buffers {

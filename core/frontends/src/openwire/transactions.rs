@@ -1,13 +1,14 @@
 //! Maps the client's transaction ids to the link layer's handles, and its commands to requests.
 
-use super::Connection;
+use super::failover::{Replay, ReplayedTransaction};
 use super::links::check_count;
 use super::replies::Expects;
+use super::{Connection, Key};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, TxnAnswer, TxnHandle};
 use packhorse_model::{SortedMap, Xid};
 use packhorse_openwire::{
-    Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo,
+    Array, Command, DataArrayResponse, Frame, IntegerResponse, TransactionId, TransactionInfo,
     TransactionOperation as Operation, XaTransactionId,
 };
 use packhorse_session::cluster::ClusterXa;
@@ -74,6 +75,7 @@ struct Association {
     /// Sessions that have begun the branch and not ended it.
     sessions: u32,
     has_acks: bool,
+    replayed: Option<ReplayedTransaction>,
 }
 
 /// The transaction around a send to a composite destination.
@@ -125,6 +127,7 @@ pub(super) struct Transactions {
     /// The latest branch that cannot commit because this connection has dropped its work.
     dropped: Option<Xid>,
     atomic_send: Option<AtomicSend>,
+    replay: Replay,
 }
 
 impl Transactions {
@@ -138,6 +141,24 @@ impl Transactions {
 
     pub(super) fn any_open(&self) -> bool {
         !self.open.is_empty() || self.has_pending_requests()
+    }
+
+    pub(super) fn has_open_branch(&self) -> bool {
+        self.open.keys().any(|name| matches!(name, Name::Branch(_)))
+    }
+
+    /// Follows the commands of a client that has reconnected.
+    pub(super) fn observe_replay(&mut self, frame: &Frame<'_>) {
+        self.replay.observe(frame);
+
+        if !self.replay.has_ended()
+            && let Command::Message(message) = &frame.command
+            && let Some(TransactionId::Local(id)) = message.transaction_id
+            && let Some(association) = self.open.get_mut(&Name::Local(id.value))
+            && let Some(replayed) = &mut association.replayed
+        {
+            replayed.session = Some(message.producer_id.session_id);
+        }
     }
 
     pub(super) fn has_pending_requests(&self) -> bool {
@@ -344,8 +365,33 @@ impl Connection {
         Ok(())
     }
 
+    /// Fails a transaction whose work is ending, if a failover may have lost one of its acks.
+    fn check_replay(&mut self, broker: &mut Broker<'_>, name: &Name) {
+        if self.client.has_reconnected
+            && let Some(association) = self.transactions.open.get(name)
+            && let State::Active(handle) = association.state
+            && let Some(replayed) = &association.replayed
+            && self.transactions.replay.has_gap_in(replayed)
+        {
+            let keys = replayed.session.map_or(Key::MIN..=Key::MAX, Key::all_in);
+            let has_consumer = self
+                .consumers
+                .keys(keys)
+                .any(|key| !self.listeners.contains(key));
+            if has_consumer {
+                self.session
+                    .txns
+                    .mark_txn(broker, TxnMark::Failed(handle, Cause::Lost));
+            }
+        }
+    }
+
     /// Commits a local transaction, or with `fail` rolls it back.
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
+        if !fail {
+            self.check_replay(broker, name);
+        }
+
         let association = self.transactions.open.remove(name);
         match association.map(|association| association.state) {
             Some(State::Active(handle)) => {
@@ -386,6 +432,7 @@ impl Connection {
             return;
         }
 
+        self.check_replay(broker, &name);
         let (control, has_acks) = match self.transactions.open.remove(&name) {
             Some(association) => match association.state {
                 State::Active(_) => (association.control, association.has_acks),
@@ -630,6 +677,7 @@ impl Connection {
             control: link,
             sessions: 1,
             has_acks: false,
+            replayed: self.transactions.replay.on_begin(),
         };
         self.transactions.open.insert(name, association);
         self.replies
