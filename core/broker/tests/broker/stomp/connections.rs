@@ -200,9 +200,9 @@ fn random_frames_leave_nothing_behind() {
         "UNSUBSCRIBE id:0; SUBSCRIBE id:0 destination:q ack:client receipt:3;",
         "UNSUBSCRIBE id:0; SUBSCRIBE id:0 destination:q browser:true;",
         "UNSUBSCRIBE id:0; SUBSCRIBE id:0 destination:/topic/t;",
-        "ACK id:ack-1-1;",
-        "NACK id:ack-1-2 receipt:4;",
-        "ACK id:ack-1-3 transaction:t;",
+        "ACK id:ID;",
+        "NACK id:ID receipt:4;",
+        "ACK id:ID transaction:t;",
         "SEND destination:q persistent:false|z;",
         "DISCONNECT receipt:5;",
     ];
@@ -218,12 +218,11 @@ fn random_frames_leave_nothing_behind() {
 
         for _ in 0..60 {
             let c = world.stomp("");
-            c.write(
-                world,
-                "BEGIN transaction:t; SUBSCRIBE id:0 destination:q ack:client",
+            let received = c.exchange(world, "SEND destination:q|x; BEGIN transaction:t; SUBSCRIBE id:0 destination:q ack:client",
             );
             for _ in 0..below(20) {
-                c.write(world, FRAMES[below(FRAMES.len())]);
+                let id = received[below(received.len())].get("ack");
+                c.write(world, &FRAMES[below(FRAMES.len())].replace("ID", id));
                 (0..below(4)).for_each(|_| _ = world.turn());
             }
 
