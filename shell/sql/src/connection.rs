@@ -2,9 +2,8 @@
 //!
 //! A statement has no time limit, because a commit may wait for a replica indefinitely. Instead, a
 //! second connection asks the server whether it is still working on a statement that takes long.
-//! Time limits that the role has are lifted for a transaction, and for a statement that has run
-//! into one. No session setting changes, because a connection pooler would pass it on to other
-//! clients.
+
+mod settings;
 
 use crate::{Database, Error, ErrorKind};
 use packhorse_model::SortedMap;
@@ -19,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Row, Statement};
+use tokio_postgres::{AsyncMessage, Client, Row, SimpleQueryMessage, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// A parameter with its type. Typed parameters need no named statement, which a connection pooler
@@ -42,11 +41,18 @@ const CHECK_AFTER: Duration = Duration::from_millis(20);
 /// Part of the name of every session of this process.
 static PROCESS_TAG: LazyLock<u32> = LazyLock::new(|| uuid::Uuid::new_v4().as_fields().0);
 
-/// Begins a transaction and lifts the role's time limits for it. `transaction_timeout` exists from
-/// PostgreSQL 17 on.
-const BEGIN: &str = "
-    BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
-    SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) IS NOT NULL";
+/// Describes a new session.
+///
+/// A pooler logs in by itself and sets the name afterwards, which leaves `reset_val` unchanged.
+/// A read-only default of the whole server is respected, because that is how a former primary is
+/// fenced. One of the database or the role is the same on all servers.
+const DESCRIBE_SESSION: &str = "
+    WITH settings AS MATERIALIZED (SELECT name, setting, reset_val, source FROM pg_settings)
+    SELECT (SELECT reset_val FROM settings WHERE name = 'application_name') AS login_name,
+        setting AS read_only_default,
+        pg_is_in_recovery() OR setting = 'on' AND source NOT IN ('global', 'database', 'user', 'database user')
+            AS is_read_only
+    FROM settings WHERE name = 'default_transaction_read_only'";
 
 /// Ends the sessions of paused or vanished Packhorse processes that block others, since no server
 /// timeout covers them. Then reports whether the session labeled `$1` is working.
@@ -158,12 +164,9 @@ impl Connection {
         let next = if is_autocommit { next } else { None };
 
         match self.query_once(sql, params, next).await {
-            // An explicit transaction lifts the role's time limits.
+            // The statement had no effect, and a new session has no time limits.
             Err(error) if error.hit_time_limit && is_autocommit => {
-                self.begin().await?;
-                let rows = self.query_once(sql, params, None).await?;
-                self.commit().await?;
-                Ok(rows)
+                self.query_once(sql, params, None).await
             }
             result => result,
         }
@@ -180,17 +183,23 @@ impl Connection {
         let (mut session, in_transaction) = self.take_session().await?;
         let client = &session.client;
         let statements = &session.statements;
+        let begin = if in_transaction {
+            None
+        } else {
+            session.pooled_begin.as_deref()
+        };
 
         // A failure of `next` is no error: the caller gets no rows and asks again.
         let second = async {
             let Some((sql, params)) = next else {
                 return Ok(Vec::new());
             };
-            let rows = run(client, statements, sql, params).await;
+            let rows = run_after(begin, client, statements, sql, params).await;
             Ok(rows.unwrap_or_default())
         };
         // A statement is sent when its future is first polled.
-        let both = async { tokio::try_join!(biased; run(client, statements, sql, params), second) };
+        let first = run_after(begin, client, statements, sql, params);
+        let both = async { tokio::try_join!(biased; first, second) };
         let rows = self
             .watch(&session.label, &mut session.socket, both)
             .await?;
@@ -221,7 +230,14 @@ impl Connection {
 
     /// Begins a transaction without time limits. Any error ends it.
     pub(crate) async fn begin(&mut self) -> Result<(), Error> {
-        self.batch(BEGIN).await
+        let (mut session, _) = self.take_session().await?;
+        let sql = session.pooled_begin.as_deref().unwrap_or("BEGIN");
+        let request = session.client.batch_execute(sql);
+        self.watch(&session.label, &mut session.socket, request)
+            .await?;
+
+        self.keep_session(session, true);
+        Ok(())
     }
 
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
@@ -283,6 +299,32 @@ impl Connection {
     }
 }
 
+/// Runs a statement. With `begin`, it gets a transaction of its own, in the same round trip.
+async fn run_after(
+    begin: Option<&str>,
+    client: &Client,
+    statements: &SortedMap<String, Statement>,
+    sql: &str,
+    params: &[Param<'_>],
+) -> Result<Vec<Row>, tokio_postgres::Error> {
+    let Some(begin) = begin else {
+        return run(client, statements, sql, params).await;
+    };
+
+    // After an error, the commit rolls back. The boxes keep the futures of all callers small.
+    let (begun, rows, committed) = tokio::join!(
+        biased;
+        Box::pin(client.batch_execute(begin)),
+        Box::pin(run(client, statements, sql, params)),
+        Box::pin(client.batch_execute("COMMIT"))
+    );
+
+    // If the transaction has failed to begin, that is the cause of the statement's error.
+    let rows = rows.map_err(|error| begun.err().unwrap_or(error))?;
+    committed?;
+    Ok(rows)
+}
+
 /// Runs a statement, in its prepared form if the session has one.
 async fn run(
     client: &Client,
@@ -318,10 +360,21 @@ async fn until_lost(database: &Database, label: &str, limit: u32) {
 /// answer.
 async fn probe(database: &Database, label: &str) -> Option<bool> {
     let Session {
-        client, mut socket, ..
+        client,
+        mut socket,
+        pooled_begin,
+        statements,
+        ..
     } = database.connect("packhorse probe").await.ok()?;
     let params: [Param<'_>; 1] = [(&label, Type::TEXT)];
-    let request = drive(database, &mut socket, client.query_typed(PROBE, &params));
+    let query = run_after(
+        pooled_begin.as_deref(),
+        &client,
+        &statements,
+        PROBE,
+        &params,
+    );
+    let request = drive(database, &mut socket, query);
 
     let rows = timeout(PROBE_INTERVAL, request).await.ok()?.ok()?;
     Some(rows.first()?.get(0))
@@ -335,6 +388,8 @@ pub(crate) struct Session {
     last_used: Instant,
     /// The server's process was started for this login, so no pooler shares or keeps it.
     is_direct: bool,
+    /// Behind a pooler, the statements that begin each transaction.
+    pooled_begin: Option<String>,
     statements: SortedMap<String, Statement>,
 }
 
@@ -346,16 +401,41 @@ impl Session {
             label: label.into(),
             last_used: Instant::now(),
             is_direct: false,
+            pooled_begin: None,
             statements: SortedMap::new(),
         }
     }
 
-    /// Sets parameters of the new session, and returns whether it is read-only.
+    /// Sets parameters of the new session, and returns whether its server is read-only.
     pub(crate) async fn start(
         &mut self,
         database: &Database,
         parameters: &[(&str, String)],
     ) -> Result<bool, Error> {
+        let sql = format!(
+            "{}{DESCRIBE_SESSION}; COMMIT",
+            settings::for_transaction(false)
+        );
+        let replies = drive(database, &mut self.socket, self.client.simple_query(&sql)).await?;
+        let column = |name: &str| {
+            replies.iter().find_map(|reply| match reply {
+                SimpleQueryMessage::Row(row) => row.try_get(name).ok()?,
+                _ => None,
+            })
+        };
+        if column("is_read_only") == Some("t") {
+            return Ok(true);
+        }
+
+        let overrides_read_only = column("read_only_default") == Some("on");
+        self.is_direct = column("login_name").is_some_and(|name| name.starts_with(&self.label));
+        if self.is_direct {
+            let sql = settings::for_session(overrides_read_only);
+            drive(database, &mut self.socket, self.client.batch_execute(&sql)).await?;
+        } else {
+            self.pooled_begin = Some(settings::for_transaction(overrides_read_only));
+        }
+
         for (name, value) in parameters {
             let params: [Param<'_>; _] = [(name, Type::TEXT), (value, Type::TEXT)];
             let request = self
@@ -363,21 +443,10 @@ impl Session {
                 .query_typed("SELECT set_config($1, $2, false)", &params);
             drive(database, &mut self.socket, request).await?;
         }
-
-        // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val`
-        // unchanged.
-        let sql = "SELECT current_setting('transaction_read_only')::bool, starts_with(reset_val, $1) IS TRUE
-                   FROM pg_settings WHERE name = 'application_name'";
-        let params: [Param<'_>; _] = [(&self.label, Type::TEXT)];
-        let request = self.client.query_typed(sql, &params);
-        let rows = drive(database, &mut self.socket, request).await?;
-
-        self.is_direct = rows.iter().any(|row| row.get(1));
-        let is_read_only = rows.iter().any(|row| row.get(0));
-        Ok(is_read_only)
+        Ok(false)
     }
 
-    /// Returns false if the server has ended the session, as it does after `idle_session_timeout`.
+    /// Returns false if the server has ended the session, as a pooler does with an idle one.
     async fn is_open(&mut self) -> bool {
         // This lets the runtime poll its sockets.
         tokio::task::yield_now().await;

@@ -86,6 +86,11 @@ impl From<tokio_postgres::Error> for Error {
         // The detail of a server error is left out, because it can quote stored values.
         if let Some(error) = error.as_db_error() {
             let code = error.code().code();
+            // A pooler has switched to a replica, which calls `BEGIN READ WRITE` unsupported.
+            if code == "0A000" && error.routine() == Some("call_bool_check_hook") {
+                return ErrorKind::Unavailable.error(error.message());
+            }
+
             // The timeouts for statements, locks, transactions and idle sessions.
             let hit_time_limit = matches!(code, "57014" | "55P03" | "25P04" | "57P05");
             return Error {

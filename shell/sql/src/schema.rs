@@ -84,13 +84,21 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../migrations/0015_undo.sql"),
         older_brokers: Unaffected,
     },
+    Migration {
+        sql: include_str!("../migrations/0016_lock_views.sql"),
+        older_brokers: Unaffected,
+    },
+    Migration {
+        sql: include_str!("../migrations/0017_catalog_lock.sql"),
+        older_brokers: Unaffected,
+    },
 ];
 
 /// The schema version that this build writes.
 pub const VERSION: i32 = MIGRATIONS.len() as i32;
 
 /// Conditions on the server, each with what to say if it does not hold.
-const REQUIREMENTS: [(&str, &str); 3] = [
+const REQUIREMENTS: [(&str, &str); 2] = [
     (
         "current_setting('server_version_num')::int >= 150000",
         "is older than PostgreSQL 15; upgrade the server",
@@ -98,10 +106,6 @@ const REQUIREMENTS: [(&str, &str); 3] = [
     (
         "current_setting('server_encoding') IN ('UTF8', 'SQL_ASCII')",
         "cannot store all names; create the database with ENCODING 'UTF8'",
-    ),
-    (
-        "current_setting('transaction_isolation') = 'read committed'",
-        "has another isolation level; run ALTER ROLE CURRENT_USER SET default_transaction_isolation = 'read committed'",
     ),
 ];
 

@@ -40,6 +40,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use writer::{Submitted, Write, Writer};
 
+/// The stack of the store's thread. Without optimization, its futures overflow the default size.
+const STACK_BYTES: usize = 16 << 20;
+
 /// How to open a store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -114,7 +117,10 @@ impl SqlStore {
         let (opened, opening) = mpsc::channel();
         let (running, stopped) = oneshot::channel();
         let runtime = runtime()?;
-        let handle = std::thread::Builder::new().name("store".into()).spawn(move || {
+        let thread = std::thread::Builder::new()
+            .name("store".into())
+            .stack_size(STACK_BYTES);
+        let handle = thread.spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     Err(error) = tasks.run(write_queue, read_queue, outbox_queue, &opened) => tasks.fail(error),

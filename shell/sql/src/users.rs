@@ -2,10 +2,15 @@
 //! its own connection.
 
 use crate::connection::runtime;
-use crate::{Connection, Database, Error, ErrorKind, block_on};
+use crate::{Connection, Database, Error, ErrorKind, Param, block_on};
 use std::any::Any;
 use std::cell::Cell;
 use tokio_postgres::types::Type;
+
+const LOCK: &str = "LOCK packhorse.users_lock IN EXCLUSIVE MODE";
+const UPDATE: &str = "
+    UPDATE packhorse.users SET revision = revision + 1, document = $2 WHERE revision = $1
+    RETURNING revision, packhorse.commit_durably()";
 
 /// Access to the stored users.
 #[derive(Clone, Debug)]
@@ -35,9 +40,7 @@ impl UserTable {
         let mut connection = self.connection();
 
         runtime.block_on(connection.begin())?;
-        runtime.block_on(
-            connection.batch("SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8)"),
-        )?;
+        runtime.block_on(connection.batch(LOCK))?;
         Ok(Box::new((connection, runtime)))
     }
 
@@ -60,33 +63,39 @@ impl UserTable {
     /// As [`UserTable::save`], for a writer that does not hold the lock. It waits for those who do.
     /// Returns `false` if the document has changed.
     pub fn try_save(&self, document: &str) -> Result<bool, Error> {
-        let sql = "WITH turn AS MATERIALIZED (SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8))
-                   UPDATE packhorse.users SET revision = revision + 1, document = $2 FROM turn WHERE revision = $1
-                   RETURNING revision, packhorse.commit_durably()";
-        self.update(sql, document)
+        let revision = block_on(async {
+            let mut connection = self.connection();
+            connection.begin().await?;
+            connection.batch(LOCK).await?;
+            let revision = self.update(&mut connection, document).await?;
+            connection.commit().await?;
+            Ok(revision)
+        })?;
+
+        if let Some(revision) = revision {
+            self.revision.set(revision);
+        }
+        Ok(revision.is_some())
     }
 
     /// Replaces the document, unless it has changed since [`UserTable::load`].
     pub fn save(&self, document: &str) -> Result<(), Error> {
-        let sql =
-            "UPDATE packhorse.users SET revision = revision + 1, document = $2 WHERE revision = $1
-                   RETURNING revision, packhorse.commit_durably()";
-        if !self.update(sql, document)? {
+        let Some(revision) = block_on(self.update(&mut self.connection(), document))? else {
             return Err(ErrorKind::InUse.error("another process has changed the users; try again"));
-        }
+        };
+
+        self.revision.set(revision);
         Ok(())
     }
 
-    fn update(&self, sql: &str, document: &str) -> Result<bool, Error> {
-        let rows = block_on(self.connection().query(
-            sql,
-            &[(&self.revision.get(), Type::INT8), (&document, Type::TEXT)],
-        ))?;
-
-        let Some(row) = rows.first() else {
-            return Ok(false);
-        };
-        self.revision.set(row.get(0));
-        Ok(true)
+    /// Returns the new revision, or `None` if the document has changed.
+    async fn update(
+        &self,
+        connection: &mut Connection,
+        document: &str,
+    ) -> Result<Option<i64>, Error> {
+        let params: [Param<'_>; _] = [(&self.revision.get(), Type::INT8), (&document, Type::TEXT)];
+        let rows = connection.query(UPDATE, &params).await?;
+        Ok(rows.first().map(|row| row.get(0)))
     }
 }

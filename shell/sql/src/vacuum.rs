@@ -99,7 +99,9 @@ impl UndoVacuum {
 /// Extends the reserve to `pages`, as far as the disk and the role's rights allow.
 pub(crate) async fn fill_reserve(connection: &mut Connection, pages: i64) {
     let fill = async {
-        connection.query(CREATE_RESERVE, &[]).await?;
+        connection.begin().await?;
+        connection.batch(CREATE_RESERVE).await?;
+        connection.commit().await?;
 
         // The rows are rolled back, and their pages stay.
         connection.begin().await?;
@@ -119,7 +121,9 @@ pub(crate) async fn fill_reserve(connection: &mut Connection, pages: i64) {
 pub(crate) async fn reclaim(connection: &mut Connection) -> Result<(), Error> {
     let pages: i64 = connection.query_one(MEASURE_RESERVE, &[]).await?.get(0);
     if pages > 0 {
+        connection.begin().await?;
         connection.batch(EMPTY_RESERVE).await?;
+        connection.commit().await?;
     }
 
     let result = vacuum(connection).await;
@@ -128,11 +132,6 @@ pub(crate) async fn reclaim(connection: &mut Connection) -> Result<(), Error> {
 }
 
 async fn vacuum(connection: &mut Connection) -> Result<(), Error> {
-    // Behind a pooler, this setting would pass to other clients.
-    if connection.is_direct() {
-        connection.batch("SET statement_timeout = 0").await?;
-    }
-
     // An index reuses its empty pages only after another transaction and another vacuum.
     connection.batch(VACUUM_MESSAGES).await?;
     connection.batch("SELECT pg_current_xact_id()").await?;

@@ -9,6 +9,7 @@ mod node;
 mod overlap;
 mod pages;
 mod sample;
+mod shared_database;
 mod tables;
 mod times;
 mod undo;

@@ -17,7 +17,7 @@ fn stores_each_message_once(action: &str) {
         "CREATE SEQUENCE seen;
         CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
             PERFORM pg_sleep(0.2);
-            PERFORM nextval('seen'), {action}(pid) FROM pg_stat_activity
+            PERFORM nextval('public.seen'), {action}(pid) FROM pg_stat_activity
             WHERE state = 'idle in transaction' AND backend_xid IS NOT NULL AND application_name LIKE 'packhorse writer%';
             RETURN NULL;
         END $$;
