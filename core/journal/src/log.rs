@@ -331,6 +331,15 @@ impl Log {
         }
     }
 
+    /// Records whether the driver is repeating the write of a block because the disk is full. The
+    /// driver reports only the final result to [`Log::on_io`].
+    pub fn set_block_waiting_for_space(&mut self, is_waiting: bool) {
+        self.space
+            .set_full(Allocation::Block, is_waiting, &mut self.shards);
+        self.space.measure_soon();
+        self.side_due = true;
+    }
+
     /// Appends the shards that have new events. Wake them outside the lock.
     pub fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
         self.shards.take_wakes(out);

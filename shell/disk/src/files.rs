@@ -99,6 +99,22 @@ impl Files {
         watched(&op, || self.try_run(&op))
     }
 
+    /// Writes a block through the page cache.
+    pub(crate) fn write_block(&self, block: &DiskOp) -> IoResult {
+        let Block {
+            name,
+            offset,
+            pieces,
+        } = Block::of(block);
+
+        watched(block, || {
+            let file = self.descriptors.file(name)?;
+            write_all(&file, offset, pieces)?;
+            flush_block(name, &file)?;
+            Ok(IoDone::Done)
+        })
+    }
+
     /// Writes a block through the page cache while another thread does the same.
     ///
     /// The kernel reports a failed writeback only once for each open file. The segment is opened
@@ -113,7 +129,7 @@ impl Files {
         watched(block, || {
             let file = self.descriptors.open(&name.to_string(), OFlags::WRONLY)?;
             write_all(&file, offset, pieces)?;
-            flush(name, &file)?;
+            flush_block(name, &file)?;
             Ok(IoDone::Done)
         })
     }
@@ -210,6 +226,29 @@ impl Files {
         }
     }
 
+    /// Gives the files that the journal will overwrite their own space, the most urgent first. After
+    /// a directory was copied, they may have holes or share their blocks.
+    pub(crate) fn restore_reserve(&mut self) {
+        let mut names_in = |dir| {
+            let files = self.list(dir).unwrap_or_default();
+            files.into_iter().map(|(name, _)| name)
+        };
+        let small_files = names_in(Dir::Root).filter(|name| *name != FileName::Store);
+        let active_segment = names_in(Dir::Journal).max();
+        let spares = names_in(Dir::Pool);
+
+        for name in small_files.chain(active_segment).chain(spares) {
+            self.try_allocate_exclusively(name);
+        }
+    }
+
+    /// A failure is harmless: a write that later finds the disk full waits for space.
+    fn try_allocate_exclusively(&self, name: FileName) {
+        if let Ok(file) = self.descriptors.open(&name.to_string(), OFlags::RDWR) {
+            let _ = packhorse_os::allocate_exclusively(&file);
+        }
+    }
+
     fn try_run(&self, op: &DiskOp) -> io::Result<IoDone> {
         match *op {
             DiskOp::CreateDir { dir: Dir::Root } => crate::lock::make_dir(self.descriptors.path())?,
@@ -244,6 +283,10 @@ impl Files {
                 rustix::fs::renameat(root, from.to_string(), root, to.to_string())
                     .inspect_err(|_| self.descriptors.close(from))?;
                 self.descriptors.renamed(from, to);
+
+                if matches!((from, to), (FileName::Segment(_), FileName::Pool(_))) {
+                    self.try_allocate_exclusively(to);
+                }
             }
             DiskOp::Unlink { name } => {
                 let result = rustix::fs::unlinkat(
@@ -396,6 +439,12 @@ fn flush(name: FileName, file: &File) -> io::Result<()> {
         return Ok(());
     }
     packhorse_os::sync_data(file)
+}
+
+/// Makes a block durable. The error never counts as a full disk, because a failed flush may have
+/// lost data and must not be repeated.
+fn flush_block(name: FileName, file: &File) -> io::Result<()> {
+    flush(name, file).map_err(io::Error::other)
 }
 
 fn write_all(file: &File, mut offset: u64, pieces: &[Bytes]) -> io::Result<()> {

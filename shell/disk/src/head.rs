@@ -13,10 +13,12 @@ pub(crate) struct HeadFile {
 }
 
 impl HeadFile {
-    /// Maps the file, so that later records need no system call. The file system must overwrite in
-    /// place, because a write to mapped memory cannot report a full disk.
+    /// Maps the file, so that later records need no system call. Does nothing if a record could
+    /// need space, because a write to mapped memory cannot report a full disk.
     pub(crate) fn map(&mut self, file: &File) {
-        self.mapped = MmapRaw::map_raw(file).ok();
+        if !packhorse_os::may_copy_on_write(file) {
+            self.mapped = MmapRaw::map_raw(file).ok();
+        }
     }
 
     /// Records the durable end of the log, unless a later one is recorded. After a failure the

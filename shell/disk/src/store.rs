@@ -329,6 +329,7 @@ impl DiskStore {
             ..Options::new(options.shards, options.seed)
         };
         let recovery = recover_after(&mut files, &journal, safeguards, now, exit, predecessor)?;
+        files.restore_reserve();
 
         let report = OpenReport {
             store: recovery.log.store(),

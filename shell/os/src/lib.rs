@@ -1,10 +1,12 @@
 //! The calls that differ between operating systems. All other product code is portable across Unix
 //! systems.
 //!
-//! Start with `linux.rs`. `ring.rs` has [`WriteRing`], for direct writes through io_uring, and
-//! `portable.rs` has the fallbacks for both.
+//! Start with `linux.rs`. `ring.rs` has [`WriteRing`], for direct writes through io_uring,
+//! `file_system.rs` tells file systems apart, and `portable.rs` has the fallbacks for all three.
 
 mod clock;
+#[cfg(target_os = "linux")]
+mod file_system;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(not(target_os = "linux"))]
@@ -14,6 +16,8 @@ mod ring;
 
 pub use clock::continuous_now;
 #[cfg(target_os = "linux")]
+pub use file_system::*;
+#[cfg(target_os = "linux")]
 pub use linux::*;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
@@ -22,6 +26,18 @@ pub use ring::*;
 
 use std::fs::File;
 use std::io;
+
+/// Where a file system keeps its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Medium {
+    /// In memory, until it is unmounted.
+    Memory,
+    /// On another machine.
+    Network,
+    /// On a block device, or somewhere unknown.
+    Other,
+}
 
 /// Makes a file's contents survive a power cut. On macOS that takes `F_FULLFSYNC`, because `fsync`
 /// leaves data in the drive's cache.

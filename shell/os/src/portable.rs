@@ -57,6 +57,21 @@ pub fn suits_direct_writes(_: &File) -> bool {
     false
 }
 
+/// Returns true: APFS and ZFS copy on write.
+pub fn may_copy_on_write(_: &File) -> bool {
+    true
+}
+
+/// Returns [`Medium::Other`](crate::Medium::Other): file systems have no portable identifier.
+pub fn medium(_: &File) -> crate::Medium {
+    crate::Medium::Other
+}
+
+/// Fails: only Linux can unshare the blocks of a file.
+pub fn allocate_exclusively(_: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// An io_uring instance, which cannot exist here.
 pub enum WriteRing {}
 

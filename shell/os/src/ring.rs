@@ -8,17 +8,8 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
-/// The magic numbers of ext4 and XFS.
-const IN_PLACE_FILE_SYSTEMS: [i128; 2] = [0xEF53, 0x5846_5342];
-
 /// The flag that opens a file for direct I/O.
 pub const DIRECT: OFlags = OFlags::DIRECT;
-
-/// Returns whether a file's file system overwrites in place, so that a direct write goes straight
-/// to the device.
-pub fn suits_direct_writes(file: &File) -> bool {
-    rustix::fs::fstatfs(file).is_ok_and(|stat| IN_PLACE_FILE_SYSTEMS.contains(&stat.f_type.into()))
-}
 
 /// An io_uring instance with one aligned buffer.
 pub struct WriteRing {

@@ -12,9 +12,11 @@ use packhorse_disk::{
     Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore,
 };
 use packhorse_model::BrokerId;
+use packhorse_os::Medium;
 use packhorse_raft::RaftLog;
 use packhorse_store::{Failure, UncleanExit};
 use std::os::fd::RawFd;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The journal as a [`Backend`]. The fields are `None` until the backend is open.
@@ -105,6 +107,7 @@ impl Backend for JournalBackend {
         let log = Arc::new(catalog_log::raft(Some(log_dir), &context.services));
         self.catalog_log = Some(Arc::clone(&log));
 
+        warn_about_medium(&config.data);
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
             catalog_log: Some(Box::new(move |request| log.request(request))),
@@ -230,6 +233,27 @@ fn log_compaction(before: Compaction, after: Compaction) {
              `packhorse journal verify` to list the affected messages",
             after.read_errors - before.read_errors
         );
+    }
+}
+
+/// Warns if a flush to the data directory may not make messages durable.
+fn warn_about_medium(data: &Path) {
+    // The journal's directory may be a link to another file system.
+    let Ok(journal) = std::fs::File::open(data.join("journal")) else {
+        return;
+    };
+
+    let dir = data.display();
+    match packhorse_os::medium(&journal) {
+        Medium::Memory => tracing::warn!(
+            "the journal in {dir} is in memory (tmpfs or ramfs), so a reboot or an unmount loses all messages, \
+             including confirmed ones; put the data directory on a disk"
+        ),
+        Medium::Network => tracing::warn!(
+            "the journal in {dir} is on a network file system, so confirmed messages are safe only if its server \
+             honors flushes and no other machine uses the directory; prefer a block device or PostgreSQL"
+        ),
+        _ => {}
     }
 }
 

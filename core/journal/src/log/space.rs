@@ -20,6 +20,8 @@ const LAZY_LOW_SPACE_US: u64 = 50_000;
 pub(super) enum Allocation {
     Segment,
     LargeFile,
+    /// A block, on a file system that copies on write.
+    Block,
 }
 
 /// What is known about free space. Space is *tight* near the watermark, *low* below it, and *full*
@@ -28,7 +30,7 @@ pub(super) struct DiskSpace {
     /// `None` on a disk that does not report its free space.
     monitor: Option<SpaceMonitor>,
     /// For each kind of [`Allocation`], whether the last one found the disk full.
-    is_full: [bool; 2],
+    is_full: [bool; 3],
     /// Files of large messages that no entry refers to. They are deleted when space is low.
     attic: Vec<FileName>,
 }
@@ -37,7 +39,7 @@ impl DiskSpace {
     pub(super) fn new(monitor: Option<SpaceMonitor>, attic: Vec<FileName>) -> DiskSpace {
         DiskSpace {
             monitor,
-            is_full: [false; 2],
+            is_full: [false; 3],
             attic,
         }
     }

@@ -1,6 +1,6 @@
 //! Writes a block of the log past the page cache.
 
-use super::{flush, watched};
+use super::{flush_block, watched};
 use bytes::Bytes;
 use packhorse_journal::{DiskOp, FileName, IoDone, IoResult};
 use packhorse_os::DIRECT_ALIGNMENT;
@@ -60,7 +60,7 @@ impl DirectSegment {
         let result = watched(block, || {
             write_aligned(&self.file, &Block::of(block), buffer)
                 .inspect_err(|error| is_refused = error.kind() == ErrorKind::InvalidInput)?;
-            flush(self.name, &self.file)?;
+            flush_block(self.name, &self.file)?;
             Ok(IoDone::Done)
         });
 

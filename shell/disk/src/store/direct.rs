@@ -207,11 +207,13 @@ impl DirectWriter {
         };
         let running = self.running.take().expect("a write was running");
 
-        // A flusher repeats a write that was short, interrupted or refused. After any other error
-        // the data may be lost, whatever a second attempt reports.
+        // A flusher repeats a write that was short, interrupted, refused or without space. After
+        // any other error the data may be lost, whatever a second attempt reports.
         match result.as_ref().map_err(Errno::from_io_error) {
             Ok(written) if *written < running.length => self.decline(running, None),
-            Err(Some(Errno::AGAIN | Errno::INTR)) => self.decline(running, None),
+            Err(Some(Errno::AGAIN | Errno::INTR | Errno::NOSPC | Errno::DQUOT)) => {
+                self.decline(running, None)
+            }
             Err(Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::CANCELED)) => {
                 self.decline(running, result.err())
             }

@@ -2,7 +2,7 @@
 
 use super::writes::BlockWriter;
 use super::{POISONED, Shared, State};
-use packhorse_journal::{DiskOp, IoId, Lane};
+use packhorse_journal::{DiskOp, IoErrorKind, IoId, IoResult, Lane};
 use packhorse_model::{Now, ShardId};
 use packhorse_wait::BusyPoll;
 use std::sync::MutexGuard;
@@ -16,12 +16,16 @@ const WATCH_US: u64 = 20_000;
 const NEVER: u64 = u64::MAX;
 /// The pause between two slices of a large transaction, in which others get the lock.
 const SLICE_PAUSE: Duration = Duration::from_micros(50);
+/// The pause before a block that found the disk full is written again.
+const SPACE_RETRY: Duration = Duration::from_millis(200);
 
 pub(super) struct Flushers {
     /// When each flusher wakes by itself, in monotonic microseconds, or `None` while it is awake.
     sleeps_until: [Option<u64>; 2],
     /// The number of flushers that are writing a block.
     writing: usize,
+    /// How many of those are waiting for disk space.
+    without_space: usize,
     /// Taken by the flusher that is polling, so that a submit need not wake one.
     busy_poll: Option<BusyPoll>,
 }
@@ -31,6 +35,7 @@ impl Flushers {
         Flushers {
             sleeps_until: [None; 2],
             writing: 0,
+            without_space: 0,
             busy_poll: Some(BusyPoll::default()),
         }
     }
@@ -117,7 +122,11 @@ pub(super) fn run(shared: &Shared, index: usize) {
             state.flushers.writing += 1;
             let expects_reads = state.log.expects_reads();
             drop(state);
-            let result = writer.write(shared, block, expects_reads);
+            let mut write = || writer.write(shared, &block, expects_reads);
+            let mut result = write();
+            if is_disk_full(&result) {
+                result = retry_until_space(shared, write);
+            }
 
             state = shared.lock();
             state.flushers.writing -= 1;
@@ -139,6 +148,47 @@ pub(super) fn run(shared: &Shared, index: usize) {
             state = sleep(shared, state, index, now.mono_us);
         }
     }
+}
+
+fn is_disk_full(result: &IoResult) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|error| error.kind == IoErrorKind::NoSpace)
+}
+
+/// Repeats the write of a block until the disk takes it or the store stops. A copy-on-write file
+/// system can refuse a write even into allocated space.
+#[expect(clippy::disallowed_methods, reason = "no event announces free space")]
+#[cold]
+fn retry_until_space(shared: &Shared, mut write: impl FnMut() -> IoResult) -> IoResult {
+    let mut state = shared.lock();
+    state.flushers.without_space += 1;
+    report_space(shared, state);
+
+    loop {
+        std::thread::sleep(SPACE_RETRY);
+        let result = write();
+
+        let mut state = shared.lock();
+        if !is_disk_full(&result) || state.stop {
+            state.flushers.without_space -= 1;
+            report_space(shared, state);
+            return result;
+        }
+    }
+}
+
+/// Tells the log and the shards whether a block is waiting for space.
+fn report_space(shared: &Shared, mut state: MutexGuard<'_, State>) {
+    let is_waiting = state.flushers.without_space > 0;
+    state.log.set_block_waiting_for_space(is_waiting);
+
+    let mut wakes = Vec::new();
+    state.log.take_wakes(&mut wakes);
+    shared.notify_workers(&state);
+    drop(state);
+
+    wakes.into_iter().for_each(&*shared.wake);
 }
 
 /// Takes the block that a shard has declined, or else the log's next one unless a direct write is

@@ -19,8 +19,8 @@ pub(super) struct BlockWriter {
 
 impl BlockWriter {
     /// Makes a block durable. The caller must not hold the store's lock.
-    pub(super) fn write(&mut self, shared: &Shared, op: DiskOp, expects_reads: bool) -> IoResult {
-        let block = Block::of(&op);
+    pub(super) fn write(&mut self, shared: &Shared, op: &DiskOp, expects_reads: bool) -> IoResult {
+        let block = Block::of(op);
         let should_cache = expects_reads && block.length() > SMALL_BLOCK_BYTES;
 
         // The shards need the segment open, whichever way this block is written.
@@ -28,7 +28,7 @@ impl BlockWriter {
             && !should_cache
         {
             let _permit = shared.write_gate.enter(WriteKind::Direct);
-            match segment.write(&op, &mut self.buffer) {
+            match segment.write(op, &mut self.buffer) {
                 Ok(result) => return result,
                 Err(refusal) => shared.lock().direct.disable(&refusal),
             }
@@ -36,9 +36,9 @@ impl BlockWriter {
 
         let permit = shared.write_gate.enter(WriteKind::Buffered);
         if permit.is_overlapping {
-            shared.files.write_overlapping(&op)
+            shared.files.write_overlapping(op)
         } else {
-            shared.files.run(op)
+            shared.files.write_block(op)
         }
     }
 }

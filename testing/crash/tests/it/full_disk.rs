@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-fn has_alarm(broker: &Broker) -> bool {
+pub(crate) fn has_alarm(broker: &Broker) -> bool {
     broker.status()["alarms"]
         .as_array()
         .unwrap()
@@ -19,7 +19,7 @@ fn has_alarm(broker: &Broker) -> bool {
 }
 
 /// Appends to a file until not one more byte fits.
-fn fill_to_the_last_byte(path: &Path) {
+pub(crate) fn fill_to_the_last_byte(path: &Path) {
     let mut file = std::fs::File::options()
         .create(true)
         .append(true)

@@ -8,6 +8,7 @@ mod cuts;
 mod damage;
 mod data_directory;
 mod failover;
+mod file_systems;
 mod full_disk;
 mod hostile;
 mod kills;
