@@ -82,6 +82,7 @@ pub use packhorse_engine::options::{
 };
 #[doc(hidden)]
 pub use packhorse_engine::queues::check_retention_formats;
+pub use packhorse_engine::shared::SharedDefinitions;
 #[doc(hidden)]
 pub use packhorse_engine::topology::arguments::{OMISSION_WARNING, OMITTED_ARGUMENTS};
 #[doc(hidden)]

@@ -38,11 +38,14 @@ impl<S: Store> Node<S> {
         now: Now,
     ) -> Node<S> {
         let config = Arc::new(config);
-        let shards: Vec<_> = stores
+        let mut shards: Vec<_> = stores
             .into_iter()
             .enumerate()
             .map(|(index, store)| {
                 let mut shard = Shard::new(config.clone(), ShardId(index as u16), seed, store);
+                if index > 0 {
+                    shard.skip_shared();
+                }
                 while !shard.recover_step(now).done {}
                 shard
             })
@@ -52,6 +55,11 @@ impl<S: Store> Node<S> {
             usize::from(config.shards),
             "one handle per shard"
         );
+
+        let shared = shards[0].snapshot_shared();
+        for shard in &mut shards[1..] {
+            shard.adopt_shared(shared.clone());
+        }
 
         let waiting = (0..shards.len() * shards.len())
             .map(|_| VecDeque::new())

@@ -25,6 +25,7 @@ use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::io::{Effect, Endpoint, Input, Lost, Security};
 use packhorse_engine::mail::{Body, CommandStep, ConnectionsMail, FrontendMail, REGISTRY};
 use packhorse_engine::options::Options;
+use packhorse_engine::shared::SharedDefinitions;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_network::lanes::Host;
 use packhorse_session::cluster::ClusterXa;
@@ -164,6 +165,23 @@ impl<S: Store> Shard<S> {
         self.recovery
             .restore(&mut self.owners, &mut self.connections, page);
         self.recovery
+    }
+
+    /// Saves a shard other than shard 0 from recovering its own copy of the shared definitions. It
+    /// must then get [`Shard::adopt_shared`] after its recovery, and before any input or turn.
+    pub fn skip_shared(&mut self) {
+        assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
+        self.owners.topology.skip_shared();
+    }
+
+    /// Returns the shared definitions that shard 0 has recovered. All other shards must adopt them.
+    pub fn snapshot_shared(&mut self) -> SharedDefinitions {
+        self.owners.topology.snapshot_shared()
+    }
+
+    /// Takes the result of shard 0's [`Shard::snapshot_shared`].
+    pub fn adopt_shared(&mut self, shared: SharedDefinitions) {
+        self.owners.topology.adopt_shared(shared);
     }
 
     /// Handles one input.

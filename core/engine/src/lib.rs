@@ -28,6 +28,7 @@ mod per_slot;
 pub mod publish;
 pub mod queues;
 pub mod retained;
+pub mod shared;
 pub mod storage;
 pub mod topology;
 pub mod transactions;

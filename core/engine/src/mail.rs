@@ -176,6 +176,8 @@ pub enum TopologyMail {
         name: String,
         value: Option<Bytes>,
     },
+    /// From the registry: the shared definitions have changed.
+    Shared(crate::shared::SharedDefinitions),
     /// To the registry: shard `from` needs this queue.
     Create {
         address: Address,

@@ -113,6 +113,13 @@ impl Outbox {
         }
     }
 
+    /// Sends mail to every other shard, ahead of all effects that have not been taken yet.
+    pub(crate) fn send_to_others_first(&mut self, body: impl Fn() -> Body) {
+        let waiting = self.effects.len();
+        self.send_to_others(body);
+        self.effects.rotate_left(waiting);
+    }
+
     /// Sends mail to every shard, including this one.
     pub fn send_to_all(&mut self, body: impl Fn() -> Body) {
         self.send_to_others(&body);

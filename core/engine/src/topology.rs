@@ -22,6 +22,7 @@ mod records;
 mod route_changes;
 mod routing;
 pub mod shapes;
+mod sharing;
 mod subscriptions;
 mod transient;
 mod undo;
@@ -99,6 +100,7 @@ pub struct Topology {
     forwarding: forwarding::Rules,
     exchanges: exchanges::Exchanges,
     hosts: virtual_hosts::VirtualHosts,
+    sharing: sharing::Sharing,
     /// The global parameter `cluster_name`.
     cluster_name: Option<String>,
     subscriptions: Subscriptions,
@@ -145,6 +147,10 @@ impl Topology {
             creators: Creators::default(),
             forwarding: Default::default(),
             hosts: Default::default(),
+            sharing: sharing::Sharing {
+                has_changes: true,
+                skips_bindings: false,
+            },
             cluster_name: None,
             exchanges: exchanges::Exchanges::new(seed),
             policies: Policies::new(&Options::default()),
@@ -422,6 +428,7 @@ impl Topology {
                 }
             }
 
+            TopologyMail::Shared(shared) => self.adopt_shared(shared),
             TopologyMail::Creator { id, user } => self.creators.set(id, user),
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),

@@ -1,7 +1,8 @@
 //! Finds the patterns that match the name of a queue or topic.
 
 use crate::path::Path;
-use crate::trie::{Search, Trie};
+use crate::trie::Search;
+use crate::trie_map::TrieMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use packhorse_model::{Pattern, QueueName, SortedSet};
@@ -10,13 +11,13 @@ use smallvec::SmallVec;
 /// Values that are bound to patterns. A pattern may have several values.
 #[derive(Debug)]
 pub struct Bindings<V> {
-    trie: Trie<SortedSet<V>>,
+    trie: TrieMap<SortedSet<V>>,
 }
 
 impl<V> Default for Bindings<V> {
     fn default() -> Self {
         Bindings {
-            trie: Trie::default(),
+            trie: TrieMap::default(),
         }
     }
 }

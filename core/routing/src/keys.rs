@@ -1,13 +1,17 @@
 //! Finds the bindings of an exchange that match a routing key.
 
 use crate::path::Path;
-use crate::trie::{Search, Trie};
-use packhorse_model::{Seed, SortedSet};
+use crate::shared_set::SharedSet;
+use crate::trie::{NodeId, Search, Trie};
+use alloc::sync::Arc;
+use packhorse_model::Seed;
 
-/// Values that are bound to an exchange by a key.
-#[derive(Debug)]
+/// Values that are bound to an exchange by a key. Clones share their memory.
+#[derive(Clone, Debug)]
 pub struct Keys<V> {
-    trie: Trie<SortedSet<V>>,
+    trie: Trie,
+    /// Each value with the node at which its key ends.
+    values: SharedSet<(NodeId, Arc<V>)>,
 }
 
 /// Memory that successive searches share.
@@ -19,22 +23,41 @@ impl<V: Ord> Keys<V> {
     pub fn new(_seed: Seed) -> Keys<V> {
         Keys {
             trie: Trie::default(),
+            values: SharedSet::default(),
         }
     }
 
     /// Adds a binding that is not there yet.
     pub fn insert(&mut self, exchange: &str, key: &str, value: V) {
-        self.trie.bind(Path::of_key(exchange, key), value);
+        let id = self.trie.insert(Path::of_key(exchange, key));
+        self.values.insert((id, Arc::new(value)));
     }
 
     /// Removes a binding that is there.
     pub fn remove(&mut self, exchange: &str, key: &str, value: &V) {
-        self.trie.unbind(Path::of_key(exchange, key), value);
+        let path = Path::of_key(exchange, key);
+        let Some(id) = self.trie.get(path) else {
+            return;
+        };
+
+        self.values
+            .remove_by(|(node, bound)| (*node, &**bound).cmp(&(id, value)));
+        if self.values_at(id).next().is_none() {
+            self.trie.remove(path);
+        }
     }
 
     /// Returns the values whose key equals `key`.
     pub fn exact(&self, exchange: &str, key: &str) -> impl Iterator<Item = &V> + use<'_, V> {
-        self.trie.bound_to(Path::of_key(exchange, key))
+        let id = self.trie.get(Path::of_key(exchange, key));
+        id.into_iter().flat_map(|id| self.values_at(id))
+    }
+
+    fn values_at(&self, id: NodeId) -> impl Iterator<Item = &V> {
+        self.values
+            .iter_from(|(node, _)| *node < id)
+            .take_while(move |(node, _)| *node == id)
+            .map(|(_, value)| &**value)
     }
 
     /// Visits the values whose key matches `key` as a pattern. The patterns come in no particular
@@ -47,8 +70,8 @@ impl<V: Ord> Keys<V> {
         mut visit: impl FnMut(&'k V),
     ) {
         let path = Path::of_key(exchange, key);
-        self.trie.visit_matching(path, &mut search.0, |values| {
-            values.iter().for_each(&mut visit);
+        self.trie.visit_matching(path, &mut search.0, |id| {
+            self.values_at(id).for_each(&mut visit);
         });
     }
 }

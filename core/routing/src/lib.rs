@@ -21,11 +21,14 @@ mod names;
 mod path;
 #[cfg(test)]
 mod properties;
+mod shared_set;
 mod trie;
+mod trie_map;
 
 pub use bindings::Bindings;
 pub use keys::{KeySearch, Keys};
 pub use names::Names;
+pub use shared_set::{SharedIter, SharedSet};
 
 use packhorse_model::{Pattern, QueueName};
 

@@ -2,7 +2,7 @@
 
 use crate::path::{Path, hash, is_wildcard};
 use crate::subscribes_to;
-use crate::trie::Trie;
+use crate::trie_map::TrieMap;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 /// Values that have a name. A name may have several values.
 #[derive(Debug)]
 pub struct Names<V> {
-    trie: Trie<Entry<V>>,
+    trie: TrieMap<Entry<V>>,
     /// Each name under the hash of each of its segments. A collision only adds a candidate, as a
     /// shared segment does. `None` only serves as the lower bound of a range.
     by_segment: BTreeSet<(u32, Option<QueueName>)>,
@@ -30,7 +30,7 @@ type Candidates<'a> = Box<dyn Iterator<Item = &'a QueueName> + 'a>;
 impl<V> Default for Names<V> {
     fn default() -> Self {
         Names {
-            trie: Trie::default(),
+            trie: TrieMap::default(),
             by_segment: BTreeSet::new(),
         }
     }

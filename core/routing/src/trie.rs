@@ -1,59 +1,54 @@
-//! The trie behind every index of this crate: a map from paths to values, with an edge per segment.
+//! The trie behind every index of this crate: a set of paths, with an edge per segment.
 //!
 //! Peers choose the depth of a path, so nodes refer to each other by number. Nothing recurses, not
 //! even a drop.
+//!
+//! The clones of a trie share their memory, and a change copies only the parts that it touches.
 
 use crate::path::{ANY_SEGMENTS, ONE_SEGMENT, Path, hash, is_wildcard};
-use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
+use crate::shared_set::SharedSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::SortedSet;
-use slab::Slab;
+use core::cmp::Ordering;
 use smallvec::SmallVec;
 
-type NodeId = u32;
+/// A path is known by the node at which it ends. The numbers of removed nodes are used again.
+pub(crate) type NodeId = u32;
 
 /// The parent of the scopes.
 const ROOT: NodeId = 0;
+/// The number of nodes that are shared and copied together.
+const PAGE_NODES: usize = 512;
 
-#[derive(Debug)]
-pub(crate) struct Trie<T> {
-    nodes: Slab<Node<T>>,
-    /// All edges are in one map, because most nodes have a single child.
-    edges: BTreeMap<Edge<'static>, NodeId>,
+#[derive(Clone, Debug)]
+pub(crate) struct Trie {
+    pages: Vec<Arc<Vec<Node>>>,
+    /// The nodes in `pages` that were removed.
+    vacant: SharedSet<NodeId>,
+    /// All edges are in one set, because most nodes have a single child.
+    edges: SharedSet<Edge>,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Edge<'a> {
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Edge {
     parent: NodeId,
     /// Decides most comparisons without reading the label.
     label_hash: u32,
-    label: Cow<'a, str>,
+    label: Arc<str>,
+    child: NodeId,
 }
 
-impl<'a> Edge<'a> {
-    #[inline]
-    fn borrowed(parent: NodeId, label: &'a str) -> Edge<'a> {
-        Edge {
-            parent,
-            label_hash: hash(label),
-            label: Cow::Borrowed(label),
-        }
-    }
-
-    fn owned(parent: NodeId, label: &str) -> Edge<'a> {
-        Edge {
-            parent,
-            label_hash: hash(label),
-            label: Cow::Owned(label.into()),
-        }
-    }
+/// Returns the comparison that finds an edge.
+#[inline]
+fn edge_from(parent: NodeId, label: &str) -> impl Fn(&Edge) -> Ordering {
+    let label_hash = hash(label);
+    move |edge| (edge.parent, edge.label_hash, &*edge.label).cmp(&(parent, label_hash, label))
 }
 
-#[derive(Debug)]
-struct Node<T> {
-    /// The value of the path that ends here.
-    value: Option<T>,
+#[derive(Clone, Debug, Default)]
+struct Node {
+    /// A path ends here.
+    is_end: bool,
     /// A `#` leads to this node, so it also matches any further segment.
     repeats: bool,
     /// A shortcut for the edge `*`.
@@ -62,16 +57,7 @@ struct Node<T> {
     any_segments: Option<NodeId>,
 }
 
-impl<T> Node<T> {
-    fn new() -> Node<T> {
-        Node {
-            value: None,
-            repeats: false,
-            one_segment: None,
-            any_segments: None,
-        }
-    }
-
+impl Node {
     fn set_shortcut(&mut self, label: &str, child: Option<NodeId>) {
         match label {
             ONE_SEGMENT => self.one_segment = child,
@@ -100,34 +86,25 @@ impl Search {
     }
 }
 
-impl<T> Default for Trie<T> {
-    fn default() -> Trie<T> {
-        let mut nodes = Slab::new();
-        nodes.insert(Node::new());
+impl Default for Trie {
+    fn default() -> Trie {
         Trie {
-            nodes,
-            edges: BTreeMap::new(),
+            pages: alloc::vec![Arc::new(alloc::vec![Node::default()])],
+            vacant: SharedSet::default(),
+            edges: SharedSet::default(),
         }
     }
 }
 
-impl<T> Trie<T> {
-    /// Returns the value of exactly this path, in which wildcards stand for themselves.
-    pub(crate) fn get(&self, path: Path<'_>) -> Option<&T> {
-        let id = self.find(path.labels())?;
-        self.node(id).value.as_ref()
+impl Trie {
+    /// Finds exactly this path, in which wildcards stand for themselves.
+    #[inline]
+    pub(crate) fn get(&self, path: Path<'_>) -> Option<NodeId> {
+        self.find(path.labels()).filter(|id| self.node(*id).is_end)
     }
 
-    pub(crate) fn get_mut(&mut self, path: Path<'_>) -> Option<&mut T> {
-        let id = self.find(path.labels())?;
-        self.node_mut(id).value.as_mut()
-    }
-
-    pub(crate) fn get_or_insert_with(
-        &mut self,
-        path: Path<'_>,
-        create: impl FnOnce() -> T,
-    ) -> &mut T {
+    /// Adds a path, unless the trie has it.
+    pub(crate) fn insert(&mut self, path: Path<'_>) -> NodeId {
         let mut id = ROOT;
         for label in path.labels() {
             id = match self.child(id, label) {
@@ -135,10 +112,11 @@ impl<T> Trie<T> {
                 None => self.add_child(id, label),
             };
         }
-        self.node_mut(id).value.get_or_insert_with(create)
+        self.node_mut(id).is_end = true;
+        id
     }
 
-    /// Removes the value of a path, and the nodes that only it has used.
+    /// Removes a path, and the nodes that only it has used.
     pub(crate) fn remove(&mut self, path: Path<'_>) {
         let mut ancestors = Vec::new();
         let mut id = ROOT;
@@ -149,34 +127,27 @@ impl<T> Trie<T> {
             ancestors.push((id, label));
             id = child;
         }
-        self.node_mut(id).value = None;
+        self.node_mut(id).is_end = false;
 
         while self.is_unused(id)
             && let Some((parent, label)) = ancestors.pop()
         {
-            self.nodes.remove(id as usize);
-            self.edges.remove(&Edge::owned(parent, label));
+            self.vacant.insert(id);
+            self.edges.remove_by(edge_from(parent, label));
             self.node_mut(parent).set_shortcut(label, None);
             id = parent;
         }
     }
 
-    /// Returns all values, in no particular order.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
-        self.nodes
-            .iter()
-            .filter_map(|(_, node)| node.value.as_ref())
-    }
-
-    /// Reads the stored paths as patterns, and visits the value of each that matches `name`.
+    /// Reads the stored paths as patterns, and visits each that matches `name`.
     ///
     /// All partial matches advance together, without backtracking. A node is reached at most once
     /// per segment of the name, however many wildcards lead to it.
-    pub(crate) fn visit_matching<'t>(
-        &'t self,
+    pub(crate) fn visit_matching(
+        &self,
         name: Path<'_>,
         search: &mut Search,
-        mut visit: impl FnMut(&'t T),
+        mut visit: impl FnMut(NodeId),
     ) {
         let Some(scope) = self.child(ROOT, name.scope) else {
             return;
@@ -193,8 +164,8 @@ impl<T> Trie<T> {
         }
 
         for &id in &search.current {
-            if let Some(value) = &self.node(id).value {
-                visit(value);
+            if self.node(id).is_end {
+                visit(id);
             }
         }
     }
@@ -233,9 +204,9 @@ impl<T> Trie<T> {
         }
     }
 
-    /// Returns the values of the paths that agree with `pattern` up to its first wildcard, in no
+    /// Returns the paths that agree with `pattern` up to its first wildcard, in no
     /// particular order. The walk is lazy, so a caller pays only for what it takes.
-    pub(crate) fn below_literal_prefix(&self, pattern: Path<'_>) -> impl Iterator<Item = &T> {
+    pub(crate) fn below_literal_prefix(&self, pattern: Path<'_>) -> impl Iterator<Item = NodeId> {
         let literals = pattern
             .segments()
             .take_while(|segment| !is_wildcard(segment));
@@ -252,20 +223,41 @@ impl<T> Trie<T> {
                 levels.pop();
             }
         });
-        subtree.filter_map(|id| self.node(id).value.as_ref())
+        subtree.filter(|id| self.node(*id).is_end)
     }
 
     fn add_child(&mut self, parent: NodeId, label: &str) -> NodeId {
-        let index = self.nodes.insert(Node {
+        let child = self.allocate_node();
+        *self.node_mut(child) = Node {
             // The label of a scope is no wildcard, even for an exchange named `#`.
             repeats: parent != ROOT && label == ANY_SEGMENTS,
-            ..Node::new()
-        });
-        let child = NodeId::try_from(index).expect("a trie has fewer than 2^32 nodes");
+            ..Node::default()
+        };
 
-        self.edges.insert(Edge::owned(parent, label), child);
+        self.edges.insert(Edge {
+            parent,
+            label_hash: hash(label),
+            label: label.into(),
+            child,
+        });
         self.node_mut(parent).set_shortcut(label, Some(child));
         child
+    }
+
+    fn allocate_node(&mut self) -> NodeId {
+        if let Some(id) = self.vacant.remove_by(|_| Ordering::Equal) {
+            return id;
+        }
+
+        let full_pages = self.pages.len() - 1;
+        let page = Arc::make_mut(&mut self.pages[full_pages]);
+        let index = full_pages * PAGE_NODES + page.len();
+        page.push(Node::default());
+
+        if page.len() == PAGE_NODES {
+            self.pages.push(Arc::default());
+        }
+        NodeId::try_from(index).expect("a trie has fewer than 2^32 nodes")
     }
 
     fn find<'a>(&self, mut labels: impl Iterator<Item = &'a str>) -> Option<NodeId> {
@@ -273,59 +265,35 @@ impl<T> Trie<T> {
     }
 
     fn child(&self, parent: NodeId, label: &str) -> Option<NodeId> {
-        // The map is covariant, so a key that borrows its label compares with the stored ones.
-        let edges: &BTreeMap<Edge<'_>, NodeId> = &self.edges;
-        edges.get(&Edge::borrowed(parent, label)).copied()
+        Some(self.edges.find_by(edge_from(parent, label))?.child)
     }
 
     fn children(&self, parent: NodeId) -> impl Iterator<Item = NodeId> {
-        let lowest = Edge {
-            parent,
-            label_hash: 0,
-            label: Cow::Borrowed(""),
-        };
         self.edges
-            .range(lowest..)
-            .take_while(move |(edge, _)| edge.parent == parent)
-            .map(|(_, child)| *child)
+            .iter_from(|edge| edge.parent < parent)
+            .take_while(move |edge| edge.parent == parent)
+            .map(|edge| edge.child)
     }
 
     fn is_unused(&self, id: NodeId) -> bool {
-        self.node(id).value.is_none() && self.children(id).next().is_none()
+        !self.node(id).is_end && self.children(id).next().is_none()
     }
 
-    fn node(&self, id: NodeId) -> &Node<T> {
-        &self.nodes[id as usize]
+    #[inline]
+    fn node(&self, id: NodeId) -> &Node {
+        &self.pages[id as usize / PAGE_NODES][id as usize % PAGE_NODES]
     }
 
-    fn node_mut(&mut self, id: NodeId) -> &mut Node<T> {
-        &mut self.nodes[id as usize]
+    fn node_mut(&mut self, id: NodeId) -> &mut Node {
+        let page = Arc::make_mut(&mut self.pages[id as usize / PAGE_NODES]);
+        &mut page[id as usize % PAGE_NODES]
     }
 
     #[cfg(test)]
     pub(crate) fn has_only_root(&self) -> bool {
-        self.nodes.len() == 1 && self.edges.is_empty()
-    }
-}
-
-/// A trie in which a path has several values.
-impl<V: Ord> Trie<SortedSet<V>> {
-    pub(crate) fn bind(&mut self, path: Path<'_>, value: V) {
-        self.get_or_insert_with(path, SortedSet::new).insert(value);
-    }
-
-    pub(crate) fn unbind(&mut self, path: Path<'_>, value: &V) {
-        let Some(values) = self.get_mut(path) else {
-            return;
-        };
-        values.remove(value);
-        if values.is_empty() {
-            self.remove(path);
-        }
-    }
-
-    pub(crate) fn bound_to(&self, path: Path<'_>) -> impl Iterator<Item = &V> + use<'_, V> {
-        self.get(path).into_iter().flatten()
+        let nodes: usize = self.pages.iter().map(|page| page.len()).sum();
+        let vacant = self.vacant.iter_from(|_| false).count();
+        nodes == vacant + 1 && self.edges.iter_from(|_| false).next().is_none()
     }
 }
 
@@ -334,13 +302,13 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    fn insert(trie: &mut Trie<()>, pattern: &str) {
-        trie.get_or_insert_with(Path::of_key("x", pattern), || ());
+    fn insert(trie: &mut Trie, pattern: &str) {
+        trie.insert(Path::of_key("x", pattern));
     }
 
-    fn count_matches(trie: &Trie<()>, key: &str, search: &mut Search) -> usize {
+    fn count_matches(trie: &Trie, key: &str, search: &mut Search) -> usize {
         let mut count = 0;
-        trie.visit_matching(Path::of_key("x", key), search, |()| count += 1);
+        trie.visit_matching(Path::of_key("x", key), search, |_| count += 1);
         count
     }
 

@@ -39,10 +39,18 @@ fn text(value: &str) -> Value {
     Value::Text(value.into())
 }
 
-/// Returns half of the cores. The rest are left to flushes, HTTP and the kernel's networking.
 fn default_shards() -> Value {
     let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
-    Value::Number((cores / 2).clamp(1, 16))
+    Value::Number(shards_for(cores, packhorse_os::memory_limit()))
+}
+
+/// Returns half of the cores, which leaves the rest to flushes, HTTP and the kernel's networking.
+/// Each shard has its own buffers and directory of queues, so the cgroup's limit may allow fewer.
+fn shards_for(cores: u64, memory_limit: Option<u64>) -> u64 {
+    const BYTES_PER_SHARD: u64 = 512 << 20;
+
+    let by_memory = memory_limit.unwrap_or(u64::MAX) / BYTES_PER_SHARD;
+    (cores / 2).min(by_memory).clamp(1, 16)
 }
 
 /// Returns the default of a memory budget: `usual`, or a quarter of the cgroup's `limit` if that is
@@ -263,6 +271,14 @@ pub(crate) fn near_variable(suffix: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_number_of_shards_follows_cores_and_memory() {
+        assert_eq!(shards_for(64, None), 16);
+        assert_eq!(shards_for(64, Some(1 << 30)), 2);
+        assert_eq!(shards_for(64, Some(128 << 20)), 1);
+        assert_eq!(shards_for(8, Some(64 << 30)), 4);
+    }
 
     #[test]
     fn every_default_is_of_its_kind_and_every_name_is_a_section_and_a_key() {

@@ -11,15 +11,17 @@ use crate::network::Network;
 use crate::postgres::Holder;
 use crate::registry::{BASE_ID, Registry};
 use packhorse_auth::{Accounts, Checker};
-use packhorse_broker::{Forward, Level, LoginCheck, NetworkReply, Options, Reply, Shard};
+use packhorse_broker::{
+    Forward, Level, LoginCheck, NetworkReply, Options, Reply, Shard, SharedDefinitions,
+};
 use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_net::{Door, Host, Limits, Mailbox, Post, Reactor};
 use packhorse_store::Store;
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -153,10 +155,12 @@ pub(crate) fn spawn<B: Backend>(
         linger: LINGER,
     };
 
+    let shared = Arc::new(OnceLock::new());
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
         let broker = Arc::clone(&broker);
         let process = Arc::clone(process);
+        let shared = Arc::clone(&shared);
         if let Some(descriptor) = B::descriptor(&handle) {
             door.watch(descriptor)?;
         }
@@ -172,7 +176,7 @@ pub(crate) fn spawn<B: Backend>(
             let mut shard =
                 Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
 
-            recover(&mut shard, process.origin);
+            recover(&mut shard, process.origin, shared);
             crate::delivering::register(shard.delivery_marker().clone());
             process.send(Event::ShardRecovered);
 
@@ -194,7 +198,24 @@ pub(crate) fn spawn<B: Backend>(
     Ok(threads)
 }
 
-fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
+/// Recovers a shard. Shard 0 puts the definitions that all share into `shared`, which this consumes,
+/// so that the first snapshot does not stay in memory after later changes.
+fn recover(
+    shard: &mut Shard<impl Store>,
+    origin: Instant,
+    shared: Arc<OnceLock<SharedDefinitions>>,
+) {
+    if shard.id() == ShardId(0) {
+        read_store(shard, origin);
+        shared.get_or_init(|| shard.snapshot_shared());
+    } else {
+        shard.skip_shared();
+        read_store(shard, origin);
+        shard.adopt_shared(shared.wait().clone());
+    }
+}
+
+fn read_store(shard: &mut Shard<impl Store>, origin: Instant) {
     let mut logged = Instant::now();
     let mut queues = 0;
     release_all_free_memory();

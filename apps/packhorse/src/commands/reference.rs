@@ -193,7 +193,9 @@ fn default(setting: &Setting) -> String {
     };
 
     let text = match (setting.name, (setting.default)()) {
-        ("broker.shards", _) => return "half the cores, 1 to 16".into(),
+        ("broker.shards", _) => {
+            return "half the cores, 1 to 16, at most one per 512MiB of the cgroup's limit".into();
+        }
         ("limits.memory_bytes", _) => return budget(config.memory_bytes),
         ("transactions.max_memory_bytes", _) => {
             return budget(config.transactions.max_memory_bytes);

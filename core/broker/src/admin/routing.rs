@@ -236,8 +236,9 @@ fn query(
         }
 
         RoutingCommand::BindingList(name, part) => {
+            let exchange = find_exchange(topology, name)?;
             let page = exchanges
-                .bindings_from(&find_exchange(topology, name)?.name)
+                .bindings_from(&exchange.name)
                 .take(part.end)
                 .skip(part.start);
             RoutingReply::Bindings(page.map(|binding| BindingDefinition::of(binding)).collect())

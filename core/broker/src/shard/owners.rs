@@ -331,6 +331,7 @@ impl Owners {
 
     pub(super) fn take_effects(&mut self, out: &mut Vec<Effect>) {
         self.transactions.flush_remote_work(&mut self.cx);
+        self.topology.share_changes(&mut self.cx);
         self.cx.outbox.take_effects(out);
     }
 }

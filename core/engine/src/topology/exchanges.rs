@@ -1,15 +1,16 @@
-//! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for
+//! Each shard's view of the exchanges, the bindings and the queue declarations, and the search for
 //! a message's queues.
 
 pub(super) mod consistent_hash;
 
 use super::dead_letter_routes::{Declarers, read_declarers};
+use crate::shared::Bindings;
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_content::amqp091::Mark;
 use packhorse_content::table::{Properties, Table, Value};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Map, Seed, SortedMap, SortedSet};
-use packhorse_routing::{KeySearch, Keys};
+use packhorse_model::{Seed, SortedMap, SortedSet};
+use packhorse_routing::KeySearch;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -20,8 +21,6 @@ pub(super) const PREDEFINED: [(&str, ExchangeKind); 5] = [
     ("amq.headers", ExchangeKind::Headers),
     ("amq.match", ExchangeKind::Headers),
 ];
-
-type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 
 /// The exchanges, bindings and queue declarations of AMQP 0-9-1.
 ///
@@ -38,13 +37,8 @@ pub struct Exchanges {
     /// The exclusive queues, as pairs of the owning connection's number and the queue's name. The
     /// connection may be on any node.
     exclusive: SortedSet<(u64, String)>,
-    /// The bindings, by the names of their records.
-    bindings: Map<String, Arc<ExchangeBinding>>,
-    by_source: Index,
-    by_destination: Index,
-    keys: Keys<Arc<ExchangeBinding>>,
-    /// The sum of [`ExchangeBinding::weight`].
-    binding_bytes: usize,
+    /// All shards share these.
+    pub(super) bindings: Arc<Bindings>,
 }
 
 /// Scratch buffers for routing a message, which are reused to avoid allocations.
@@ -139,11 +133,7 @@ impl Exchanges {
             queues: SortedMap::new(),
             declarers: SortedMap::new(),
             exclusive: SortedSet::new(),
-            bindings: seed.map(),
-            by_source: Index::new(),
-            by_destination: Index::new(),
-            keys: Keys::new(seed),
-            binding_bytes: 0,
+            bindings: Arc::new(Bindings::new(seed)),
         };
         let default_host = "";
         let exists = true;
@@ -210,28 +200,23 @@ impl Exchanges {
     }
 
     pub(super) fn binding_bytes(&self) -> usize {
-        self.binding_bytes
+        self.bindings.bytes()
     }
 
-    pub fn bindings_from(
-        &self,
-        exchange: &str,
-    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
-        self.by_source
-            .get(exchange)
-            .into_iter()
-            .flat_map(SortedSet::iter)
+    pub fn bindings_from<'a, 'n>(
+        &'a self,
+        exchange: &'n str,
+    ) -> impl Iterator<Item = &'a Arc<ExchangeBinding>> + use<'a, 'n> {
+        self.bindings.with_source(exchange)
     }
 
-    pub fn bindings_to(
-        &self,
-        name: &str,
+    pub fn bindings_to<'a, 'n>(
+        &'a self,
+        name: &'n str,
         is_exchange: bool,
-    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
-        self.by_destination
-            .get(name)
-            .into_iter()
-            .flat_map(SortedSet::iter)
+    ) -> impl Iterator<Item = &'a Arc<ExchangeBinding>> + use<'a, 'n> {
+        self.bindings
+            .with_destination(name)
             .filter(move |binding| binding.to_exchange == is_exchange)
     }
 
@@ -248,7 +233,7 @@ impl Exchanges {
                 }
             }
             Kind::DeclaredQueue => self.set_queue(name, value),
-            _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
+            _ => self.set_binding(name, ExchangeBinding::get(value).ok()),
         }
     }
 
@@ -279,35 +264,12 @@ impl Exchanges {
         self.queues.insert(name.into(), queue);
     }
 
-    fn set_binding(&mut self, name: &str, new: Option<Arc<ExchangeBinding>>) {
-        if let Some(old) = self.bindings.remove(name) {
-            for (index, end) in [
-                (&mut self.by_source, &old.source),
-                (&mut self.by_destination, &old.destination),
-            ] {
-                if let Some(bindings) = index.get_mut(end)
-                    && bindings.remove(&old)
-                    && bindings.is_empty()
-                {
-                    index.remove(end);
-                }
-            }
-            self.keys.remove(&old.source, &old.key, &old);
-            self.binding_bytes -= old.weight();
+    fn set_binding(&mut self, name: &str, new: Option<ExchangeBinding>) {
+        let bindings = Arc::make_mut(&mut self.bindings);
+        bindings.remove(name);
+        if let Some(new) = new {
+            bindings.insert(name, new);
         }
-
-        let Some(new) = new else { return };
-        self.by_source
-            .entry(new.source.clone())
-            .or_default()
-            .insert(new.clone());
-        self.by_destination
-            .entry(new.destination.clone())
-            .or_default()
-            .insert(new.clone());
-        self.keys.insert(&new.source, &new.key, new.clone());
-        self.binding_bytes += new.weight();
-        self.bindings.insert(name.into(), new);
     }
 
     fn entry(&self, name: &str) -> Option<(&Arc<str>, &Exchange)> {
@@ -383,11 +345,13 @@ impl Exchanges {
                 _ if is_held => {}
                 ExchangeKind::Direct => keys
                     .iter()
-                    .flat_map(|key| self.keys.exact(name, key))
+                    .flat_map(|key| self.bindings.keys().exact(name, key))
                     .for_each(follow),
                 ExchangeKind::Topic => {
                     for key in keys {
-                        self.keys.matching(name, key, states, &mut follow);
+                        self.bindings
+                            .keys()
+                            .matching(name, key, states, &mut follow);
                     }
                 }
                 ExchangeKind::Headers if let Some(headers) = headers => self

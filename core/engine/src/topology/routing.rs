@@ -168,6 +168,11 @@ impl Topology {
         }
 
         let value = cx.catalog.value(kind, name).cloned();
+        if kind == Kind::Binding {
+            // The other shards get it with the next snapshot.
+            return self.apply_route(kind, name, value.as_deref());
+        }
+
         cx.outbox.send_to_others(|| {
             Body::Topology(TopologyMail::Route {
                 kind,
@@ -258,6 +263,11 @@ impl Topology {
                 self.cluster_name = value
                     .and_then(GlobalParameter::plain_text)
                     .map(String::from);
+            }
+        } else if kind == Kind::Binding {
+            if !self.sharing.skips_bindings {
+                self.exchanges.apply(kind, name, value);
+                self.sharing.has_changes = true;
             }
         } else if kind == Kind::Policy {
             self.set_stored_policy(name, value.map(Bytes::copy_from_slice));

@@ -1,0 +1,16 @@
+//! The definitions that are in memory once, however many shards there are.
+//!
+//! Only the registry changes them. It then mails a snapshot to the other shards, which shares all
+//! unchanged memory with the previous one. So a shard reads them without a lock.
+
+mod bindings;
+
+pub(crate) use bindings::Bindings;
+
+use std::sync::Arc;
+
+/// A snapshot of the definitions that the shards of a node share. It is cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SharedDefinitions {
+    pub(crate) bindings: Arc<Bindings>,
+}
