@@ -5,6 +5,7 @@ mod export;
 mod import;
 mod limits;
 mod parse;
+mod sections;
 
 pub use parse::check_definitions;
 

@@ -54,6 +54,8 @@ pub struct Node {
     pub(crate) silent: crate::nodes::SilentNodes,
     pub(crate) streams: crate::nodes::Streams,
     pub(crate) uploads: Arc<Semaphore>,
+    /// Lets one document of RabbitMQ's definitions be parsed and translated at a time.
+    pub(crate) translation: Arc<tokio::sync::Mutex<()>>,
     pub(crate) deep_scans: Arc<Semaphore>,
     #[cfg(feature = "failpoints")]
     failpoints: Mutex<Option<Arc<dyn crate::Failpoints>>>,
@@ -85,6 +87,7 @@ impl Node {
             streams: Default::default(),
             deep_scans: Arc::new(Semaphore::new(crate::messages::DEEP_SCANS)),
             uploads: Arc::new(Semaphore::new(crate::upload::CONCURRENT)),
+            translation: Arc::default(),
             #[cfg(feature = "failpoints")]
             failpoints: Mutex::new(None),
         }

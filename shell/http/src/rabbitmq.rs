@@ -130,16 +130,23 @@ async fn run(server: Arc<Server>, request: Request) -> Result<Response, Problem>
         .collect::<Result<_, _>>()
         .map_err(|_| Problem::bad("invalid-name", "the path must be UTF-8"))?;
     let path = Vec::from_iter(names.iter().map(|name| &**name));
-    let call = &Call::read(server, request).await?;
+    let mut call = Call::read(server, request).await?;
+
+    if let ("POST" | "PUT", ["definitions", host @ ..]) = (method.as_str(), &path[..])
+        && host.len() < 2
+    {
+        // A document is too large to copy.
+        let document = call.body.take();
+        return definitions::import(&call, document, host.first().copied()).await;
+    }
+
+    let call = &call;
     let status = match (method.as_str(), &path[..]) {
         ("GET" | "HEAD", path) if let Some(answer) = read(call, path).await? => {
             return Ok(Json(answer).into_response());
         }
         ("GET" | "HEAD", path) if let Some(response) = health::check(call, path).await? => {
             return Ok(response);
-        }
-        ("POST" | "PUT", ["definitions", host @ ..]) if host.len() < 2 => {
-            return definitions::import(call, host.first().copied()).await;
         }
         ("POST", ["exchanges", host, name, "publish"]) => {
             return Ok(Json(messages::publish(call, host, name).await?).into_response());

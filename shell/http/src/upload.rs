@@ -2,6 +2,7 @@
 //! few at a time.
 
 use crate::api::App;
+use crate::json_size;
 use crate::problem::Problem;
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -57,7 +58,7 @@ pub(crate) async fn object(app: &App, body: Body) -> Result<Map<String, Value>, 
     let (bytes, _permit) = read(app, body, OBJECT_BYTES).await?;
     match bytes.strip_prefix(BOM).unwrap_or(&bytes).trim_ascii() {
         [] => Ok(Map::new()),
-        json => serde_json::from_slice(json).map_err(|error| {
+        json => json_size::parse(json, json_size::REQUEST_BYTES).map_err(|error| {
             let detail = format!("the body is not a JSON object: {error}");
             Problem::bad("invalid-body", detail)
         }),

@@ -6,6 +6,9 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use packhorse_model::SortedMap;
 
+/// Maximum fields of a form. A field takes far more memory than the shortest text for one.
+const MAX_FIELDS: usize = 10_000;
+
 #[derive(Clone, Default)]
 pub(super) struct Fields(SortedMap<String, String>);
 
@@ -15,13 +18,17 @@ impl Fields {
     }
 
     pub(super) async fn read(body: Body, limit: usize) -> Result<Fields, Problem> {
-        axum::body::to_bytes(body, limit)
-            .await
-            .map(|bytes| Fields::parse(&bytes))
-            .map_err(|error| {
-                let detail = format!("cannot read the form: {error}; the limit is {limit} bytes");
-                Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
-            })
+        let bytes = axum::body::to_bytes(body, limit).await.map_err(|error| {
+            let detail = format!("cannot read the form: {error}; the limit is {limit} bytes");
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
+        })?;
+
+        let count = form_urlencoded::parse(&bytes).count();
+        if count > MAX_FIELDS {
+            let detail = format!("a form must have at most {MAX_FIELDS} fields, got {count}");
+            return Err(Problem::bad("invalid-body", detail));
+        }
+        Ok(Fields::parse(&bytes))
     }
 
     /// Returns a field's value. A missing field is empty.

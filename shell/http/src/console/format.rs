@@ -1,5 +1,6 @@
 //! Formats values for people. The results are plain text, which the templates escape.
 
+use crate::json_size;
 use packhorse_api::escape::reorders;
 use serde_json::Value;
 
@@ -221,7 +222,7 @@ pub(super) fn hex_dump(bytes: &[u8]) -> String {
 /// Indents valid JSON. Parsing and printing it instead would reorder keys and round numbers.
 pub(super) fn indent_json(text: &str) -> Option<String> {
     // This also limits the depth, and thereby the size of the result.
-    serde_json::from_str::<Value>(text).ok()?;
+    json_size::parse::<Value>(text.as_bytes(), json_size::REQUEST_BYTES).ok()?;
 
     let mut out = String::new();
     let mut depth = 0;

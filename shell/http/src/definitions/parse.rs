@@ -1,7 +1,7 @@
 //! Reads and checks a document of definitions. Errors name the line, but never quote it, since it
 //! may have a password.
 
-use super::{Definition, QueueState};
+use super::{Definition, QueueState, sections};
 use crate::arguments::Arguments;
 use crate::exchanges::DeclarationArguments;
 use crate::topics::subscription_definition;
@@ -22,9 +22,12 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 
 /// The offset in the document, and what is wrong there.
-type Mistake = (usize, String);
+pub(super) type Mistake = (usize, String);
 type Fields = BTreeMap<String, Spanned<Value>>;
+/// The definitions with their offsets in the document, by the name of their tables.
+type ByKind = BTreeMap<String, Vec<(usize, Definition)>>;
 
+const MAX_DEFINITIONS: usize = 500_000;
 const REPEATED: &str = "this table already sets it under another name";
 
 /// A checked document.
@@ -74,19 +77,46 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 
 /// Returns each definition with its offset in the document.
 fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
+    let text = str::from_utf8(bytes)
+        .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
+
+    let mut by_kind = ByKind::new();
+    for section in sections::split(text)? {
+        let start = section.start;
+        let in_document = |(offset, problem): Mistake| (start + offset, problem);
+
+        let mut new_warnings = Vec::new();
+        read_section(&text[section], start, &mut by_kind, &mut new_warnings)
+            .map_err(in_document)?;
+        warnings.extend(new_warnings.into_iter().map(in_document));
+
+        if by_kind.values().map(Vec::len).sum::<usize>() > MAX_DEFINITIONS {
+            let problem = format!("a document must have at most {MAX_DEFINITIONS} definitions");
+            return Err((start, problem));
+        }
+    }
+    Ok(by_kind.into_values().flatten().collect())
+}
+
+/// Adds the definitions of the section at `section_start`. The offsets of mistakes and warnings are
+/// within the section.
+fn read_section(
+    text: &str,
+    section_start: usize,
+    by_kind: &mut ByKind,
+    warnings: &mut Vec<Mistake>,
+) -> Result<(), Mistake> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], \
                             [[bridge]], [[vhost]], [[policy]], [[exchange]], [[binding]], \
                             [[global_parameter]] or [[user]]";
-    let text = str::from_utf8(bytes)
-        .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
     let syntax = toml::Deserializer::parse(text)
         .map_err(|error| (offset(&error), error.message().to_string()))?;
     let kinds: BTreeMap<String, Vec<Spanned<Fields>>> = serde::Deserialize::deserialize(syntax)
         .map_err(|error| (offset(&error), EXPECTED.to_string()))?;
 
-    let mut definitions = Vec::new();
     for (kind, tables) in kinds {
+        let definitions = by_kind.entry(kind.clone()).or_default();
         for fields in tables {
             let start = fields.span().start;
             let table = Table::new(start, fields.into_inner())?;
@@ -107,10 +137,10 @@ fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Defin
                 "bridge" => table.bridge(),
                 _ => Err((start, format!("unknown table {kind}; {EXPECTED}"))),
             };
-            definitions.push((start, definition?));
+            definitions.push((section_start + start, definition?));
         }
     }
-    Ok(definitions)
+    Ok(())
 }
 
 /// One TOML table, with its offset in the document and the keys that have not been read yet.

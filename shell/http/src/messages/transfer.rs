@@ -6,6 +6,7 @@ use super::filter::{Conditions, Filter};
 use super::{MAX_MESSAGE_BYTES, QueueHandle, invalid_message, json, open, page_start};
 use crate::api::Shared;
 use crate::erased::blocking;
+use crate::json_size;
 use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
@@ -30,6 +31,8 @@ use tokio::sync::OwnedSemaphorePermit;
 pub const MAX_EXPORT_BYTES: u64 = MAX_MESSAGE_BYTES;
 /// Maximum size of one import request. It fits the largest message that an export contains.
 pub const MAX_IMPORT_BYTES: usize = 96 << 20;
+/// Maximum lines of one import request. A message takes far more memory than the shortest line.
+const MAX_IMPORT_LINES: usize = 750_000;
 /// One command inserts at most this many messages, and ends with the one that reaches this size.
 const BATCH_MESSAGES: usize = 1024;
 const BATCH_BYTES: u64 = 1 << 20;
@@ -44,7 +47,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
         return Ok(None);
     }
 
-    let parsed = match serde_json::from_slice(line) {
+    let parsed = match json_size::parse(line, json_size::DOCUMENT_BYTES) {
         Ok(Value::Object(object)) => match object.get(field!(ExportError.export_error)) {
             Some(error) => Err(format!("the export is incomplete: {error}")),
             None => json::parse(object),
@@ -199,6 +202,16 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
 
     let (bytes, permit) = upload::read(&queue.app, body, MAX_IMPORT_BYTES).await?;
     let parsing = blocking(move || {
+        let count = bytes
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.trim_ascii().is_empty())
+            .count();
+        if count > MAX_IMPORT_LINES {
+            return Err(format!(
+                "a request must have at most {MAX_IMPORT_LINES} messages, got {count}"
+            ));
+        }
+
         let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
         let messages =
             lines.filter_map(|(number, line)| parse_message_line(number, line).transpose());

@@ -3,6 +3,7 @@
 use super::answers::NodeAnswer;
 use super::calls::Call;
 use super::{names_sequence, parameter, segment, with_parameter};
+use crate::json_size;
 use crate::problem::Problem;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -21,7 +22,8 @@ pub(super) fn on_this_node(mut answer: NodeAnswer) -> Response {
 /// Refuses a selection that would take other messages on each node, and makes a long purge answer
 /// in time.
 pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
-    let arguments: Value = serde_json::from_str(&call.body).unwrap_or_default();
+    let arguments: Value =
+        json_size::parse(call.body.as_bytes(), json_size::REQUEST_BYTES).unwrap_or_default();
     if names_sequence(route, &call.uri)
         || !arguments["sequences"].is_null()
         || !arguments["limit"].is_null()

@@ -6,6 +6,7 @@ use super::definitions::ROUTES;
 use crate::access::Caller;
 use crate::api::App;
 use crate::arguments::BODY_BYTES;
+use crate::json_size;
 use crate::problem::Problem;
 use crate::request::Parameters;
 use crate::service::{self, Client};
@@ -23,6 +24,8 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     pub(super) query: Parameters,
     pub(super) body: Value,
+    /// Held while a document of definitions is in memory.
+    _translation: Option<tokio::sync::OwnedMutexGuard<()>>,
     /// The header `X-Reason`.
     pub(super) reason: Option<String>,
     /// Acts as the caller.
@@ -65,8 +68,10 @@ impl Call {
         // Only an administrator may make the broker hold a large document.
         let route = head.extensions.get::<MatchedPath>();
         let is_document = route.is_some_and(|route| ROUTES.contains(&route.as_str()));
+        let mut permit = None;
         let bytes = if is_document && !head.method.is_safe() {
             require_admin(&server.app, &caller)?;
+            permit = Some(server.app.node.translation.clone().lock_owned().await);
             upload::read(&server.app, body, crate::definitions::MAX_BYTES)
                 .await?
                 .0
@@ -85,7 +90,7 @@ impl Call {
                     "multipart/form-data is not supported; send the JSON itself as the body";
                 return Err(Problem::bad("invalid-body", detail));
             }
-            text => serde_json::from_slice(text).map_err(|error| {
+            text => json_size::parse(text, json_size::DOCUMENT_BYTES).map_err(|error| {
                 let detail = format!("the body is not a JSON object: {error}");
                 Problem::bad("invalid-body", detail)
             })?,
@@ -101,6 +106,7 @@ impl Call {
             caller,
             query: Parameters::of(&head.uri),
             body: body.into(),
+            _translation: permit,
             reason,
             client,
         })

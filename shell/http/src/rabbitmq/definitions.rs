@@ -25,6 +25,9 @@ pub(crate) const ROUTES: [&str; 3] = [
     "/api/definitions/{*rest}",
 ];
 
+/// Maximum items in all lists of a document.
+const MAX_ITEMS: usize = 200_000;
+
 /// The lists of a host's definitions.
 const LISTS: [&str; 5] = ["queues", "exchanges", "bindings", "policies", "parameters"];
 
@@ -187,6 +190,36 @@ fn invalid(why: String) -> Problem {
     )
 }
 
+/// Fails at an item that does not say what it defines. The translation would report each such item
+/// by itself, which takes far more memory than the item.
+fn check_items(root: &Value) -> Result<(), String> {
+    for (list, field) in [
+        ("vhosts", "name"),
+        ("users", "name"),
+        ("permissions", "user"),
+        ("queues", "name"),
+        ("exchanges", "name"),
+        ("bindings", "source"),
+        ("policies", "name"),
+    ] {
+        if let Some(index) = items(&root[list])
+            .iter()
+            .position(|item| item[field].is_null())
+        {
+            return Err(format!("{list}[{index}] must be an object with a {field}"));
+        }
+    }
+
+    let lists = root.as_object().into_iter().flat_map(|root| root.values());
+    let count: usize = lists.map(|list| items(list).len()).sum();
+    if count > MAX_ITEMS {
+        return Err(format!(
+            "a document must have at most {MAX_ITEMS} definitions, got {count}"
+        ));
+    }
+    Ok(())
+}
+
 /// Removes the reference to a line of the translated document, which the caller never sees.
 fn without_line(message: &str) -> String {
     match message.split_once(": ") {
@@ -196,11 +229,14 @@ fn without_line(message: &str) -> String {
 }
 
 /// Imports the body, into `host` if that is given. The answer lists what was left out or changed.
-pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, Problem> {
+pub(super) async fn import(
+    call: &Call,
+    mut root: Value,
+    host: Option<&str>,
+) -> Result<Response, Problem> {
     call.require_admin()?;
     call.scope(host).await?;
 
-    let mut root = call.body.clone();
     if ![
         "vhosts",
         "users",
@@ -214,6 +250,7 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     {
         return Err(invalid("the body has no list of definitions".into()));
     }
+    check_items(&root).map_err(invalid)?;
     single_host::expand(&mut root, host).map_err(invalid)?;
     keep_host_settings(call, &mut root).await?;
     let present = export_lists(call, host).await?;
@@ -221,12 +258,11 @@ pub(super) async fn import(call: &Call, host: Option<&str>) -> Result<Response, 
     let updates = UserUpdates::take(call, &mut root).await?;
 
     let run = move || {
-        translate_onto(
-            root.to_string().as_bytes(),
-            None,
-            &present,
-            &crate::check_definitions,
-        )
+        // The translation parses its own copy.
+        let text = root.to_string();
+        drop(root);
+
+        translate_onto(text.as_bytes(), None, &present, &crate::check_definitions)
     };
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
     let Translation {

@@ -12,6 +12,7 @@ mod cluster_view;
 mod common;
 mod database;
 mod deploy;
+mod footprint;
 mod guards;
 mod guides;
 mod hostile;

@@ -1,5 +1,6 @@
 //! The fields of an action's form, and their conversion to the API's JSON.
 
+use crate::json_size;
 use crate::service::{Field, Untyped};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -150,7 +151,8 @@ impl<B> Input<B> {
                 .into(),
             Kind::Properties if !word.starts_with('{') => assignments(word)?.into(),
             Kind::Properties | Kind::JsonBody => {
-                serde_json::from_str(word).map_err(|error| format!("be JSON: {error}"))?
+                json_size::parse(word.as_bytes(), json_size::REQUEST_BYTES)
+                    .map_err(|error| format!("be JSON: {error}"))?
             }
             Kind::Utf8Body => to_json(&Binary {
                 base64: STANDARD.encode(&text),

@@ -3,6 +3,7 @@
 use super::{Action, FLAG, Input, Kind};
 use crate::console::form::Fields;
 use crate::console::visit::Visit;
+use crate::json_size;
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::{Draft, Field, Request, body_field};
@@ -181,7 +182,9 @@ pub(super) fn bind(query: &Fields) -> Action<Binding> {
 }
 
 pub(super) fn unbind(query: &Fields) -> Action<Binding> {
-    let binding: Binding = serde_json::from_str(query.get("binding")).unwrap_or_default();
+    let binding: Binding =
+        json_size::parse(query.get("binding").as_bytes(), json_size::REQUEST_BYTES)
+            .unwrap_or_default();
     Action {
         title: format!("Unbind {} from {}?", binding.destination, query.get("name")),
         consequence: format!(

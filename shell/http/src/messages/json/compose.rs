@@ -4,6 +4,7 @@
 //! from it.
 
 use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, value_json};
+use crate::json_size;
 use crate::values::parse_millis;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
@@ -378,7 +379,7 @@ fn put_body(
 
     // Editors show a map or a list as JSON text.
     let structure = || {
-        serde_json::from_str::<Json>(&text())
+        json_size::parse::<Json>(text().as_bytes(), json_size::DOCUMENT_BYTES)
             .map_err(|error| format!("body must be JSON, like the original: {error}"))
     };
     match (original, bytes) {
