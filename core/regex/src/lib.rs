@@ -4,6 +4,7 @@
 //! anywhere in a name unless it is anchored. A construct that would mean something else here, or
 //! whose cost has no bound, is refused. `dialect.rs` checks the former, and `shape.rs` the latter.
 
+mod cost;
 mod dialect;
 mod shape;
 #[cfg(test)]
@@ -19,8 +20,10 @@ use std::sync::{Arc, OnceLock};
 pub const MAX_BYTES: usize = 4096;
 /// Maximum backtracking steps in one match. Only look-arounds and word boundaries need any.
 pub const MAX_BACKTRACKS: usize = 10_000;
-/// Maximum memory of each automaton of an expression, and of its cache.
+/// Maximum memory of each automaton of an expression.
 const MAX_AUTOMATON_BYTES: usize = 1 << 20;
+/// Maximum memory of the cache of an automaton, which grows with the variety of the names.
+const MAX_CACHE_BYTES: usize = 32 << 10;
 
 /// A regular expression. It is cheap to clone, and compares by its text.
 #[derive(Clone)]
@@ -30,6 +33,7 @@ struct Shared {
     text: Box<str>,
     /// Holds `None` if the text does not compile.
     program: OnceLock<Option<Program>>,
+    cost: OnceLock<usize>,
 }
 
 struct Program {
@@ -66,7 +70,7 @@ fn build(translated: &str) -> Result<fancy_regex::Regex, String> {
         .bytes_mode(BytesMode::Ascii)
         .backtrack_limit(MAX_BACKTRACKS)
         .delegate_size_limit(MAX_AUTOMATON_BYTES)
-        .delegate_dfa_size_limit(MAX_AUTOMATON_BYTES)
+        .delegate_dfa_size_limit(MAX_CACHE_BYTES)
         .build()
         .map_err(|error| error.to_string())
 }
@@ -107,6 +111,7 @@ impl Regex {
         Ok(Regex(Arc::new(Shared {
             text: text.into(),
             program: OnceLock::from(Some(program)),
+            cost: OnceLock::new(),
         })))
     }
 
@@ -116,12 +121,25 @@ impl Regex {
         Regex(Arc::new(Shared {
             text: text.into(),
             program: OnceLock::new(),
+            cost: OnceLock::new(),
         }))
     }
 
     /// Returns the expression as it was given.
     pub fn as_str(&self) -> &str {
         &self.0.text
+    }
+
+    /// Estimates the steps of the worst match against a name of 255 bytes, plus a charge for the
+    /// expression's memory. It does not compile the expression. An invalid one costs nothing.
+    pub fn cost(&self) -> usize {
+        let estimate = || {
+            let translated = dialect::translate(self.as_str()).ok()?;
+            let tree = Expr::parse_tree(&translated).ok()?;
+            shape::check(&tree.expr).ok()?;
+            Some(cost::estimate(&tree.expr))
+        };
+        *self.0.cost.get_or_init(|| estimate().unwrap_or(0))
     }
 
     /// Returns whether the expression matches any part of `name`.

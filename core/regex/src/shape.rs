@@ -39,14 +39,14 @@ pub(crate) fn check(expression: &Expr) -> Result<(), String> {
     Ok(())
 }
 
-fn is_word_boundary(expression: &Expr) -> bool {
+pub(crate) fn is_word_boundary(expression: &Expr) -> bool {
     matches!(
         expression,
         Expr::Assertion(Assertion::WordBoundary | Assertion::NotWordBoundary)
     )
 }
 
-fn is_look_around(expression: &Expr) -> bool {
+pub(crate) fn is_look_around(expression: &Expr) -> bool {
     matches!(expression, Expr::LookAround(..))
 }
 
@@ -74,20 +74,23 @@ fn check_constructs(expression: &Expr) -> Result<(), String> {
     Err(format!("{unsupported} is not supported"))
 }
 
-/// Counts the nodes that satisfy `is_counted`, with the counted repetitions written out.
-fn count(expression: &Expr, is_counted: fn(&Expr) -> bool) -> usize {
-    let copies = match *expression {
+/// Returns how often the children of an element occur once it is written out.
+pub(crate) fn copies(expression: &Expr) -> usize {
+    match *expression {
         Expr::Repeat { lo, hi, .. } if hi == usize::MAX => lo.max(1),
         Expr::Repeat { lo, hi, .. } => hi.max(lo).max(1),
         _ => 1,
-    };
+    }
+}
 
+/// Counts the nodes that satisfy `is_counted`, with the counted repetitions written out.
+pub(crate) fn count(expression: &Expr, is_counted: fn(&Expr) -> bool) -> usize {
     let below = expression
         .children_iter()
         .map(|child| count(child, is_counted))
         .fold(0, usize::saturating_add);
     below
-        .saturating_mul(copies)
+        .saturating_mul(copies(expression))
         .saturating_add(is_counted(expression).into())
 }
 

@@ -1,5 +1,6 @@
 //! Policies: settings by pattern that are stored in the catalog, and change at run time.
 
+mod budget;
 mod changes;
 mod precedence;
 mod rights;

@@ -5,6 +5,7 @@
 //! result becomes part of the queue's [settings in force](super), or the exchange's
 //! alternate.
 
+mod budget;
 mod changes;
 mod cost;
 mod keys;

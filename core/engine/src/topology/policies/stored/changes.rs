@@ -1,7 +1,7 @@
 //! Answers the commands about policies, and turns changes into commands for the catalog.
 
 use super::policy::{self, StoredPolicy};
-use super::rights;
+use super::{budget, rights};
 use crate::command::{
     AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply, Refusal, conflict,
     invalid, missing,
@@ -56,6 +56,8 @@ impl Topology {
         }
 
         let table = &self.policies.stored.table;
+        let _command = budget::check(cx, table, definitions)?;
+
         let mut total = table.count();
         for of_host in by_host.into_values() {
             let mut in_host = table.count_in_host_of(&of_host[0].id.key());
@@ -121,8 +123,14 @@ fn reply_with(policy: &StoredPolicy, is_new: bool) -> PolicyReply {
 impl PolicyEditor<'_> {
     fn prepare(&self, command: &PolicyCommand) -> Prepared {
         let reply = match command {
-            PolicyCommand::Put(definition) => return self.put(definition),
-            PolicyCommand::PutAll(definitions) => return self.put_all(definitions),
+            PolicyCommand::Put(definition) => {
+                let prepared = self.put(definition);
+                return self.within_budget(std::slice::from_ref(&**definition), prepared);
+            }
+            PolicyCommand::PutAll(definitions) => {
+                let prepared = self.put_all(definitions);
+                return self.within_budget(definitions, prepared);
+            }
             PolicyCommand::Delete(id) => return self.delete(id),
             PolicyCommand::List(vhost) => self.list(vhost.as_deref())?,
             PolicyCommand::Get(id) => {
@@ -253,6 +261,20 @@ impl PolicyEditor<'_> {
 
         let reply = PolicyReply::List(by_key.into_values().collect());
         Ok((Some(RouteChange::Command(joined)), reply))
+    }
+
+    /// Refuses a prepared change if its patterns cost too much.
+    fn within_budget(&self, definitions: &[PolicyDefinition], prepared: Prepared) -> Prepared {
+        let Ok((Some(RouteChange::Command(change)), reply)) = prepared else {
+            return prepared;
+        };
+
+        let table = &self.topology.policies.stored.table;
+        let mut command = budget::check(self.cx, table, definitions)
+            .map_err(|why| conflict("policy-limit", why))?;
+        command.conditions.extend(change.conditions);
+        command.operations.extend(change.operations);
+        Ok((Some(RouteChange::Command(command)), reply))
     }
 
     /// Returns the policy that a change would replace. The catalog can be ahead of the table.

@@ -1,5 +1,6 @@
 //! One stored policy: its checks, its record in the catalog, and what it matches.
 
+use super::cost;
 use super::keys::{self, Key};
 use super::literal_start;
 use crate::command::{Hazard, PolicyDefinition, PolicyId};
@@ -372,6 +373,15 @@ impl StoredPolicy {
                 [ApplyTo::All, ApplyTo::Queues, of_type].contains(&self.apply_to)
                     && self.keys().all(|(key, _)| key.is_supported_by(queue_type))
             }
+        }
+    }
+
+    /// Estimates a match for the slices of a sweep. Few names come near an expression's worst
+    /// case, so a step counts as a nanosecond.
+    pub(super) fn match_cost(&self) -> usize {
+        match &self.matcher {
+            Matcher::Wildcards(_) => cost::MATCH,
+            Matcher::Regex(regex) => regex.cost().clamp(cost::MATCH, cost::SLICE),
         }
     }
 

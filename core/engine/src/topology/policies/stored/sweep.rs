@@ -255,7 +255,9 @@ impl Topology {
             if changes.with_targets.iter().any(is_named) {
                 self.update_dead_letter_role(cx, name);
             }
-            cost += changes.with_targets.len() * cost::MATCH;
+            for policy in &changes.with_targets {
+                cost += policy.match_cost();
+            }
         }
         cost
     }

@@ -256,7 +256,7 @@ impl Table {
                 continue;
             }
 
-            cost += cost::MATCH;
+            cost += policy.match_cost();
             match policy.try_match(name) {
                 Some(true)
                     if policy.is_for(selection.subject) && selection.restriction.allows(policy) =>
