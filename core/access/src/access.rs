@@ -251,9 +251,45 @@ impl Access {
         )))
     }
 
+    /// Returns whether `name` has a segment `*`, `#` or `>`, and a regular expression for `right`
+    /// matches it as it is written. The other checks read such a name as a pattern.
+    ///
+    /// This gives the right only on something that the caller knows to stand for no other name.
+    pub fn matches_literally(&self, principal: &Principal, right: Right, name: &str) -> bool {
+        let account = self.effective_account(principal).ok().flatten();
+        account.is_some_and(|user| user.matches_literally(right, name))
+    }
+
+    /// As [`Access::authorize`], for a name that stands only for itself, such as an exchange's.
+    pub fn authorize_literal(
+        &self,
+        principal: &Principal,
+        right: Right,
+        name: &str,
+    ) -> Result<(), Error> {
+        match self.authorize(principal, right, name) {
+            Err(_) if self.matches_literally(principal, right, name) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Checks that the principal may publish to the exchange `name`, or make `name` the destination
     /// of a binding.
     pub fn authorize_route(&self, principal: &Principal, name: &str) -> Result<(), Error> {
+        let matches = |right| self.matches_literally(principal, right, name);
+        match self.authorize_route_to_pattern(principal, name) {
+            Err(_) if matches(Right::Send) || matches(Right::Route) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// As [`Access::authorize_route`], for a name whose wildcards stand for other names.
+    #[inline]
+    pub fn authorize_route_to_pattern(
+        &self,
+        principal: &Principal,
+        name: &str,
+    ) -> Result<(), Error> {
         if self.is_granted(principal, Right::Send, name)
             || self.is_granted(principal, Right::Route, name)
         {

@@ -69,6 +69,19 @@ impl RegexPermissions {
         wanted.without(missing)
     }
 
+    /// Returns whether an expression for `right` matches a name in which wildcards stand for
+    /// themselves. Any other name gives `false`, because [`RegexPermissions::rights`] decides it.
+    pub(crate) fn matches_literally(&self, name: &str, right: Right) -> bool {
+        let name = FullName::parse(name);
+        if before_wildcard(name.local()).is_none() {
+            return false;
+        }
+
+        self.in_host(name.host())
+            .filter(|permission| permission.rights.contains(right))
+            .any(|permission| permission.regex.is_match(name.local()) == Ok(true))
+    }
+
     /// Describes an expression for `right` whose match against the address has no result.
     pub(crate) fn describe_failure(&self, address: &str, right: Right) -> Option<String> {
         let name = FullName::parse(address);
@@ -144,7 +157,7 @@ fn covers(regex: &Regex, address: &str) -> Result<bool, MatchError> {
     }
 
     match before_wildcard(address) {
-        Some(prefix) => regex.matches_all_with_prefix(prefix),
+        Some(prefix) => regex.covers_prefix(prefix),
         None => regex.is_match(address),
     }
 }
@@ -209,6 +222,17 @@ mod tests {
             (r"^a\.", "a.*.#", true),
             ("^a", "a.#::client/name", true),
             ("^.*$", "#", true),
+            (r"^(?!amq\.).*", "svc.*.events", true),
+            (r"^(?!amq\.|(secret|b\d)).*$", "svc.#", true),
+            (r"^(?!amq\.).*", "amq.#", false),
+            (r"^(?!amq\.).*", "*.events", false),
+            (r"^(?!amq|svc\.secret)", "svc.*", false),
+            (r"^(?!a?svc\.secret)", "svc.*", false),
+            (r"(?i)^(?!SVC\.secret)", "svc.*", false),
+            (r"^(?!(?i:SVC)\.secret)", "svc.*", false),
+            (r"^(?!.*secret)", "svc.*", false),
+            (r"^(?!amq)svc\.$", "svc.*", false),
+            (r"^svc\.(?!amq)", "svc.*", false),
         ] {
             let user = user_with("", expression);
             assert_eq!(

@@ -158,14 +158,22 @@ impl User {
 
     /// Returns those of the `wanted` rights that a regular expression gives.
     fn rights_by_regex(&self, address: &str, wanted: Rights) -> Rights {
-        if self.regex_permissions.is_empty()
-            || !self.has_own_permissions()
-            || packhorse_model::is_system_queue(address)
-            || holds_private_letters(address)
-        {
+        if !self.regexes_apply_to(address) {
             return Rights::default();
         }
         self.regex_permissions.rights(address, wanted)
+    }
+
+    /// See [`crate::Access::matches_literally`].
+    pub(crate) fn matches_literally(&self, right: Right, name: &str) -> bool {
+        self.regexes_apply_to(name) && self.regex_permissions.matches_literally(name, right)
+    }
+
+    fn regexes_apply_to(&self, address: &str) -> bool {
+        !self.regex_permissions.is_empty()
+            && self.has_own_permissions()
+            && !packhorse_model::is_system_queue(address)
+            && !holds_private_letters(address)
     }
 
     /// Returns whether `send` on the default exchange of the address's virtual host lets the user

@@ -16,6 +16,7 @@ mod generations;
 mod hazards;
 mod import_check;
 mod letter_queues;
+mod literal_names;
 mod names;
 mod policies;
 mod records;

@@ -43,6 +43,8 @@ struct Program {
     latin_matcher: Option<fancy_regex::Regex>,
     /// See [`shape::ignores_suffix`].
     ignores_suffix: bool,
+    /// See [`shape::excluded_starts`].
+    excluded_starts: Option<Vec<String>>,
 }
 
 /// Why an expression was refused.
@@ -93,6 +95,7 @@ impl Program {
             matcher: build(&translated)?,
             latin_matcher: latin.as_deref().map(build).transpose()?,
             ignores_suffix: shape::ignores_suffix(&tree.expr),
+            excluded_starts: shape::excluded_starts(&tree.expr),
         })
     }
 }
@@ -164,6 +167,23 @@ impl Regex {
     /// As [`Regex::is_match`].
     pub fn matches_all_with_prefix(&self, prefix: &str) -> Result<bool, MatchError> {
         if !self.program()?.ignores_suffix {
+            return Ok(false);
+        }
+        self.is_match(prefix)
+    }
+
+    /// As [`Regex::matches_all_with_prefix`], but also sees through leading exclusions that no such
+    /// name can meet, as in `^(?!amq\.)` for the prefix `orders.`.
+    ///
+    /// # Errors
+    /// As [`Regex::is_match`].
+    pub fn covers_prefix(&self, prefix: &str) -> Result<bool, MatchError> {
+        let Some(excluded) = &self.program()?.excluded_starts else {
+            return self.matches_all_with_prefix(prefix);
+        };
+
+        let may_apply = |start: &String| start.starts_with(prefix) || prefix.starts_with(start);
+        if excluded.iter().any(may_apply) {
             return Ok(false);
         }
         self.is_match(prefix)

@@ -2,7 +2,7 @@
 //!
 //! The matcher counts only its backtracking steps. [`check`] bounds the work between two of them.
 
-use fancy_regex::{Assertion, Expr};
+use fancy_regex::{Assertion, Expr, LookAround};
 
 /// Maximum elements of an expression, with its counted repetitions written out.
 const MAX_ELEMENTS: usize = 8192;
@@ -114,5 +114,47 @@ fn depends_on_suffix(expression: &Expr) -> bool {
     match expression {
         Expr::Assertion(assertion) => *assertion != Assertion::StartText,
         other => is_look_around(other),
+    }
+}
+
+/// For an expression `^(?!A|B)REST` whose rest [ignores a suffix](ignores_suffix), returns texts
+/// such that every name that the look-aheads exclude begins with one of them.
+pub(crate) fn excluded_starts(expression: &Expr) -> Option<Vec<String>> {
+    let Expr::Concat(parts) = expression else {
+        return None;
+    };
+    let mut rest = parts.strip_prefix(&[Expr::Assertion(Assertion::StartText)])?;
+
+    let mut starts = Vec::new();
+    while let [
+        Expr::LookAround(excluded, LookAround::LookAheadNeg),
+        later @ ..,
+    ] = rest
+    {
+        starts.extend(literal_starts(excluded));
+        rest = later;
+    }
+
+    ignores_suffix(&Expr::Concat(rest.to_vec())).then_some(starts)
+}
+
+/// Returns texts such that every match begins with one of them. A text may be empty.
+fn literal_starts(expression: &Expr) -> Vec<String> {
+    match expression {
+        Expr::Alt(_) | Expr::Group(_) => expression
+            .children_iter()
+            .flat_map(literal_starts)
+            .collect(),
+        Expr::Concat(parts) => vec![parts.iter().map_while(ascii_literal).collect()],
+        other => vec![ascii_literal(other).unwrap_or_default().into()],
+    }
+}
+
+/// Returns the one text that an element matches, if that is in ASCII.
+pub(crate) fn ascii_literal(element: &Expr) -> Option<&str> {
+    match element {
+        Expr::Literal { val, casei: false } if val.is_ascii() => Some(val),
+        Expr::LiteralBytes { bytes } if bytes.is_ascii() => str::from_utf8(bytes).ok(),
+        _ => None,
     }
 }

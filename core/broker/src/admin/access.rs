@@ -84,6 +84,17 @@ impl Executor<'_> {
     /// Checks that a user has a right on the queue at `address`.
     pub(super) fn need(&self, user: &Principal, right: Right, address: &str) -> Result<(), Error> {
         let name = self.topology.queue_name(address)?;
+        if self
+            .topology
+            .allows_declared(&self.cx.access, user, right, name.as_str())
+            && self
+                .topology
+                .check_exclusive_user(self.cx, user, name.as_str())
+                .is_ok()
+        {
+            return Ok(());
+        }
+
         // The rights on a subscription are those on its topic.
         let subject = self
             .topology

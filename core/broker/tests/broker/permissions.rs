@@ -6,6 +6,7 @@ mod exchanges;
 mod exclusive;
 mod failed_replies;
 mod transactions;
+mod wildcard_names;
 
 use crate::coordinator::{ask, declare, discharge, start};
 use crate::world::{C, Msg, SenderTerms, World, each, number};

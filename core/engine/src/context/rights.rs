@@ -14,6 +14,18 @@ impl Context {
             .map_err(|denial| self.denied(denial))
     }
 
+    /// Checks a user's right on an exchange, whose name is never a pattern.
+    pub fn authorize_exchange(
+        &self,
+        user: &Principal,
+        right: Right,
+        name: &str,
+    ) -> Result<(), Error> {
+        self.access
+            .authorize_literal(user, right, name)
+            .map_err(|denial| self.denied(denial))
+    }
+
     /// Checks that a user may route messages to a name.
     #[inline]
     pub fn authorize_route(&self, user: &Principal, name: &str) -> Result<(), Error> {

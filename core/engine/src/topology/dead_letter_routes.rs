@@ -136,7 +136,9 @@ impl Declarers {
         match declared.dead_letter_route() {
             None | Some(("", None)) => false,
             Some(("", Some(target))) => {
-                !rules.allows(access, &principal, Right::Send, &host.qualify(target))
+                let target = host.qualify(target);
+                !rules.allows(access, &principal, Right::Send, &target)
+                    && !rules.allows_literally(access, &principal, Right::Send, &target)
             }
             Some((exchange, _)) => access
                 .authorize_route(&principal, &host.qualify(exchange))

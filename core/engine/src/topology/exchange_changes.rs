@@ -21,7 +21,7 @@ use packhorse_model::{DuplicateId, FullName, Host, QueueKind, QueueName, is_syst
 use std::sync::Arc;
 
 pub(super) const MAX_EXCHANGES: usize = 100_000;
-/// Limit on the estimated memory of all bindings, on each shard.
+/// Limit on the estimated memory of all bindings.
 const MAX_BINDING_BYTES: usize = 256 << 20;
 const MAX_ARGUMENT_BYTES: usize = 2048;
 
@@ -242,7 +242,7 @@ impl ExchangeEditor<'_> {
 
         // A user without the right to delete may still delete an exchange that this user has
         // created, or one that does not exist. That requires the right to create.
-        if let Err(error) = self.cx.authorize(user, Right::Delete, name) {
+        if let Err(error) = self.cx.authorize_exchange(user, Right::Delete, name) {
             let user_name = user.user().map(|name| &**name);
             if let Some(value) = self.cx.catalog.value(Kind::Exchange, name)
                 && let Ok(exchange) = Exchange::decode(value)
@@ -250,7 +250,7 @@ impl ExchangeEditor<'_> {
             {
                 return Err(error);
             }
-            self.cx.authorize(user, Right::Create, name)?;
+            self.cx.authorize_exchange(user, Right::Create, name)?;
         }
 
         if if_unused && self.has_bindings(name) {
@@ -293,7 +293,15 @@ impl ExchangeEditor<'_> {
     /// Fails unless the user has at least one right on `name`. Any right is enough to learn whether
     /// the name exists.
     pub fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
-        if self.cx.access.rights(user, name).is_empty() {
+        let access = &self.cx.access;
+        let matches = |right| access.matches_literally(user, right, name);
+        let has_literal_right = [Right::Create, Right::Send, Right::Route, Right::Receive]
+            .into_iter()
+            .any(matches);
+
+        if access.rights(user, name).is_empty()
+            && (!has_literal_right || self.topology.forwarding.may_collect(name))
+        {
             // This check fails, and provides the error.
             self.cx.authorize(user, Right::Create, name)?;
         }
@@ -309,7 +317,9 @@ impl ExchangeEditor<'_> {
     }
 
     fn declare(&self, user: &Principal, name: &str, new: &Exchange) -> Result<RouteChange, Error> {
-        self.authorize_repeat(user, Right::Create, name)?;
+        if !self.cx.access.matches_literally(user, Right::Create, name) {
+            self.authorize_repeat(user, Right::Create, name)?;
+        }
         if let Ok(old) = self.find(name) {
             check_redeclaration(name, new, old)?;
             return Ok(RouteChange::Unchanged(Key::new(Kind::Exchange, name)));
@@ -317,13 +327,13 @@ impl ExchangeEditor<'_> {
 
         check_not_reserved(name)?;
         QueueName::new(name)?;
-        self.cx.authorize(user, Right::Create, name)?;
+        self.cx.authorize_exchange(user, Right::Create, name)?;
         self.topology.hosts.limits_for(self.cx, name)?;
 
         if let Some(alternate) = &new.alternate {
             check_not_default(alternate)?;
             check_same_host(name, alternate)?;
-            self.cx.authorize(user, Right::Receive, name)?;
+            self.cx.authorize_exchange(user, Right::Receive, name)?;
             self.cx
                 .authorize_route(user, QueueName::new(alternate)?.as_str())?;
         }
@@ -361,17 +371,25 @@ impl ExchangeEditor<'_> {
         binding: &ExchangeBinding,
     ) -> Result<(), Error> {
         check_binding_ends(binding)?;
-        self.cx.authorize(user, Right::Receive, &binding.source)?;
+        self.cx
+            .authorize_exchange(user, Right::Receive, &binding.source)?;
 
-        if !binding.to_exchange
-            && let Some(address) = self
-                .topology
-                .forwarding
-                .address_of_queue(&binding.destination)
-        {
-            self.cx.authorize_route(user, address.as_str())?;
+        let to = binding.destination.as_str();
+        let rules = &self.topology.forwarding;
+        if binding.to_exchange || !rules.may_collect(to) {
+            return self.cx.authorize_route(user, to);
         }
-        self.cx.authorize_route(user, &binding.destination)
+
+        let authorize = |name: &str| {
+            self.cx
+                .access
+                .authorize_route_to_pattern(user, name)
+                .map_err(|denial| self.cx.denied(denial))
+        };
+        if let Some(address) = rules.address_of_queue(to) {
+            authorize(address.as_str())?;
+        }
+        authorize(to)
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {

@@ -15,7 +15,7 @@ pub(super) struct Grant {
     pub(super) user: Principal,
     right: Right,
     /// `None` for a producer without an address, whose messages are checked one by one.
-    queue: Option<QueueName>,
+    queue: Option<Address>,
     /// See [`Broker::tie_to_exchange`].
     exchange: Option<String>,
     _permit: Permit,
@@ -92,6 +92,35 @@ impl Addresses<'_> {
             .map_err(|denial| self.cx.denied(denial))
     }
 
+    /// As [`Addresses::authorize`], for a destination that is known to be a queue or a topic.
+    pub(super) fn authorize_address(
+        &self,
+        user: &Principal,
+        right: Right,
+        address: &Address,
+    ) -> Result<(), Error> {
+        self.check_address_right(user, right, address)
+            .map_err(|denial| self.cx.denied(denial))
+    }
+
+    fn check_address_right(
+        &self,
+        user: &Principal,
+        right: Right,
+        address: &Address,
+    ) -> Result<(), packhorse_access::Error> {
+        let result = self.check_known_right(user, right, address.name());
+        if result.is_err()
+            && let Address::Queue(name) = address
+            && self
+                .topology
+                .allows_declared(&self.cx.access, user, right, name.as_str())
+        {
+            return Ok(());
+        }
+        result
+    }
+
     pub(super) fn check_known_right(
         &self,
         user: &Principal,
@@ -149,7 +178,7 @@ impl Broker<'_> {
         link: LinkRef,
         user: Principal,
         right: Right,
-        queue: Option<QueueName>,
+        queue: Option<Address>,
         exchange: Option<String>,
     ) -> Result<(), Error> {
         if user.user().is_none() || self.links.grants.contains_key(&link) {
@@ -157,10 +186,11 @@ impl Broker<'_> {
         }
 
         if let Some(queue) = &queue {
-            self.addresses().authorize(&user, right, queue)?;
+            self.addresses().authorize_address(&user, right, queue)?;
         }
         if let Some(exchange) = &exchange {
-            self.cx.authorize(&user, Right::Receive, exchange)?;
+            self.cx
+                .authorize_exchange(&user, Right::Receive, exchange)?;
         }
 
         let _permit = self.cx.access.acquire(&user, Resource::Link)?;
@@ -199,7 +229,7 @@ impl Broker<'_> {
             grant.user = user.clone();
             let right = grant.right;
             if let Some(queue) = grant.queue.clone()
-                && let Err(error) = self.addresses().authorize(user, right, &queue)
+                && let Err(error) = self.addresses().authorize_address(user, right, &queue)
             {
                 self.cx.outbox.answer(link, Answer::Ended(error));
             }
@@ -228,21 +258,21 @@ impl Broker<'_> {
     ) {
         let mut revoked = Vec::new();
         for (link, grant) in self.links.grants.iter() {
-            if only.is_some() && grant.queue.as_ref() != only {
+            if only.is_some() && grant.queue.as_ref().map(Address::name) != only {
                 continue;
             }
 
             if let Some(queue) = &grant.queue
                 && let Err(error) =
                     self.addresses()
-                        .check_known_right(&grant.user, grant.right, queue)
+                        .check_address_right(&grant.user, grant.right, queue)
             {
                 revoked.push((*link, error.into()));
             } else if let Some(exchange) = &grant.exchange
-                && let Err(error) = self
-                    .cx
-                    .access
-                    .authorize(&grant.user, Right::Receive, exchange)
+                && let Err(error) =
+                    self.cx
+                        .access
+                        .authorize_literal(&grant.user, Right::Receive, exchange)
             {
                 revoked.push((*link, error.into()));
             }

@@ -372,7 +372,7 @@ impl Broker<'_> {
             check_not_service(name)?;
         }
 
-        self.addresses().authorize(user, right, address.name())?;
+        self.addresses().authorize_address(user, right, address)?;
         if role == LinkRole::Consumer {
             self.check_temporary_consumer(link, address.name())?;
             if address.kind() == packhorse_model::QueueKind::Queue {
@@ -550,7 +550,7 @@ impl Broker<'_> {
             link,
             user.clone(),
             spec.right(),
-            address.as_ref().map(Address::name).cloned(),
+            address.clone(),
             source_exchange.clone(),
         )?;
         if located.is_some()

@@ -12,7 +12,7 @@ use packhorse_access::Right;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Principal, Request};
 use packhorse_engine::topology::{DelayedRoute, Route, ServiceName, check_not_service};
-use packhorse_model::{Address, QueueId, QueueName, SortedSet};
+use packhorse_model::{Address, QueueId, QueueKind, QueueName, SortedSet};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -123,7 +123,13 @@ impl Relay {
             && let Some(route) = addresses.topology.route(*queue)
         {
             let rules_version = addresses.topology.forwarding().version();
-            let authorize = || addresses.authorize(user, Right::Send, name);
+            let authorize = || match addresses.authorize(user, Right::Send, name) {
+                // The name alone does not tell a declared queue from a pattern.
+                Err(_) if queue.kind() == QueueKind::Queue => {
+                    addresses.authorize_address(user, Right::Send, &Address::Queue(name.clone()))
+                }
+                result => result,
+            };
             latest.authorized.check(
                 &addresses.cx.access,
                 rules_version,
@@ -203,7 +209,7 @@ impl Addresses<'_> {
         }
 
         check_not_service(address.name().as_str())?;
-        self.authorize(user, Right::Send, address.name())?;
+        self.authorize_address(user, Right::Send, &address)?;
         match self.topology.resolve(&address)? {
             Some(route) => Ok(Addressee::of_route(route, self.is_qualified(to))),
             None => {

@@ -7,7 +7,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer,
 };
-use packhorse_model::{ConnectionId, QueueId, TxnId, Xid};
+use packhorse_model::{ConnectionId, QueueId, QueueKind, TxnId, Xid};
 use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 
 /// Branches read from the home at a time.
@@ -144,6 +144,23 @@ impl Branches<'_> {
             .chain(anycast.map(|address| address.as_str()))
     }
 
+    /// Returns whether a user has a right on one of a queue's [names](Self::names_with_rights).
+    fn allows(
+        &self,
+        access: &Access,
+        user: &Principal,
+        right: Right,
+        queue: QueueId,
+        name: &str,
+    ) -> bool {
+        if access.rights(user, name).contains(right) {
+            return true;
+        }
+
+        let rules = self.topology.forwarding();
+        queue.kind() == QueueKind::Queue && rules.allows_literally(access, user, right, name)
+    }
+
     /// Returns whether a transaction has used a right that the `old` login has and the `new` lacks.
     pub(super) fn has_used_lost_right(&self, txn: TxnId, old: &Principal, new: &Principal) -> bool {
         let Some(view) = self.transactions.home().view(txn, self.cx.broker_ms()) else {
@@ -153,8 +170,8 @@ impl Branches<'_> {
         let access = &self.cx.access;
         let is_lost = |right, queue| {
             self.names_with_rights(queue).any(|name| {
-                access.rights(old, name).contains(right)
-                    && !access.rights(new, name).contains(right)
+                self.allows(access, old, right, queue, name)
+                    && !self.allows(access, new, right, queue, name)
             })
         };
         view.parts
@@ -178,8 +195,8 @@ impl Branches<'_> {
 
             let is_revoked = |right, queue| {
                 self.names_with_rights(queue).any(|name| {
-                    before.rights(&owner, name).contains(right)
-                        && !self.cx.access.rights(&owner, name).contains(right)
+                    self.allows(before, &owner, right, queue, name)
+                        && !self.allows(&self.cx.access, &owner, right, queue, name)
                 })
             };
             let used_revoked_right = txn

@@ -23,7 +23,9 @@ pub(super) fn begin(
 ) -> Result<Step, Error> {
     let user = &request.user;
     let name = request.name.as_str();
-    broker.cx.authorize(user, Right::Create, name)?;
+    broker
+        .topology
+        .authorize_queue_method(broker.cx, user, Right::Create, name)?;
     if broker.topology.directory().by_name(name).is_some() {
         let text = format!("the name '{name}' is reserved for a queue of the broker");
         return Err(Error::new(ErrorKind::Unauthorized, text));

@@ -101,7 +101,9 @@ pub(super) fn authorize_route(
 
     let source = FullName::parse(name);
 
-    broker.cx.authorize(user, Right::Receive, name)?;
+    broker
+        .topology
+        .authorize_queue_method(broker.cx, user, Right::Receive, name)?;
     if exchange.is_empty() {
         let target = source.host().qualify(key.unwrap_or(source.local()));
         broker

@@ -94,8 +94,14 @@ impl Request {
 
     /// Checks the right that the request needs whether or not its queue exists.
     pub(super) fn authorize(&self, broker: &mut Broker<'_>) -> Result<(), Error> {
-        let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
+        let authorize = |right| {
+            broker
+                .topology
+                .authorize_queue_method(broker.cx, &self.user, right, self.name.as_str())
+        };
         match self.action {
+            QueueAction::Declare(..) if authorize(Right::Create).is_ok() => {}
+            QueueAction::Delete { .. } if authorize(Right::Delete).is_ok() => {}
             QueueAction::Declare(..) => {
                 editor(broker).authorize_repeat(&self.user, Right::Create, self.name.as_str())?
             }
@@ -120,7 +126,11 @@ impl Request {
         broker: &Broker<'_>,
         queue: QueueId,
     ) -> Result<(), Error> {
-        let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
+        let authorize = |right| {
+            broker
+                .topology
+                .authorize_queue_method(broker.cx, &self.user, right, self.name.as_str())
+        };
         let is_creator =
             self.declared(broker).is_some() && broker.topology.creator(queue) == self.user.user();
 
