@@ -351,8 +351,8 @@ impl Topology {
         Ok(())
     }
 
-    /// Registry only: counts the queues of the virtual host with this prefix, and those that are
-    /// being created there.
+    /// Counts the stored queues of the virtual host with this prefix. On the registry, that
+    /// includes those that are being created.
     pub fn count_in_host(&self, prefix: &str) -> usize {
         let creating = self
             .creating

@@ -10,6 +10,7 @@ mod consumer;
 mod credit;
 mod destinations;
 mod directory;
+mod host_limits;
 mod implicit_xa;
 mod large;
 mod node;
@@ -132,6 +133,7 @@ pub enum Event {
 pub struct Links {
     opening: SortedMap<LinkRef, Opening>,
     grants: SortedMap<LinkRef, Grant>,
+    hosts: SortedMap<ConnectionId, host_limits::ConnectionHosts>,
     /// Open producers by queue, so that a change reaches only that queue's links.
     pub(crate) producers: SortedSet<(QueueId, LinkRef)>,
     /// Producers whose credit is withheld because of the store.
@@ -224,10 +226,11 @@ impl Links {
     }
 
     /// Returns the name and size of each table, for finding leaks.
-    pub fn table_sizes(&self) -> [(&'static str, usize); 15] {
+    pub fn table_sizes(&self) -> [(&'static str, usize); 16] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
+            ("hosts of connections", self.hosts.len()),
             ("producers", self.producers.len()),
             ("starved producers", self.starved.len()),
             ("paused connections", self.pauses.len()),

@@ -190,7 +190,7 @@ pub struct VhostPage {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct VhostArguments {
-    /// Connections on each node. In `/`, only those of AMQP 0-9-1 count.
+    /// Connections on each node, of all protocols.
     pub max_connections: Option<u32>,
     pub max_queues: Option<u32>,
     /// The type of a durable queue that is declared without one: `quorum`, or by default `classic`.

@@ -21,7 +21,7 @@ pub(crate) enum VhostVerb {
     Create {
         /// Name of the virtual host
         name: String,
-        /// Maximum connections on each node; in /, only those of AMQP 0-9-1 count
+        /// Maximum connections on each node, of all protocols
         #[arg(long, value_name = "N")]
         max_connections: Option<u32>,
         /// Maximum queues

@@ -41,7 +41,7 @@ pub type Arguments = std::collections::BTreeMap<String, Argument>;
 pub struct VirtualHost {
     /// What clients give when they connect.
     pub name: String,
-    /// Maximum connections on each node. In `/`, only those of AMQP 0-9-1 count.
+    /// Maximum connections on each node, of all protocols.
     pub max_connections: Option<u32>,
     /// Maximum queues.
     pub max_queues: Option<u32>,

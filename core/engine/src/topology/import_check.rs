@@ -45,9 +45,9 @@ impl Topology {
                 continue;
             }
 
-            let count = counts
-                .entry(host.prefix().to_owned())
-                .or_insert_with(|| self.count_in_host(host.prefix()));
+            let count = counts.entry(host.prefix().to_owned()).or_insert_with(|| {
+                self.count_in_host(host.prefix()) + self.hosts.count_temporaries(host.prefix())
+            });
             *count += 1;
 
             // The limits count dead-letter queues, but never refuse one.

@@ -233,6 +233,8 @@ impl Topology {
         let prefix = host_prefix(name);
         let old_generation = self.hosts.find_generation(&prefix);
         self.apply_route(Kind::VirtualHost, name, value);
+        self.hosts.update_usage(&prefix);
+        self.sharing.has_changes = true;
 
         // A node that was disconnected may miss the deletion of a host, and see only a new host of
         // the same name. The other generation reveals that the old one is gone.

@@ -24,12 +24,14 @@ impl Topology {
         self.sharing.has_changes = false;
         SharedDefinitions {
             bindings: self.exchanges.bindings.clone(),
+            host_usage: self.hosts.usage.clone(),
         }
     }
 
     /// Replaces this shard's shared definitions by a snapshot of the registry.
     pub fn adopt_shared(&mut self, shared: SharedDefinitions) {
         self.exchanges.bindings = shared.bindings;
+        self.hosts.usage = shared.host_usage;
     }
 
     /// Mails one snapshot for all changes since the last. Call this before taking the effects.

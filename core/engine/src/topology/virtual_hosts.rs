@@ -8,15 +8,19 @@ use crate::command::HostMetadata;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::HostLimits;
+use crate::shared::{HostPermit, HostUsage};
 use packhorse_catalog::{Command, Kind};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{FullName, Host, QueueKind, QueueName, SortedMap, host_prefix};
+use std::sync::Arc;
 
 /// The limits and the generation of each virtual host, by its prefix.
 #[derive(Debug)]
 pub struct VirtualHosts {
     limits: SortedMap<String, HostLimits>,
     records: SortedMap<String, HostRecord>,
+    /// All shards share these.
+    pub(super) usage: Arc<SortedMap<String, HostUsage>>,
 }
 
 impl Default for VirtualHosts {
@@ -27,6 +31,10 @@ impl Default for VirtualHosts {
                 .into_iter()
                 .collect(),
             records: SortedMap::new(),
+            usage: Arc::new(SortedMap::from_iter([(
+                String::new(),
+                HostUsage::default(),
+            )])),
         }
     }
 }
@@ -162,11 +170,74 @@ impl VirtualHosts {
         self.records.remove(&prefix);
 
         if let Some(record) = value.and_then(HostRecord::decode) {
+            if !self.usage.contains_key(&prefix) {
+                Arc::make_mut(&mut self.usage).insert(prefix.clone(), HostUsage::default());
+            }
             self.limits.insert(prefix.clone(), record.limits);
             self.records.insert(prefix, record);
         } else if host == "/" {
             self.limits.insert(prefix, HostLimits::default());
         }
+    }
+
+    /// Registry only: drops the counters of a host if it was deleted.
+    pub(super) fn update_usage(&mut self, prefix: &str) {
+        if !self.limits.contains_key(prefix) {
+            Arc::make_mut(&mut self.usage).remove(prefix);
+        }
+    }
+
+    /// Counts a connection in the host with this prefix. Fails at the host's limit.
+    pub fn admit_connection(&self, cx: &Context, prefix: &str) -> Result<HostPermit, Error> {
+        let limit = self.limits_for(cx, prefix)?.connections.unwrap_or(u32::MAX);
+
+        self.usage_of(prefix)
+            .connections
+            .acquire(limit)
+            .ok_or_else(|| {
+                let host = Host::of(prefix).name();
+                let text = format!(
+                    "access to vhost '{host}' refused: connection limit ({limit}) is reached"
+                );
+                Error::new(ErrorKind::Limit, text)
+            })
+    }
+
+    /// Returns whether a connection's permit is for the host with this prefix, and not for an
+    /// earlier one of the same name.
+    pub fn has_admitted(&self, prefix: &str, permit: &HostPermit) -> bool {
+        self.usage
+            .get(prefix)
+            .is_some_and(|usage| usage.connections.has_issued(permit))
+    }
+
+    /// Counts a temporary destination in a host that has `queues` other queues. Fails at the host's
+    /// limit.
+    pub fn admit_temporary(
+        &self,
+        cx: &Context,
+        prefix: &str,
+        queues: usize,
+    ) -> Result<HostPermit, Error> {
+        let limit = self.limits_for(cx, prefix)?.queues.unwrap_or(u32::MAX);
+        let remaining = limit.saturating_sub(queues as u32);
+
+        self.usage_of(prefix).temporaries.acquire(remaining).ok_or_else(|| {
+let host = Host::of(prefix).name();
+let text = format!(
+"cannot create a temporary destination: queue limit in vhost '{host}' ({limit}) is reached");
+Error::new(ErrorKind::Limit, text)
+})
+    }
+
+    /// Returns the number of temporary destinations that count in the host with this prefix.
+    pub(super) fn count_temporaries(&self, prefix: &str) -> usize {
+        self.usage_of(prefix).temporaries.get()
+    }
+
+    fn usage_of(&self, prefix: &str) -> HostUsage {
+        // A shard loses the counters of a deleted host just before it learns of the deletion.
+        self.usage.get(prefix).cloned().unwrap_or_default()
     }
 
     pub fn by_prefix(&self) -> &SortedMap<String, HostLimits> {
@@ -248,7 +319,7 @@ impl VirtualHosts {
         if let Some(limit) = limits.queues
             && is_queue
             && !name.is_temporary()
-            && count() >= limit as usize
+            && count() + self.count_temporaries(Host::of(name.as_str()).prefix()) >= limit as usize
         {
             let local = FullName::parse(name.as_str()).local();
             let text = format!(

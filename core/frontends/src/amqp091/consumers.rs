@@ -305,8 +305,7 @@ impl Consumers {
 
         let Some(replies) = &mut self.replies else {
             let link = shared.next_link(self.channel)?;
-            let is_topic = false;
-            let name = broker.name_temporary(link, is_topic);
+            let name = broker.name_direct_reply(link);
             let replies = self.replies.insert(ReplyQueue { name, owner: None });
             return shared.begin_open(broker, link, Some(&replies.name), LinkSpec::PRODUCER);
         };

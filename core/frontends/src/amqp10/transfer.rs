@@ -99,7 +99,7 @@ impl Envelope {
     #[inline]
     pub(super) fn read(
         &mut self,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
         addresses: &mut MessageAddresses,
         producer: &mut Producer,
         bytes: &[u8],
@@ -129,7 +129,7 @@ impl Envelope {
     #[inline]
     fn read_sections(
         &mut self,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
         addresses: &mut MessageAddresses,
         producer: &mut Producer,
         view: &MessageView<'_>,

@@ -97,7 +97,6 @@ impl Connection {
         } = &mut self.sender;
         let channel = &mut self.channel;
         let number = channel.channel_state().command;
-        let env = broker.env();
 
         let peer = &channel.session.peer;
         let is_rabbitmq = rabbitmq::maps_topics(broker, peer);
@@ -148,6 +147,8 @@ impl Connection {
             broker.check_message(channel.producers.relay(), None, || Some(name.as_bytes()))?;
             stated_user = Some(name);
         }
+
+        let env = broker.env();
         let user = match channel.session.peer.user.user() {
             Some(name) if env.populates_user_id => Some(&**name),
             _ => stated_user,

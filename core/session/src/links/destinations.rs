@@ -8,7 +8,7 @@ use packhorse_access::Right;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     AdminMail, AgentMail, Answer, Body, Declaration, LinkRef, LinksMail, NewAnycastQueue,
-    Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail,
+    Principal, QueueAction, REGISTRY, Receipt, SubscriptionKey, TopicsMail,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::Waiter;
@@ -69,6 +69,13 @@ impl Broker<'_> {
         // The agent knows the members of hosts and the owners of queues by their addresses.
         self.links.placement.pin(origin.connection);
 
+        if let Declaration::Queue(name, QueueAction::Declare(..)) = &request
+            && let Err(error) = self.use_host_of(origin.connection, user, name.as_str())
+        {
+            let refusal = LinksMail::Declared(origin, Box::new(Err(error)));
+            return self.cx.outbox.post(Body::Links(refusal));
+        }
+
         let mail = AgentMail::Declare(origin, user.clone(), request);
         self.cx.outbox.send(REGISTRY, mail.into());
     }
@@ -89,6 +96,7 @@ impl Broker<'_> {
                 .authorize(user, Right::Create, address.name())?;
         }
 
+        self.use_host_of(receipt.link.connection, user, address.name().as_str())?;
         match self.topology.resolve(&address)? {
             Some(route) => self.confirm_existing(receipt, route.queue),
             None => {
@@ -143,6 +151,7 @@ impl Broker<'_> {
                 .check_not_exclusive(receipt.link, address.name().as_str())?;
         }
 
+        self.use_host_of(receipt.link.connection, user, address.name().as_str())?;
         match self.topology.resolve(&address)? {
             Some(route) => {
                 let mail = AdminMail::DeleteUnused {

@@ -301,7 +301,12 @@ impl Broker<'_> {
         // that cannot open must not do.
         if let Some(address) = &address {
             self.check_link_address(link, user, address, role, spec.right())?;
+            self.use_host_of(link.connection, user, address.name().as_str())?;
         }
+        if let Some(exchange) = &exchange {
+            self.use_host_of_addressee(link.connection, user, exchange)?;
+        }
+        self.count_temporary(link, user)?;
 
         let mut subscription = None;
         if let Some(named) = &named {

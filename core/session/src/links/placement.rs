@@ -8,6 +8,7 @@
 //! 4. The first shard forwards what is still addressed to it, until the connection ends.
 
 use super::directory::TemporaryInfo;
+use super::host_limits::ConnectionHosts;
 use super::open::Opening;
 use super::presence::MovedPresence;
 use super::{Broker, Event, Links, TxnWork};
@@ -52,6 +53,7 @@ pub struct MovedLinks {
     reservation: Reservation,
     opening: Opening,
     presence: MovedPresence,
+    hosts: Option<ConnectionHosts>,
     client_session: Option<ClientSession>,
     /// The temporary destinations that the connection has heard of, if it watches them.
     known_temporaries: Option<Vec<TemporaryInfo>>,
@@ -236,6 +238,7 @@ impl Broker<'_> {
             reservation,
             opening,
             presence,
+            hosts: self.links.hosts.remove(&connection),
             client_session,
             known_temporaries,
         }
@@ -255,6 +258,9 @@ impl Broker<'_> {
         self.links.placement.arrived.insert(connection, arrived);
         if let Some(session) = moved.client_session {
             self.links.client_sessions.insert((session, connection));
+        }
+        if let Some(hosts) = moved.hosts {
+            self.links.hosts.insert(connection, hosts);
         }
 
         link.move_to(origin);

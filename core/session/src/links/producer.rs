@@ -332,7 +332,7 @@ impl Broker<'_> {
     /// a broker without users.
     #[inline]
     pub fn check_message<'m>(
-        &self,
+        &mut self,
         from: &mut Producer,
         to: Option<(&str, Option<bool>)>,
         user_id: impl FnOnce() -> Option<&'m [u8]>,
@@ -352,13 +352,13 @@ impl Broker<'_> {
 
     /// Sets the destination of a relay's next message.
     fn address_message(
-        &self,
+        &mut self,
         from: &mut Producer,
         to: &str,
         bare_is_topic: bool,
     ) -> Result<(), Error> {
         let relay = from.relay.as_mut().expect("the producer is a relay");
-        let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
+        let addressee = relay.look_up(self, from.link.connection, &from.user, to, bare_is_topic)?;
 
         // The agent's messages, such as scheduled ones, may have been confirmed already.
         if let Addressee::One(Recipient::Missing(address)) = &addressee
@@ -386,7 +386,7 @@ impl Broker<'_> {
     /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to
     /// none.
     pub fn address_composite(
-        &self,
+        &mut self,
         from: &mut Producer,
         members: &[String],
     ) -> Result<bool, Error> {

@@ -12,7 +12,7 @@ use packhorse_access::Right;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Principal, Request};
 use packhorse_engine::topology::{DelayedRoute, Route, ServiceName, check_not_service};
-use packhorse_model::{Address, QueueId, QueueKind, QueueName, SortedSet};
+use packhorse_model::{Address, ConnectionId, QueueId, QueueKind, QueueName, SortedSet};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -108,14 +108,17 @@ struct LatestAddress {
 
 impl Relay {
     /// As [`Addresses::find_addressee`]. A repeated address is not parsed again.
+    /// A new one makes the connection count in its virtual host.
     #[inline]
     pub(super) fn look_up(
         &mut self,
-        addresses: &Addresses<'_>,
+        broker: &mut Broker<'_>,
+        connection: ConnectionId,
         user: &Principal,
         to: &str,
         bare_is_topic: bool,
     ) -> Result<Addressee, Error> {
+        let addresses = broker.addresses();
         let latest = &mut self.latest;
         if let Some((queue, name)) = &latest.queue
             && latest.text == to
@@ -141,6 +144,9 @@ impl Relay {
         }
 
         let found = addresses.find_addressee(user, to, bare_is_topic)?;
+        broker.use_host_of_addressee(connection, user, &found)?;
+
+        let addresses = broker.addresses();
         if let Addressee::One(Recipient::Found(route)) | Addressee::Qualified(route) = found {
             let queue = route.queue;
             latest.is_qualified = matches!(found, Addressee::Qualified(_));

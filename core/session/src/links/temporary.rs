@@ -20,6 +20,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY, Receipt,
 };
+use packhorse_engine::shared::HostPermit;
 use packhorse_model::{Address, BrokerId, ConnectionId, QueueName, ShardId, SortedMap, Temporary};
 use std::sync::Arc;
 
@@ -39,13 +40,17 @@ pub(crate) struct Temporaries {
 }
 
 /// A temporary destination that a link of this shard has created.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct OwnTemporary {
     name: QueueName,
     /// The shard that holds the destination.
     shard: ShardId,
     /// The name that the client has chosen for it.
     alias: Option<Arc<str>>,
+    /// It stands for a direct reply of AMQP 0-9-1, which is no queue to its client.
+    is_direct_reply: bool,
+    /// Counts it in a virtual host.
+    permit: Option<HostPermit>,
 }
 
 impl Temporaries {
@@ -60,9 +65,19 @@ impl Temporaries {
             name: name.clone(),
             shard,
             alias,
+            is_direct_reply: false,
+            permit: None,
         };
         self.by_creator.insert(link, own);
         self.owners.insert(name, link.connection);
+    }
+
+    /// Gives a name back to the connection that had it before a refused link, if any did.
+    fn restore_owner(&mut self, name: &QueueName) {
+        match self.by_creator.iter().find(|(_, own)| own.name == *name) {
+            Some((link, _)) => self.owners.insert(name.clone(), link.connection),
+            None => self.owners.remove(name),
+        };
     }
 
     pub(crate) fn is_owner(&self, link: LinkRef) -> bool {
@@ -184,21 +199,51 @@ impl Broker<'_> {
         name
     }
 
+    /// As [`Broker::name_temporary`], for direct replies. As in RabbitMQ, they do not count as a
+    /// queue of their virtual host. A channel has at most one such destination.
+    pub fn name_direct_reply(&mut self, link: LinkRef) -> QueueName {
+        let is_topic = false;
+        let name = self.name_temporary(link, is_topic);
+        if let Some(own) = self.links.temporaries.by_creator.get_mut(&link) {
+            own.is_direct_reply = true;
+        }
+        name
+    }
+
+    /// Counts the destination that was named for `link`, if there is one, in its virtual host.
+    pub(super) fn count_temporary(&mut self, link: LinkRef, user: &Principal) -> Result<(), Error> {
+        let Some(mut own) = self.links.temporaries.by_creator.remove(&link) else {
+            return Ok(());
+        };
+
+        if !own.is_direct_reply {
+            match self.admit_temporary(link.connection, user) {
+                Ok(permit) => own.permit = Some(permit),
+                Err(error) => {
+                    // The link must not delete the name when it closes, because another link's
+                    // destination may have it.
+                    self.links.temporaries.restore_owner(&own.name);
+                    return Err(error);
+                }
+            }
+        }
+        self.links.temporaries.by_creator.insert(link, own);
+        Ok(())
+    }
+
     /// Begins to create the destination that was named for `link`. Returns whether there is one.
     pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
-        let Some(OwnTemporary { name, shard, alias }) =
-            self.links.temporaries.by_creator.get(&link).cloned()
-        else {
+        let Some(own) = self.links.temporaries.by_creator.get(&link) else {
             return false;
         };
 
         let mail = QueuesMail::CreateTemporary(NewTemporary {
-            name,
-            alias,
+            name: own.name.clone(),
+            alias: own.alias.clone(),
             creator: link,
             user: user.user().cloned(),
         });
-        self.cx.outbox.send(shard, Body::Queues(mail));
+        self.cx.outbox.send(own.shard, Body::Queues(mail));
         true
     }
 

@@ -544,6 +544,7 @@ impl TxnWork {
     pub(crate) fn close_connection(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
         self.permit = None;
         self.cancel_starts(broker, None);
+        broker.links.hosts.remove(&connection);
         broker.links.directory.forget(connection);
         broker
             .links

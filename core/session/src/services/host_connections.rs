@@ -1,13 +1,14 @@
-//! The connections that this node has in each virtual host.
+//! The connections of this node that have entered a virtual host.
 
 use crate::links::Broker;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef, Principal};
-use packhorse_model::{Host, SortedMap, SortedSet};
+use packhorse_engine::shared::HostPermit;
+use packhorse_model::{Host, SortedMap};
 
 /// The connections, by the prefix of their virtual host.
 #[derive(Default)]
-pub(super) struct HostConnections(SortedMap<String, SortedSet<LinkRef>>);
+pub(super) struct HostConnections(SortedMap<String, SortedMap<LinkRef, HostPermit>>);
 
 impl HostConnections {
     pub(super) fn len(&self) -> usize {
@@ -27,24 +28,17 @@ impl HostConnections {
             .authorize_host(user, &prefix)
             .map_err(|denial| broker.cx.denied(denial))?;
 
-        let limits = broker.topology.hosts().limits_for(broker.cx, &prefix)?;
-        if let Some(limit) = limits.connections
-            && self.0.get(&prefix).map_or(0, SortedSet::len) >= limit as usize
-        {
-            let text = format!(
-                "access to vhost '{}' refused: connection limit ({limit}) is reached",
-                Host::of(&prefix).name()
-            );
-            return Err(Error::new(ErrorKind::Limit, text));
-        }
-
-        self.0.entry(prefix).or_default().insert(link);
+        let permit = broker
+            .topology
+            .hosts()
+            .admit_connection(broker.cx, &prefix)?;
+        self.0.entry(prefix).or_default().insert(link, permit);
         Ok(())
     }
 
     pub(super) fn leave(&mut self, link: LinkRef, prefix: &str) {
         if let Some(connections) = self.0.get_mut(prefix)
-            && connections.remove(&link)
+            && connections.remove(&link).is_some()
             && connections.is_empty()
         {
             self.0.remove(prefix);
@@ -55,7 +49,7 @@ impl HostConnections {
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
         let text = format!("vhost '{}' is deleted", Host::of(prefix).name());
         let error = Error::new(ErrorKind::Deleted, text);
-        for link in self.0.remove(prefix).into_iter().flatten() {
+        for (link, _) in self.0.remove(prefix).into_iter().flatten() {
             broker.cx.outbox.answer(link, Answer::Ended(error.clone()));
         }
     }

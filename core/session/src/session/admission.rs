@@ -372,6 +372,7 @@ impl Session {
         self.peer.host_prefix = prefix.as_str().into();
         self.addresses = MessageAddresses::new(&prefix);
         self.admission.has_entered_host = true;
+        broker.note_entered_host(self.peer.origin.connection, &prefix);
         broker.declare(
             self.peer.origin,
             &self.peer.user,

@@ -1,6 +1,7 @@
 //! Virtual hosts: separate names, rights and limits.
 
 mod administration;
+mod limits;
 mod other_protocols;
 
 use super::client::Rabbit;

@@ -23,7 +23,7 @@ impl Producers {
     /// default.
     pub(crate) fn address_next(
         &mut self,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
         to: &str,
         mut others: Vec<String>,
     ) -> Result<bool, Error> {
