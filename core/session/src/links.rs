@@ -144,6 +144,7 @@ pub struct Links {
     own_txns: own_txns::OwnTxns,
     txn_dependencies: txn_dependencies::TxnDependencies,
     plan_buffers: producer::PlanBuffers,
+    send_order: producer::SendOrder,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: SortedMap<LinkRef, Producer>,
     directory: DirectoryWatch,
@@ -226,7 +227,7 @@ impl Links {
     }
 
     /// Returns the name and size of each table, for finding leaks.
-    pub fn table_sizes(&self) -> [(&'static str, usize); 16] {
+    pub fn table_sizes(&self) -> [(&'static str, usize); 17] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -234,6 +235,7 @@ impl Links {
             ("producers", self.producers.len()),
             ("starved producers", self.starved.len()),
             ("paused connections", self.pauses.len()),
+            ("backlogged messages", self.send_order.len()),
             ("orphaned producers", self.orphans.len()),
             (
                 "directory watches",

@@ -69,6 +69,7 @@ mod restart_counts;
 mod retention;
 mod retired;
 mod routes;
+mod session_order;
 mod sole_connection;
 mod stealing;
 mod stomp;

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 const TOPIC_WINDOW_BYTES: u64 = 8 << 20;
 
 /// The latest round that has a message of some producer. The default is no round.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastRound(u64);
 
 /// One copy of a topic's message, for a queue of another shard.

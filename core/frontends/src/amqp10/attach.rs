@@ -273,13 +273,17 @@ impl Connection {
     pub(super) fn accept_producer(
         &mut self,
         broker: &mut Broker<'_>,
-        producer: Box<Producer>,
+        mut producer: Box<Producer>,
         floor: Option<u64>,
     ) {
         let token = token_of(producer.producer_state().link);
         let Opening {
             termini, numbering, ..
         } = self.take_opening(token);
+
+        if let Some(number) = self.session_number(token) {
+            producer.join_session(number);
+        }
 
         let answer = match (numbering, floor) {
             (Some(numbering), Some(floor)) => Some(producer::answer(numbering.producer.0, floor)),
@@ -297,6 +301,15 @@ impl Connection {
             properties,
         );
         self.renew_producer_credit(broker, token);
+    }
+
+    /// Returns a number that identifies the session of a link: the token of its first producer.
+    fn session_number(&mut self, token: u64) -> Option<u64> {
+        let session = self.links.get(token)?.wire.session;
+        if self.engine.session_token(session) == Some(0) {
+            let _ = self.engine.set_session_token(session, token);
+        }
+        self.engine.session_token(session)
     }
 
     pub(super) fn accept_consumer(&mut self, broker: &mut Broker<'_>, pump: Pump) {

@@ -38,7 +38,8 @@ pub(super) struct Producers {
 }
 
 impl Producers {
-    pub(super) fn attach(&mut self, key: Key, link: Box<Producer>) {
+    pub(super) fn attach(&mut self, key: Key, mut link: Box<Producer>) {
+        link.join_session(key.session.cast_unsigned());
         self.senders.entry(key).or_default().link = Some(link);
     }
 

@@ -1,17 +1,19 @@
 //! Publishing on a link, in order.
 //!
 //! A large message streams into a file and reaches its queue when that is synced. Later messages of
-//! the link wait behind it in the producer's backlog. A message with a spooled body waits there
-//! from the start of its import.
+//! its session wait behind it, each in its producer's backlog. A message with a spooled body waits
+//! there from the start of its import.
 
 mod copies;
 mod import;
+mod order;
 mod plan;
 mod routed;
 mod rule_cache;
 mod unrouted;
 mod upload;
 
+pub(super) use order::SendOrder;
 pub(super) use plan::PlanBuffers;
 pub(crate) use upload::Files;
 
@@ -20,6 +22,7 @@ use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use copies::Copies;
 use import::Import;
+use order::{Position, SessionKey};
 use packhorse_content::stored_duplicate_id;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
@@ -143,6 +146,8 @@ struct Backlogged {
     to: Plan,
     /// The message's files that are not synced yet.
     unsynced: Vec<LargeId>,
+    /// Set if the producer has joined a session.
+    position: Option<Position>,
 }
 
 /// What a front end may know about a producer.
@@ -178,6 +183,7 @@ pub struct Producer {
     upload: Option<Box<Upload>>,
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
+    session: Option<SessionKey>,
     last_round: LastRound,
     /// A [`ProducerSignal::Backlogged`] has been ordered for the backlog, and has not arrived.
     awaits_retry: bool,
@@ -210,6 +216,7 @@ impl Producer {
             upload: None,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            session: None,
             last_round: LastRound::default(),
             awaits_retry: false,
             uses_credit: true,
@@ -446,13 +453,17 @@ impl Broker<'_> {
 
     #[inline]
     fn may_publish_now(&self, from: &Producer, message: &Publish<'_>) -> bool {
-        message.payload.file().is_none() && !self.awaits_space(message) && from.backlog.is_empty()
+        message.payload.file().is_none()
+            && !self.awaits_space(message)
+            && from.backlog.is_empty()
+            && !self.links.send_order.must_wait(from)
     }
 
-    /// Returns whether copies of the producer's earlier messages are still on their way.
+    /// Returns whether copies of the session's earlier messages are still on their way.
     #[inline]
     fn follows_round(&self, from: &Producer) -> bool {
-        self.queues.rounds().is_unfinished(from.last_round)
+        let rounds = self.queues.rounds();
+        rounds.has_routed() && rounds.is_unfinished(self.links.send_order.last_round(from))
     }
 
     /// Returns whether a message must wait until this shard has stored earlier ones: so as not to
@@ -577,15 +588,20 @@ impl Broker<'_> {
 
         txns.count_backlog(message.txn, 1);
         from.backlog_bytes += message.payload.bytes_in_memory();
+        let position = self.links.send_order.push(from);
         from.backlog.push_back(Backlogged {
             message: message.into_owned(),
             to,
             unsynced,
+            position,
         });
     }
 
     /// Publishes the next message of the backlog, if it is ready.
     pub fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
+        if self.links.send_order.must_wait(from) {
+            return None;
+        }
         self.route_backlog(from, txns);
 
         let first = from.backlog.front()?;
@@ -623,7 +639,13 @@ impl Broker<'_> {
             return None;
         };
 
-        let Backlogged { message, to, .. } = from.backlog.pop_front()?;
+        let Backlogged {
+            message,
+            to,
+            position,
+            ..
+        } = from.backlog.pop_front()?;
+        self.release_position(from.link, position);
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
         let confirm = message.confirm;
@@ -952,6 +974,7 @@ impl Broker<'_> {
                 waiting.message.txn = None;
             }
             if waiting.message.txn.is_some() {
+                self.release_position(producer.link, waiting.position);
                 self.discard_planned(txns, &waiting.message, waiting.to);
             } else {
                 producer.backlog.push_back(waiting);

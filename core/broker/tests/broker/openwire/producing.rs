@@ -447,3 +447,31 @@ fn a_producer_whose_replay_failed_gets_its_window_back() {
         assert!(jms.events(world).starts_with("window+1027"));
     });
 }
+
+#[test]
+fn session_order_holds_between_a_forwarded_and_a_direct_message() {
+    each(|world| {
+        world.ask(crate::forwarding::rule("q + a b c"));
+        let mut jms = Jms::connect(world, "app");
+        jms.ok(world, message("q", 1));
+        let second = ProducerInfo {
+            producer_id: producer(2),
+            ..ProducerInfo::default()
+        };
+        jms.ok(world, second);
+
+        jms.tell(world, message("q", 2));
+        for queue in ["a", "b", "c"] {
+            let direct = Message {
+                producer_id: producer(2),
+                ..message(queue, 3)
+            };
+            jms.tell(world, direct);
+        }
+        world.run();
+
+        for queue in ["a", "b", "c"] {
+            assert_eq!(peek(world, queue), "1 2 3");
+        }
+    });
+}

@@ -135,6 +135,9 @@ impl Copies {
             on_refusal: self.on_refusal,
             delay_queue: self.delay_queue(broker),
         };
+
+        let earlier = broker.links.send_order.last_round(from);
+        from.last_round = earlier;
         broker.queues.copier().publish(
             broker.cx,
             &self.routes,
@@ -143,6 +146,9 @@ impl Copies {
             &message.payload,
             &mut from.last_round,
         );
+        if from.last_round != earlier {
+            broker.record_round(from);
+        }
     }
 
     /// Adds each copy to the sender's transaction, whose record makes them atomic.

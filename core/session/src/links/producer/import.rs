@@ -153,12 +153,14 @@ impl Broker<'_> {
         let Some(Backlogged {
             message,
             to: Plan::Import(import),
+            position,
             ..
         }) = from.backlog.pop_front()
         else {
             unreachable!("the first message is being imported")
         };
         let Publish { confirm, txn, .. } = message;
+        self.release_position(from.link, position);
         txns.count_backlog(txn, -1);
         if let Err(error) = converted {
             import.abort(self);

@@ -129,6 +129,7 @@ impl Broker<'_> {
             mut message,
             to: Plan::Unrouted(unrouted),
             mut unsynced,
+            position,
         }) = from.backlog.pop_front_if(is_unrouted)
         else {
             return;
@@ -159,6 +160,7 @@ impl Broker<'_> {
             message,
             to,
             unsynced,
+            position,
         });
     }
 
