@@ -18,6 +18,7 @@ mod qualified;
 mod queues;
 mod refusals;
 mod refused_credit;
+mod shadowed;
 mod temporary;
 mod transactions;
 mod unrouted;

@@ -1,7 +1,7 @@
 //! A channel is one session of the client. It passes each packet and each answer to its owner.
 
 use super::consumers::Consumers;
-use super::destinations::{Declaration, Destinations, filter_of};
+use super::destinations::{Declaration, Described, Destinations, filter_of, qualify};
 use super::replies::{Confirmations, Replies, Reply};
 use super::sender::{Sender, Sending};
 use super::shared::{Shared, Wait, exception, refusal};
@@ -9,8 +9,8 @@ use super::subscriber::Subscriber;
 use super::transactions::{Transactor, Work};
 use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use packhorse_artemis::{
-    ANYCAST, Filter, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED,
-    VERSION,
+    ANYCAST, Filter, MULTICAST, NewConsumer, NewQueue, NewSession, Packet, QueueAttributes, Text,
+    UNCORRELATED, VERSION,
 };
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, CloseReason, LinkRef};
@@ -36,6 +36,9 @@ pub(super) struct Channel {
     version: i32,
     /// The digest of the queue name that the client asked about last.
     queried: Option<DuplicateId>,
+    /// The address of the next consumer. The JMS client asks about it first, and then names a
+    /// subscription without its topic.
+    consumer_address: Option<String>,
     /// Whether the client's latest ack asked for a response.
     has_blocking_acks: bool,
     /// Whether the client has ever sent an ack that also covers earlier messages.
@@ -90,6 +93,12 @@ fn declaration(
     })
 }
 
+/// Copies an address, unless it is too long to name a subscription.
+fn bounded(address: &str) -> Option<String> {
+    const MAX_BYTES: usize = 4096;
+    (address.len() <= MAX_BYTES).then(|| address.into())
+}
+
 impl Channel {
     pub(super) fn new(link: LinkRef, new: &NewSession, has_reconnected: bool) -> Channel {
         Channel {
@@ -102,6 +111,7 @@ impl Channel {
             confirmations: Confirmations::new(new.confirmation_window, has_reconnected),
             version: new.version,
             queried: None,
+            consumer_address: None,
             has_blocking_acks: false,
             has_cumulative_acks: false,
         }
@@ -225,17 +235,7 @@ impl Channel {
                 return result;
             }
             Packet::CreateConsumer { ref consumer } => {
-                // Only a consumer that is restored after a reconnect asks for no response.
-                shared.has_reconnected |= !consumer.responds;
-                self.consumers.create(broker, shared, names, id, consumer)?;
-                if consumer.responds {
-                    return names.describe_queue(
-                        broker,
-                        shared,
-                        &mut self.replies,
-                        &consumer.queue.to_string(),
-                    );
-                }
+                return self.create_consumer(broker, shared, names, consumer);
             }
             Packet::CloseConsumer { consumer } => {
                 return self.close_consumer(broker, shared, names, consumer);
@@ -384,10 +384,21 @@ impl Channel {
             Packet::QueryQueue { name } => {
                 let name = name.to_string();
                 self.queried = Some(DuplicateId::of(name.as_bytes()));
-                names.describe_queue(broker, shared, replies, &name)
+                let name = self.qualified(broker, name);
+                names.describe_queue(
+                    broker,
+                    shared,
+                    &mut self.replies,
+                    &name,
+                    Described::ForQuery,
+                )
             }
             Packet::QueryAddress { address } => {
-                names.describe_address(broker, shared, replies, &address.to_string())
+                let address = address.to_string();
+                if shared.is_jms {
+                    self.consumer_address = bounded(&address);
+                }
+                names.describe_address(broker, shared, replies, &address)
             }
             Packet::DeleteQueue { name } => {
                 names.delete(broker, shared, replies, &name.to_string())
@@ -403,6 +414,18 @@ impl Channel {
                     .map_or(&*address, |(topic, _)| topic);
                 broker.create_destination(replies.receipt(), &shared.session.peer.user, topic)?;
                 Ok(Reply::After(1))
+            }
+            // A reconnected client announces the consumer of a durable subscription in this way. If
+            // that was deleted meanwhile, it stays deleted.
+            Packet::CreateQueue {
+                ref queue,
+                responds: false,
+                auto_created: true,
+                routing: MULTICAST,
+                ..
+            } if queue.durable => {
+                self.consumer_address = bounded(&queue.address.to_string());
+                Ok(Reply::DONE)
             }
             Packet::CreateQueue {
                 ref queue,
@@ -456,6 +479,51 @@ impl Channel {
                 ErrorKind::NotImplemented,
                 format!("the Core packet type {} is not supported", packet.code()),
             ),
+        }
+    }
+
+    fn create_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        new: &NewConsumer<'_>,
+    ) -> Result<Reply, Stop> {
+        // Only a consumer that is restored after a reconnect asks for no response.
+        shared.has_reconnected |= !new.responds;
+
+        // A JMS browser reads only queues, and opens long after it has asked about its address.
+        let mut name = new.queue.to_string();
+        if !new.browses {
+            name = self.qualified(broker, name);
+        }
+
+        let buffer = &mut Vec::new();
+        let qualified = NewConsumer {
+            queue: Text::new(&name, buffer),
+            ..*new
+        };
+        self.consumers
+            .create(broker, shared, names, self.link.link, &qualified)?;
+        self.consumer_address = None;
+
+        if !new.responds {
+            return Ok(Reply::DONE);
+        }
+        names.describe_queue(
+            broker,
+            shared,
+            &mut self.replies,
+            &name,
+            Described::ForConsumer,
+        )
+    }
+
+    /// Adds the topic to the name of a subscription on the next consumer's address.
+    fn qualified(&self, broker: &Broker<'_>, name: String) -> String {
+        match &self.consumer_address {
+            Some(address) => qualify(broker, address, &name),
+            None => name,
         }
     }
 

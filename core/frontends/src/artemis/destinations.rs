@@ -47,6 +47,20 @@ pub(super) struct Source {
     is_configured: bool,
 }
 
+/// Tells a queue from a subscription of the same name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SourceKey {
+    name: String,
+    is_subscription: bool,
+}
+
+/// Why a client gets the description of a queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Described {
+    ForQuery,
+    ForConsumer,
+}
+
 /// A request for a queue.
 pub(super) struct Declaration {
     pub(super) address: String,
@@ -104,7 +118,7 @@ pub(super) struct Destinations {
     /// The connection's non-durable subscriptions.
     transients: SortedMap<String, Transient>,
     /// How many consumers the connection has of each queue.
-    consumers: SortedMap<String, i32>,
+    consumers: SortedMap<SourceKey, i32>,
     /// The address that the client has asked about last, if it has a prefix such as `jms.topic.`.
     prefixed_address: Option<String>,
     retries: u32,
@@ -138,6 +152,14 @@ fn look_up<'a>(broker: &'a Broker<'_>, shared: &Shared, name: &str) -> Existing<
     broker.find_existing(&shared.session.peer.user, name, None)
 }
 
+/// Returns the topic of the durable subscription `name`, if the client may read that.
+fn topic_of(broker: &Broker<'_>, shared: &Shared, name: &str) -> Option<String> {
+    let durable = true;
+    let key = key_of(name, durable);
+    let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
+    Some(existing.subscription?.ok()?.binding.topic.to_string())
+}
+
 /// Refuses the addresses that mean something else here than in Artemis.
 fn check_address(address: &str) -> Result<(), Stop> {
     let why = match address {
@@ -156,6 +178,20 @@ fn check_address(address: &str) -> Result<(), Stop> {
 fn unprefixed<'a>(broker: &Broker<'_>, text: &'a str) -> &'a str {
     let stripped = broker.addresses().strip_prefix(text);
     stripped.map_or(text, |stripped| stripped.name)
+}
+
+/// Returns `TOPIC::NAME` if the topic of `address` has a durable subscription `name`, and otherwise
+/// `name`. The name alone would find a queue that has the same one.
+pub(super) fn qualify(broker: &Broker<'_>, address: &str, name: &str) -> String {
+    let address = unprefixed(broker, address);
+    let topic = address.split_once("::").map_or(address, |(topic, _)| topic);
+
+    let qualified = format!("{topic}::{name}");
+    if broker.addresses().is_subscription(&qualified) {
+        qualified
+    } else {
+        name.into()
+    }
 }
 
 /// Returns the selector of a filter, unless it is blank.
@@ -182,6 +218,13 @@ impl Source {
     #[inline]
     pub(super) fn is_subscription(&self) -> bool {
         self.subscription.is_some()
+    }
+
+    fn key(&self) -> SourceKey {
+        SourceKey {
+            name: self.name.clone(),
+            is_subscription: self.is_subscription(),
+        }
     }
 
     /// Completes a queue with the address and the filter of its anycast rule, if it has one.
@@ -413,7 +456,9 @@ impl Destinations {
             // `ADDRESS::QUEUE` names one queue of the address.
             (Some((on, queue)), _) if anycast::is_on_address(broker, queue, on) => (address, false),
             (Some((_, queue)), _)
-                if is_topic != Some(true) && look_up(broker, shared, queue).is_queue =>
+                if is_topic != Some(true)
+                    && look_up(broker, shared, queue).is_queue
+                    && !broker.addresses().is_subscription(address) =>
             {
                 (queue, false)
             }
@@ -479,8 +524,9 @@ impl Destinations {
         };
         let durable = true;
         let key = key_of(name, durable);
-        let is_temporary =
-            self.named.contains(name) || self.temporary(broker, shared, name).is_some();
+        let may_be_queue = !broker.addresses().is_subscription(text);
+        let is_temporary = may_be_queue
+            && (self.named.contains(name) || self.temporary(broker, shared, name).is_some());
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
         let queue = Source {
             name: name.into(),
@@ -495,7 +541,9 @@ impl Destinations {
         let found = match self.transients.get(name) {
             Some(transient) => Some(transient.source.clone()),
             None if is_temporary => return Ok(Some(queue)),
-            None if existing.is_queue => return Ok(Some(queue.on_its_address(broker))),
+            None if may_be_queue && existing.is_queue => {
+                return Ok(Some(queue.on_its_address(broker)));
+            }
             None => existing.subscription.transpose()?.map(|found| {
                 let binding = found.binding;
                 let selector = binding.selector.as_deref().map(Selector::written_text);
@@ -534,6 +582,7 @@ impl Destinations {
         shared: &mut Shared,
         replies: &mut Replies,
         name: &str,
+        purpose: Described,
     ) -> Result<Reply, Stop> {
         let filter_buffer = &mut Vec::new();
         let address_buffer = &mut Vec::new();
@@ -554,6 +603,7 @@ impl Destinations {
                 .filter_text(shared)
                 .map(|text| Text::new(&text, filter_buffer));
             info.configured = Some(source.is_configured);
+            info.consumers = self.consumers.get(&source.key()).copied().unwrap_or(0);
 
             let Source {
                 name,
@@ -572,8 +622,11 @@ impl Destinations {
             } else {
                 ANYCAST
             };
-            info.auto_created = info.durable && subscription.is_none() && auto_create;
-            info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
+            info.auto_created = match subscription {
+                // This makes the client name the topic before it restores the consumer.
+                Some(_) => info.durable && purpose == Described::ForConsumer,
+                None => info.durable && auto_create,
+            };
 
             // The JMS client replaces a subscription whose topic is not spelled as its own.
             let address = match &self.prefixed_address {
@@ -696,9 +749,10 @@ impl Destinations {
         // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
         let is_queue = new.is_anycast && (is_own_address || !is_topic || !new.is_auto_created);
         let adds_own_queue = is_queue && is_own_address && lacks_own_queue(broker, &new.address);
+        let name = qualify(broker, &new.address, &new.name);
         if !shared.has_opened_link()
             && !adds_own_queue
-            && let Some(existing) = self.find(broker, shared, &new.name)?
+            && let Some(existing) = self.find(broker, shared, &name)?
         {
             if new.is_restored {
                 return Ok(Reply::DONE);
@@ -896,7 +950,7 @@ impl Destinations {
         shared: &mut Shared,
         source: &Source,
     ) {
-        *self.consumers.entry(source.name.clone()).or_default() += 1;
+        *self.consumers.entry(source.key()).or_default() += 1;
         if shared.is_jms || !source.is_temporary {
             self.drop_anchor(broker, shared, &source.name);
         }
@@ -906,11 +960,11 @@ impl Destinations {
     pub(super) fn on_consumer_closed(&mut self, source: &Source) {
         let count = self
             .consumers
-            .get_mut(&source.name)
+            .get_mut(&source.key())
             .expect("the consumer was counted");
         *count -= 1;
         if *count == 0 {
-            self.consumers.remove(&source.name);
+            self.consumers.remove(&source.key());
             if self.transients.get(&source.name).is_some_and(|transient| {
                 transient.anchor.is_none() && !transient.source.is_temporary
             }) {
@@ -928,18 +982,26 @@ impl Destinations {
         replies: &Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let source = self.require(broker, shared, name)?;
+        let mut source = self.require(broker, shared, name)?;
+        if shared.is_jms
+            && !source.is_subscription()
+            && !source.is_temporary
+            && let Some(topic) = topic_of(broker, shared, name)
+        {
+            source = self.require(broker, shared, &qualify(broker, &topic, name))?;
+        }
         if source.is_kept_from_adapter(shared) {
             return Ok(Reply::DONE);
         }
 
+        let has_consumers = self.consumers.contains_key(&source.key());
         let Source {
             name,
             subscription,
             is_temporary,
             ..
         } = source;
-        if self.consumers.contains_key(&name) {
+        if has_consumers {
             let text = format!("the queue \"{name}\" has consumers");
             return refuse(ErrorKind::Locked, text);
         }

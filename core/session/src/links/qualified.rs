@@ -191,6 +191,12 @@ impl<'a> Addresses<'a> {
         Err(self.cx.not_found(text))
     }
 
+    /// Returns whether an address is `TOPIC::NAME` for a subscription that exists.
+    pub fn is_subscription(&self, text: &str) -> bool {
+        let named = self.named_subscription(text, super::BARE_IS_QUEUE);
+        named.is_some_and(|named| named.queue.is_some())
+    }
+
     /// Returns the subscription that `TOPIC::NAME` names. One that does not exist is returned only
     /// if the text cannot mean anything else.
     pub(super) fn named_subscription(

@@ -156,7 +156,7 @@ impl<'a> QueueSpec<'a> {
         }
     }
 
-    fn encode<'b>(&self, [address, name, filter]: &'b mut [Vec<u8>; 3]) -> NewQueue<'b> {
+    pub(crate) fn encode<'b>(&self, [address, name, filter]: &'b mut [Vec<u8>; 3]) -> NewQueue<'b> {
         NewQueue {
             address: Text::new(self.address, address),
             name: Text::new(self.name, name),
