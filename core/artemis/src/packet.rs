@@ -65,11 +65,64 @@ records! {
 
     /// How a client reaches a server.
     Connector { name: String, factory: String, parameters: Vec<Parameter> }
+}
 
-    /// A server that is up. Without any connector, the client takes its own for the primary.
-    Topology {
-        has_left: bool, node: String, event: i64, primary: Option<Connector>, backup: Option<Connector>, is_last: bool,
-        backup_group: Option<String>, scale_down_group: Option<String>, version: i32,
+/// A server that is up or has left. Without any connector, the client takes its own for the primary.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Topology {
+    /// If set, `primary`, `backup` and `is_last` are not encoded.
+    pub has_left: bool,
+    /// The server's id.
+    pub node: String,
+    /// Orders the updates about one server.
+    pub event: i64,
+    /// How to reach the server.
+    pub primary: Option<Connector>,
+    /// How to reach its backup.
+    pub backup: Option<Connector>,
+    /// The client now knows all servers.
+    pub is_last: bool,
+    /// The server's group for replication.
+    pub backup_group: Option<String>,
+    /// The server's group for scaling down.
+    pub scale_down_group: Option<String>,
+    /// The protocol version of the connection.
+    pub version: i32,
+}
+
+impl<'a> Wire<'a> for Topology {
+    fn get(input: &mut &'a [u8]) -> Result<Self, Error> {
+        let mut member = Topology {
+            has_left: Wire::get(input)?,
+            node: Wire::get(input)?,
+            event: Wire::get(input)?,
+            ..Topology::default()
+        };
+        if !member.has_left {
+            member.primary = Wire::get(input)?;
+            member.backup = Wire::get(input)?;
+            member.is_last = Wire::get(input)?;
+        }
+
+        member.backup_group = Wire::get(input)?;
+        member.scale_down_group = Wire::get(input)?;
+        member.version = Wire::get(input)?;
+        Ok(member)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.has_left.put(out);
+        self.node.put(out);
+        self.event.put(out);
+        if !self.has_left {
+            self.primary.put(out);
+            self.backup.put(out);
+            self.is_last.put(out);
+        }
+
+        self.backup_group.put(out);
+        self.scale_down_group.put(out);
+        self.version.put(out);
     }
 }
 

@@ -32,11 +32,14 @@ const HEARTBEAT: &str = "
 
 /// Lists the other processes, those of this node first. A peer is the holder of another node.
 const MEMBERS: &str = "
-    SELECT host, port, tls_port, advertised, (name <> $2 AND member.holder = node.holder) IS TRUE AS is_peer
+    SELECT host, port, tls_port, advertised, (name <> $2 AND member.holder = node.holder) IS TRUE AS is_peer,
+        name = $2 AND NOT EXISTS (SELECT FROM packhorse.member AS own
+            WHERE (own.process, own.host, own.port) = ($1, member.host, member.port)) AS is_standby
     FROM packhorse.member JOIN packhorse.node ON node.id = member.node
     WHERE process <> $1 AND role <> 'adopter' AND state = 'active' AND NOT (draining AND node.holder IS NULL)
         AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))
-    ORDER BY name <> $2, clock_timestamp() - last_seen > '1 minute', is_peer DESC, host, port";
+    ORDER BY name <> $2, clock_timestamp() - last_seen > '1 minute', is_peer DESC,
+        NOT advertised AND role <> 'standby', host, port";
 
 /// Lists the other nodes that may need an adopter, with the expiry of their leases. A node that was
 /// removed, or drained and stopped, needs no adopter.
@@ -87,6 +90,8 @@ pub struct ClusterView {
     pub peers: Vec<MemberAddress>,
     /// Where clients can fail over to: this node's standbys first, including absent ones.
     pub alternates: Vec<MemberAddress>,
+    /// The other processes of this node, including those that advertise no address.
+    pub standbys: Vec<MemberAddress>,
     /// The subscriptions of the other nodes, also of those that are down, as of the last heartbeat.
     pub other_nodes: Vec<OtherNode>,
 }
@@ -198,6 +203,9 @@ impl Membership {
 
             if row.get("is_peer") {
                 view.peers.push(address.clone());
+            }
+            if row.get("is_standby") && !view.standbys.contains(&address) {
+                view.standbys.push(address.clone());
             }
             if address.advertised
                 && self.address.as_ref() != Some(&address)

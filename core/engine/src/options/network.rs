@@ -357,6 +357,8 @@ pub struct NetworkOptions {
     pub lanes: LaneOptions,
     /// Where clients can connect when this broker is lost, best first.
     pub failover_servers: Vec<FailoverServer>,
+    /// The plain listeners of this node's standbys, advertised or not.
+    pub standbys: Vec<HostPort>,
     /// Whether a transaction that this node does not know may belong to another node; see
     /// [`crate::io::Forward`].
     pub shares_database: bool,

@@ -268,6 +268,8 @@ impl Connection {
             Packet::Metadata { key, value, .. } | Packet::UniqueMetadata { key, value, .. } => {
                 shared.is_jms |= key == "jms-session";
                 shared.is_resource_adapter |= key == "resource-adapter" && value == "inbound";
+                login.announce_backup(broker, shared);
+
                 let is_unique = matches!(packet, Packet::UniqueMetadata { .. });
                 login
                     .on_metadata(broker, shared, key, value, is_unique)

@@ -5,6 +5,9 @@
 //! pool of XA connections. So the primary of every member is the address that the client has
 //! dialed, and each other server is the backup of one member. The client dials a backup only when
 //! it cannot connect to the primary.
+//!
+//! A client that has a topology ignores the other addresses of its URL. So a node that knows no
+//! backup withdraws its own member.
 
 use super::shared::Shared;
 use packhorse_artemis::{Connector, PING_CHANNEL, Packet, Topology, VERSION};
@@ -46,6 +49,9 @@ impl Subscription {
             return;
         }
         let backups = backups_for(broker, &peer.address, is_encrypted);
+        if backups.is_empty() && self.backups.is_empty() {
+            return self.withdraw(broker, shared);
+        }
         if backups.is_empty() || backups == self.backups {
             return;
         }
@@ -65,6 +71,24 @@ impl Subscription {
         self.backups = backups;
     }
 
+    /// Empties the client's topology, if another process could serve the client.
+    fn withdraw(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
+        let network = broker.env().network;
+        let is_alone = network.cluster.is_none() && !network.shares_database;
+        // The resource adapter can be set to reconnect whenever a member leaves.
+        let is_plain_jms = shared.is_jms && !shared.is_resource_adapter;
+        if is_alone || !is_plain_jms || self.members == 0 {
+            return;
+        }
+
+        self.members = 0;
+        let member = Topology {
+            has_left: true,
+            ..self.next_update(broker, 0)
+        };
+        shared.write(PING_CHANNEL, &Packet::Topology { member });
+    }
+
     /// Sends the client a topology update for one member.
     ///
     /// The update never names a primary. If it has no `backup` either, the client takes the address
@@ -76,6 +100,14 @@ impl Subscription {
         member: usize,
         backup: Option<Connector>,
     ) {
+        let member = Topology {
+            backup,
+            ..self.next_update(broker, member)
+        };
+        shared.write(PING_CHANNEL, &Packet::Topology { member });
+    }
+
+    fn next_update(&mut self, broker: &Broker<'_>, member: usize) -> Topology {
         let env = broker.env();
         let id = u128::from_be_bytes(env.id.0);
         let node = match member {
@@ -84,15 +116,13 @@ impl Subscription {
         };
 
         self.event = env.wall_ms.max(self.event + 1);
-        let member = Topology {
+        Topology {
             node,
             event: self.event,
-            backup,
             is_last: true,
             version: self.version,
             ..Topology::default()
-        };
-        shared.write(PING_CHANNEL, &Packet::Topology { member });
+        }
     }
 }
 
@@ -117,16 +147,21 @@ fn backups_for(broker: &Broker<'_>, client: &str, is_encrypted: bool) -> Vec<Hos
             .collect();
     }
 
-    match &env.network.cluster {
-        Some(cluster) if cluster.tls.is_some() == is_encrypted => env
-            .members
-            .others
-            .values()
-            .filter_map(|node| node.advertised.clone())
-            .filter(|address| is_in_scope(&address.host, client))
-            .collect(),
-        _ => Vec::new(),
+    // A TLS client could not verify a standby under an address that nobody has advertised.
+    let mut backups = Vec::new();
+    if !is_encrypted {
+        backups.clone_from(&env.network.standbys);
     }
+
+    if let Some(cluster) = &env.network.cluster
+        && cluster.tls.is_some() == is_encrypted
+    {
+        let nodes = env.members.others.values();
+        backups.extend(nodes.filter_map(|node| node.advertised.clone()));
+    }
+
+    backups.retain(|address| is_in_scope(&address.host, client));
+    backups
 }
 
 /// Returns false for a loopback host and a remote client, which would dial its own machine.

@@ -145,6 +145,13 @@ impl Profile {
     fn apply(self, view: &ClusterView, options: &mut NetworkOptions) {
         options.shares_database = true;
         options.other_nodes.clone_from(&view.other_nodes);
+
+        let tls = false;
+        options.standbys = view
+            .standbys
+            .iter()
+            .filter_map(|standby| endpoint(standby, tls))
+            .collect();
         if self.is_advertised {
             let servers = |member| {
                 [false, true].map(|tls| Some(FailoverServer::new(endpoint(member, tls)?, tls)))

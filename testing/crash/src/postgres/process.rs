@@ -21,6 +21,14 @@ pub struct Process {
 impl Process {
     /// Prepares a process that logs below `parent`.
     pub fn new(parent: &Path, url: &str, node: &str, lease_ms: u64) -> Process {
+        let mut process = Process::unadvertised(parent, url, node, lease_ms);
+        let address = process.amqp.address().to_string();
+        process.command.args(["--advertise", &address]);
+        process
+    }
+
+    /// As [`Process::new`], without `--advertise`.
+    pub fn unadvertised(parent: &Path, url: &str, node: &str, lease_ms: u64) -> Process {
         let (amqp, http) = (ReservedPort::any(), ReservedPort::any());
         let (dir, address) = (
             parent.join(format!("{node}-{}", amqp.address().port())),
@@ -29,14 +37,7 @@ impl Process {
         std::fs::create_dir_all(&dir).expect("the directory is writable");
         let mut command = serve(
             &dir,
-            &[
-                "--listen",
-                &address,
-                "--advertise",
-                &address,
-                "--http",
-                &http.address().to_string(),
-            ],
+            &["--listen", &address, "--http", &http.address().to_string()],
         );
         command.args(["--store", url, "--node", node, "--shards", "2"]);
         let process = Process {

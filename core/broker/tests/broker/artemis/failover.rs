@@ -91,3 +91,23 @@ fn a_setting_keeps_the_other_nodes_from_a_client() {
         assert!(backups(&core).is_empty());
     });
 }
+
+#[test]
+fn without_a_backup_a_jms_client_is_left_with_the_addresses_of_its_url() {
+    clusters(2, |mesh| {
+        let cluster = mesh.options[1].network.cluster.as_mut().unwrap();
+        cluster.advertise.as_mut().unwrap().host = String::new();
+        mesh.crash(1);
+        mesh.pass(5_000);
+
+        let mut core = subscribe(&mut mesh[0]);
+        core.open_session(&mut mesh[0], Mode::AutoCommit);
+        core.announce_jms(&mut mesh[0]);
+        mesh.pass(15_000);
+        core.read(&mut mesh[0]);
+
+        let departures = Vec::from_iter(core.topology.iter().map(|member| member.has_left));
+        assert_eq!(departures, [false, true]);
+        assert_eq!(core.topology[0].node, core.topology[1].node);
+    });
+}

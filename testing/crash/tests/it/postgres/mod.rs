@@ -4,6 +4,7 @@
 //! postgres` sets `PACKHORSE_FULL_SIZE`, which uses the default lease and checks the time limits. Only it runs `long`.
 
 mod adoption;
+mod core_failover;
 mod database;
 mod guide;
 mod long;
