@@ -71,6 +71,7 @@ mod retired;
 mod routes;
 mod session_order;
 mod sole_connection;
+mod stale_prefetch;
 mod stealing;
 mod stomp;
 mod stop;

@@ -327,6 +327,12 @@ impl Connection {
             &termini,
             None,
         );
+        if let Some(stale) = &mut self.stale_prefetch
+            && let Some(link) = self.links.get(token)
+        {
+            stale.watch(&link.wire, token);
+        }
+
         // The peer may have issued credit before the reply.
         self.use_credit(broker, token, credit_txn.as_deref(), IfBlocked::Retry);
     }

@@ -8,6 +8,7 @@ use super::inspect::Visible;
 use super::link::{LinkTable, token_of};
 use super::remote::Remote;
 use super::rollback::Rollbacks;
+use super::stale_prefetch::StalePrefetch;
 use super::transfer::FrameBuffer;
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
@@ -56,6 +57,8 @@ pub struct Connection {
     pub(super) outflow: Outflow,
     pub(super) coordinators: Coordinators,
     pub(super) rollbacks: Rollbacks,
+    /// Set if the peer is Qpid JMS.
+    pub(super) stale_prefetch: Option<Box<StalePrefetch>>,
     pub(super) teardown: Teardown,
     pub(super) visible: Visible,
     /// The connection takes no more input, and the shard forgets it after this turn.
@@ -152,6 +155,7 @@ impl Connection {
             outflow: Outflow::default(),
             coordinators: Coordinators::default(),
             rollbacks: Rollbacks::default(),
+            stale_prefetch: None,
             teardown: Teardown::default(),
             visible: Visible::default(),
             closed: false,

@@ -412,6 +412,8 @@ impl Connection {
         properties: Option<Map<'_>>,
         opened: Option<SessionId>,
     ) {
+        self.check_prefetch_on_flow(token);
+
         //= amqp10 4.4.3
         let id = properties
             .and_then(|properties| properties.get("txn-id"))

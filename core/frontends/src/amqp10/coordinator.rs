@@ -14,7 +14,7 @@ use packhorse_amqp10::{Limits, transaction};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{LinkRef, TxnHandle};
 use packhorse_model::SortedSet;
-use packhorse_session::links::{Asker, Broker, Settling, TxnResponse};
+use packhorse_session::links::{Asker, Broker, Settling, TxnRequest, TxnResponse};
 use packhorse_session::session::{
     Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished,
 };
@@ -256,6 +256,10 @@ impl Connection {
             broker.env().id,
             max_frame,
         )?;
+        if let TxnRequest::Discharge { handle, fail, .. } = request {
+            self.check_prefetch_on_discharge(broker, token, handle, fail);
+        }
+
         let asker = Asker {
             link: self.links.link_ref(token),
             tag,
@@ -321,7 +325,8 @@ impl Connection {
         match (response, self.links.get(token)) {
             _ if self.rollbacks.awaits_discharge(token, tag) => self.finish_rollback(broker, token),
             (TxnResponse::Failed(error), _) => {
-                self.refuse_request(broker, token, tag, &error.into())
+                let why = self.request_error(error);
+                self.refuse_request(broker, token, tag, &why)
             }
             (_, None) => {}
             (TxnResponse::Begun(txn, handle), Some(link)) => link.respond(

@@ -415,6 +415,9 @@ impl Connection {
             Kind::Consumer(outbound) => {
                 let state = outbound.pump.consumer.state();
                 self.teardown.has_consumed |= state.has_consumed;
+                if let Some(stale) = &mut self.stale_prefetch {
+                    stale.forget(link.wire.session, token);
+                }
                 if matches!(reason, CloseReason::Failed | CloseReason::Stolen)
                     && state.has_unsettled
                 {

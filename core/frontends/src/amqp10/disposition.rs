@@ -28,6 +28,14 @@ impl Connection {
 
         let mut outcomes = std::mem::take(&mut self.outcomes);
         self.engine.take_outcomes(&mut outcomes);
+        if let Some(stale) = &mut self.stale_prefetch
+            && matches!(state, Some(DeliveryState::Released))
+        {
+            for outcome in &outcomes {
+                stale.on_released(session, outcome.link_token);
+            }
+        }
+
         let mut rest = &outcomes[..];
         while let Some(first) = rest.first() {
             // Acks in a transaction are handled in batches, and all else one at a time.
@@ -63,6 +71,7 @@ impl Connection {
         let Ok(handle) = txn_id::resolve(&self.session.txns, id) else {
             return 0;
         };
+        self.check_prefetch_on_ack(broker, token, handle);
         let Some((_, outbound)) = self.links.outbound(token) else {
             return 0;
         };

@@ -22,6 +22,7 @@ mod producer;
 mod remote;
 mod requests;
 mod rollback;
+mod stale_prefetch;
 mod subscription;
 mod terminus;
 mod transfer;

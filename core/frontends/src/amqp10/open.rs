@@ -41,6 +41,11 @@ impl Connection {
             .filter(|(name, _)| !name.starts_with("packhorse:"))
             .collect();
 
+        let product = properties.get("product").and_then(|value| value.as_text());
+        if product == Some(super::stale_prefetch::PRODUCT) {
+            self.stale_prefetch = Some(Box::default());
+        }
+
         let exclusivity = exclusivity(open);
         let is_tunnel = open.desired_capabilities.contains(tunnel::CAPABILITY);
         let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {

@@ -169,6 +169,8 @@ pub(crate) struct Client {
     user: Option<String>,
     /// The `hostname` of the `open`.
     pub(super) hostname: Option<String>,
+    /// The encoded `properties` of the `open`.
+    pub(super) properties: Vec<u8>,
     pub(crate) opened: bool,
     pub(crate) open_answer: String,
     pub(crate) sessions: Vec<SessionId>,
@@ -205,6 +207,7 @@ impl Client {
             container: container.into(),
             user: user.map(String::from),
             hostname: None,
+            properties: Vec::new(),
             opened: false,
             open_answer: String::new(),
             sessions: Vec::new(),
@@ -813,6 +816,7 @@ impl Client {
                 let open = Open {
                     container_id: &self.container,
                     hostname: self.hostname.as_deref(),
+                    properties: Map::from_encoded(&self.properties, &Limits::default()).ok(),
                     ..Open::default()
                 };
                 self.engine.open(&open, now_ms).expect("the login is done");

@@ -82,6 +82,26 @@ impl World {
         self.client_for_host(user, None)
     }
 
+    /// Connects a client with these encoded `properties` in its `open`, and begins a session.
+    pub(crate) fn client_with_properties(&mut self, properties: Vec<u8>) -> C {
+        let pipe = self.pipe(self.next_shard(), true);
+        let mut client = Client::new(
+            pipe,
+            "app",
+            None,
+            self.now.mono_ms(),
+            Default::default(),
+            2048,
+        );
+        client.properties = properties;
+        self.clients.push(client);
+        self.run();
+
+        let client = C(self.clients.len() - 1);
+        self[client].begin();
+        client
+    }
+
     /// As [`World::unopened_client`], with a `hostname` in the `open`.
     pub(crate) fn client_for_host(&mut self, user: &str, hostname: Option<&str>) -> C {
         let pipe = self.pipe(self.next_shard(), true);

@@ -1,0 +1,151 @@
+//! After a failover, Qpid JMS hands its application messages that it has released.
+
+use crate::coordinator::{declare, discharge};
+use crate::world::{C, World, each, number};
+use packhorse_amqp10::codec::{self, Outcome, ValueWriter};
+
+const BACKLOG: u32 = 4;
+/// One prefetch that the backlog fills, and one that leaves credit.
+const PREFETCHES: [u32; 2] = [BACKLOG, 100];
+
+/// A transacted session that moves messages from `in` to `out`.
+struct Mover {
+    client: C,
+    control: usize,
+    consumer: usize,
+    producer: usize,
+}
+
+impl Mover {
+    fn connect(world: &mut World, product: &str, prefetch: u32) -> Mover {
+        world.fill("in", 0..u64::from(BACKLOG));
+
+        let mut properties = Vec::new();
+        ValueWriter::map(&mut properties, |map| {
+            codec::put_symbol(map.next(), "product");
+            codec::put_string(map.next(), product);
+        });
+        let client = world.client_with_properties(properties);
+        let mover = Mover {
+            client,
+            control: world[client].controller(0, "control"),
+            consumer: world[client].receiver("in", 0),
+            producer: world[client].sender("out"),
+        };
+        world.run();
+
+        mover.grant(world, prefetch);
+        mover
+    }
+
+    fn grant(&self, world: &mut World, credit: u32) {
+        world[self.client].credit(self.consumer, credit);
+        world.run();
+    }
+
+    /// Acknowledges the first message, rolls back, and releases the others.
+    fn roll_back(&self, world: &mut World) {
+        let txn = declare(world, self.client, self.control);
+        world[self.client].decide_in(&txn, self.consumer, 0, Some(Outcome::Accepted), true);
+        world.run();
+        discharge(world, self.client, self.control, &txn, true);
+
+        for delivery in 1..BACKLOG as usize {
+            world[self.client].release(self.consumer, delivery);
+        }
+        world.run();
+    }
+
+    /// Sends a message, acknowledges `delivery` if there is one, and returns whether that commits.
+    fn commits(&self, world: &mut World, delivery: Option<usize>) -> bool {
+        let txn = declare(world, self.client, self.control);
+        world[self.client].send_in(&txn, self.producer, number(9), false);
+        if let Some(delivery) = delivery {
+            world[self.client].decide_in(
+                &txn,
+                self.consumer,
+                delivery,
+                Some(Outcome::Accepted),
+                true,
+            );
+        }
+        world.run();
+
+        let answer = discharge(world, self.client, self.control, &txn, false);
+        assert!(
+            !answer.contains("amqp:transaction:rollback"),
+            "the client would report a commit in doubt"
+        );
+        answer == "accepted"
+    }
+}
+
+#[test]
+fn work_on_released_messages_does_not_commit() {
+    for prefetch in PREFETCHES {
+        each(|world| {
+            let mover = Mover::connect(world, "QpidJMS", prefetch);
+            mover.roll_back(world);
+            if prefetch == BACKLOG {
+                // The client has counted a released message as consumed.
+                mover.grant(world, prefetch + 1);
+            }
+
+            assert!(!mover.commits(world, None), "only released messages");
+            assert!(!mover.commits(world, Some(4)), "released and new ones");
+            assert!(mover.commits(world, Some(5)));
+            assert_eq!(world.take("out").len(), 1);
+        });
+    }
+}
+
+#[test]
+fn no_more_commits_fail_than_messages_were_released() {
+    each(|world| {
+        let mover = Mover::connect(world, "QpidJMS", 100);
+        mover.roll_back(world);
+
+        let results = [(); 4].map(|()| mover.commits(world, None));
+        assert_eq!(results, [false, false, false, true]);
+    });
+}
+
+#[test]
+fn a_second_rollback_does_not_remove_the_released_messages() {
+    each(|world| {
+        let mover = Mover::connect(world, "QpidJMS", BACKLOG);
+        mover.roll_back(world);
+
+        let txn = declare(world, mover.client, mover.control);
+        discharge(world, mover.client, mover.control, &txn, true);
+        mover.grant(world, BACKLOG);
+        assert!(!mover.commits(world, None));
+    });
+}
+
+#[test]
+fn a_rollback_by_the_application_fails_no_commit() {
+    for prefetch in PREFETCHES {
+        each(|world| {
+            let mover = Mover::connect(world, "QpidJMS", prefetch);
+            if prefetch > BACKLOG {
+                world[mover.client].drain(mover.consumer);
+                world.run();
+            }
+            mover.roll_back(world);
+            mover.grant(world, prefetch);
+
+            assert!(mover.commits(world, None));
+            assert!(mover.commits(world, Some(4)));
+        });
+    }
+}
+
+#[test]
+fn other_clients_may_release_from_a_running_consumer() {
+    each(|world| {
+        let mover = Mover::connect(world, "other", 100);
+        mover.roll_back(world);
+        assert!(mover.commits(world, None));
+    });
+}
