@@ -4,6 +4,7 @@ mod bounds;
 mod channels;
 pub(crate) mod client;
 mod consistent_hash;
+mod direct_replies;
 mod exchanges;
 mod expiry;
 mod prefetch;

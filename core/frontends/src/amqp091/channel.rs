@@ -222,7 +222,7 @@ impl Channel {
             }
             Method::TxCommit => return self.discharge(broker, shared, COMMIT),
             Method::TxRollback => return self.discharge(broker, shared, ROLLBACK),
-            _ => self.declarer.run(broker, shared, method)?,
+            _ => self.declarer.run(broker, shared, self.id, method)?,
         };
 
         if let Some(reply) = reply {

@@ -4,11 +4,11 @@ use super::shared::Shared;
 use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, wire_count};
 use packhorse_amqp091::{Method, Table};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding};
-use packhorse_content::amqp091::DIRECT_REPLY_TO;
+use packhorse_content::amqp091::{DIRECT_REPLY_TO, queue_of};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, ExchangeChange, QueueAction};
 use packhorse_model::{FullName, QueueName};
-use packhorse_session::links::{Broker, arguments};
+use packhorse_session::links::{Broker, LinkSpec, arguments};
 
 /// The destination of a binding, as the client names it.
 #[derive(Clone, Copy)]
@@ -25,6 +25,29 @@ pub(super) struct Declarer {
 
 pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
     format!("amq.{kind}-{:032x}", u128::from_be_bytes(broker.nonce()))
+}
+
+/// Fails unless a name for direct replies exists. Requesters declare the bare name to test for the
+/// feature. Responders declare a request's reply-to, to learn whether its requester still waits.
+fn check_reply_queue(
+    broker: &mut Broker<'_>,
+    shared: &mut Shared,
+    channel: u16,
+    name: &str,
+) -> Result<(), Stop> {
+    if name == DIRECT_REPLY_TO || shared.opened.is_some() {
+        return Ok(());
+    }
+
+    let queue = QueueName::new(queue_of(name)).map_err(Error::from)?;
+    if !queue.is_temporary() {
+        return refuse(NOT_FOUND, format!("no queue '{name}'"));
+    }
+
+    // A producer opens only if some node has the queue. It closes at the end of this frame.
+    shared.synchronize(broker)?;
+    let link = shared.next_link(channel)?;
+    shared.begin_open(broker, link, Some(&queue), LinkSpec::PRODUCER)
 }
 
 impl Declarer {
@@ -74,6 +97,7 @@ impl Declarer {
         &'a mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
+        channel: u16,
         method: Method<'a>,
     ) -> Result<Option<Method<'a>>, Stop> {
         use ExchangeChange::{Bind, Declare, Delete, Inspect, Unbind};
@@ -185,7 +209,7 @@ impl Declarer {
                 false,
                 Method::QueueUnbindOk,
             ),
-            _ => return self.run_on_queue(broker, shared, method),
+            _ => return self.run_on_queue(broker, shared, channel, method),
         };
 
         shared.declare(broker, Declaration::Exchange(change))?;
@@ -197,22 +221,19 @@ impl Declarer {
         &'a mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
+        channel: u16,
         method: Method<'a>,
     ) -> Result<Option<Method<'a>>, Stop> {
         let (no_wait, reply) = match method {
-            // Clients declare this pseudo-queue to test whether the broker supports direct replies.
-            Method::QueueDeclare {
-                queue: queue @ DIRECT_REPLY_TO,
-                no_wait,
-                ..
-            } => (
-                no_wait,
-                Method::QueueDeclareOk {
+            Method::QueueDeclare { queue, no_wait, .. } if queue.starts_with(DIRECT_REPLY_TO) => {
+                check_reply_queue(broker, shared, channel, queue)?;
+                let reply = Method::QueueDeclareOk {
                     queue,
                     messages: 0,
                     consumers: 1,
-                },
-            ),
+                };
+                (no_wait, reply)
+            }
             Method::QueueDeclare {
                 queue,
                 passive,

@@ -1,6 +1,7 @@
 //! AMQP 0-9-1 in a cluster.
 
 mod auto_delete;
+mod direct_replies;
 mod exclusive;
 mod exclusive_consumers;
 mod late;
