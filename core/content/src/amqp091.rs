@@ -8,6 +8,8 @@ pub(crate) mod keys;
 mod marks;
 mod origin;
 mod outgoing;
+pub(crate) mod pulled;
+pub(crate) mod retried;
 
 pub use deaths::{Death, deaths};
 pub use incoming::{Incoming, readdress};
@@ -15,6 +17,8 @@ pub use keys::{routing_headers, routing_keys, stored_routing_keys};
 pub use marks::{DELAY_HEADER, Mark, end_delay};
 pub use origin::{claimed_origin, record_origin, recorded_origin};
 pub use outgoing::{Buffers, describe};
+pub use pulled::mark_pulled;
+pub use retried::mark_retried;
 
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp091::{Properties, Table};

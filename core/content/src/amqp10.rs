@@ -19,6 +19,7 @@ pub(crate) use times::{DELIVERY_TIME, delivery_time, expire_at, has_stale_expiry
 
 use super::derived::FAILURE_CAUSE;
 use super::view::Target;
+use crate::amqp091::retried;
 use crate::replay::{put_jms_property, replay_of};
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
@@ -284,7 +285,7 @@ pub fn put_front(
 
     let encoded_added = overlay
         .as_deref()
-        .map(overlay_annotations)
+        .map(|overlay| retried::resolve_mark(overlay_annotations(overlay), overlay, content))
         .filter(|map| !map.is_empty());
     let added = encoded_added
         .as_ref()

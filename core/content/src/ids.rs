@@ -3,6 +3,7 @@
 //! That form is the id's bytes without its type, because each client prints a typed id differently.
 
 use crate::amqp10::{jms_correlation_id, typed_id, uuid};
+use crate::amqp091::pulled::UUID_PREFIX;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::MessageId;
 use packhorse_amqp10::message::MessageView;
@@ -99,8 +100,9 @@ pub fn id_spellings(typed: &str) -> Vec<Vec<u8>> {
         add(format!("ID:{typed}").as_bytes());
     }
 
+    let bare = typed.strip_prefix(UUID_PREFIX).unwrap_or(typed);
     for prefix in ["", "ID:AMQP_UUID:", "ID:AMQP_ULONG:"] {
-        if let Some(id) = typed_id(&format!("{prefix}{typed}"), &mut Vec::new()) {
+        if let Some(id) = typed_id(&format!("{prefix}{bare}"), &mut Vec::new()) {
             visit_typed(id, &mut add);
         }
     }

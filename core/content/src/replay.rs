@@ -67,8 +67,8 @@ pub(crate) fn put_jms_property(
     body_start
 }
 
-/// Removes the marks of replays, restores and drains from the annotations that a consumer adds. With
-/// them, it could hide a message from a replay, or falsify when it left.
+/// Removes the marks of replays, restores, retries and drains from the annotations that a consumer
+/// adds. With them, it could hide a message from a replay, or falsify when it left.
 #[cold]
 pub fn without_marks(annotations: Bytes) -> Bytes {
     let marks = [
@@ -77,6 +77,7 @@ pub fn without_marks(annotations: Bytes) -> Bytes {
         Mark::HandedOver.name(),
         Mark::Restored.name(),
         Mark::Origin.name(),
+        Mark::Retried.name(),
     ];
     without(annotations, &marks)
 }

@@ -4,10 +4,11 @@ mod ids;
 mod outgoing;
 mod target;
 
-pub(crate) use ids::{correlation_id, id_text};
+pub(crate) use ids::correlation_id;
 pub(crate) use outgoing::Kind;
 pub use outgoing::{Delivery, Outgoing};
 pub use target::Target;
+pub(crate) use target::escaped_queue_name;
 
 use packhorse_model::{DuplicateId, Head};
 

@@ -261,6 +261,7 @@ impl Executor<'_> {
         }
 
         progress.is_selective = true;
+        progress.is_retry = matches!(kind, MoveKind::Retry { .. });
         let remover = self.take_intent(id, source);
         self.admin.emptying.insert(id, source);
         self.queues

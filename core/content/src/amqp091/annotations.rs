@@ -2,7 +2,7 @@
 //! `x-` headers of RabbitMQ's messages in this form.
 
 use super::outgoing::{DELIVERY_COUNT, MAX_SHORT_BYTES, with_value};
-use super::{EXCHANGE, EXTRAS, ROUTING_KEY, death_annotation, deaths};
+use super::{EXCHANGE, EXTRAS, ROUTING_KEY, death_annotation, deaths, pulled};
 use packhorse_amqp10::codec::{self, Data};
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp091::{Array, Properties, Table, Value};
@@ -47,8 +47,10 @@ fn header_name(name: &str) -> Option<&str> {
 pub(super) fn put_headers(view: &MessageView<'_>, table: &mut Vec<u8>) {
     let annotations = view.message_annotations().unwrap_or_default();
     for (name, value) in annotations.iter().take(MAX_ANNOTATIONS) {
-        let Some(name) = name.as_text().and_then(header_name) else {
-            continue;
+        let name = match name.as_text().and_then(header_name) {
+            Some(pulled::COPY_KEYS) if pulled::is_pulled(view) => "CC",
+            Some(name) => name,
+            None => continue,
         };
         if Table(table).get(name).is_some() {
             continue;

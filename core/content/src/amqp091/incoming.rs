@@ -8,7 +8,7 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, ValueWriter};
 use packhorse_amqp10::message::{self, MessageView, Section};
 use packhorse_amqp091::{Properties, Table, Value};
-use packhorse_model::{Head, HeadFlags, MAX_DURATION_MS};
+use packhorse_model::{Head, HeadFlags, MAX_DURATION_MS, Temporary};
 
 /// The AMQP 1.0 constructor of a binary with a 32-bit length.
 const BINARY32: u8 = 0xb0;
@@ -42,6 +42,21 @@ fn take_ascii<'a>(property: &mut Option<&'a [u8]>) -> Option<&'a str> {
         return None;
     }
     take_text(property)
+}
+
+/// Returns the address for a reply-to. One that could be mistaken for an address with a prefix also
+/// stays in the property, so that consumers get it unchanged.
+fn take_reply_to<'a>(property: &mut Option<&'a [u8]>) -> Option<&'a str> {
+    let key = take_text(property)?;
+    let queue = queue_of(key);
+    if queue != key && Temporary::parse(queue).is_some() {
+        return Some(queue);
+    }
+
+    if key.starts_with("/queues/") || key.starts_with("queue://") {
+        *property = Some(key.as_bytes());
+    }
+    Some(key)
 }
 
 /// Returns whether a header can be an application property.
@@ -212,7 +227,7 @@ impl Incoming<'_> {
             message_id: take_text(&mut extras.message_id).map(MessageId::String),
             user_id: extras.user_id.take(),
             subject: take_text(&mut extras.message_type),
-            reply_to: take_text(&mut extras.reply_to).map(queue_of),
+            reply_to: take_reply_to(&mut extras.reply_to),
             correlation_id: take_text(&mut extras.correlation_id)
                 .map(|text| correlation_id(text, &mut binary_id)),
             content_type: take_ascii(&mut extras.content_type),

@@ -29,6 +29,10 @@ pub enum Mark {
     Restored,
     /// A retained message's position in the queue that it was published to, in its overlay.
     Origin,
+    /// An operator has retried the message, in its overlay. Consumers do not get it.
+    Retried,
+    /// A bridge has pulled the message from RabbitMQ, which may have converted it from AMQP 0-9-1.
+    Pulled,
 }
 
 impl Mark {
@@ -41,6 +45,8 @@ impl Mark {
             Mark::HandedOver => "x-opt-packhorse-handed-over",
             Mark::Restored => "x-opt-packhorse-restored",
             Mark::Origin => "x-opt-packhorse-origin",
+            Mark::Retried => "x-opt-packhorse-retried",
+            Mark::Pulled => "x-opt-packhorse-from-rabbitmq",
         }
     }
 

@@ -1,10 +1,10 @@
 //! From stored content to a content header.
 
-use super::{DIRECT_REPLY_TO, EXCHANGE, Envelope, ROUTING_KEY, annotations, extras};
-use crate::amqp10::{DUPLICATE_ID, jms_correlation_id};
+use super::{DIRECT_REPLY_TO, Envelope, annotations, extras};
+use crate::amqp10::DUPLICATE_ID;
 use crate::openwire::property_text;
 use crate::replay::{REPLAYED, replay_of};
-use crate::view::Outgoing;
+use crate::view::{Outgoing, escaped_queue_name};
 use packhorse_amqp10::codec::{Data, MessageId};
 use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::Temporary;
@@ -51,9 +51,10 @@ pub(super) fn with_value(data: Data<'_>, put: impl FnOnce(Value<'_>)) {
 
 /// Appends the routing key by which the default exchange reaches a reply-to address.
 fn put_reply_to(address: &str, out: &mut Vec<u8>) {
-    let name = address
-        .strip_prefix("queue://")
-        .or(address.strip_prefix("/queues/"))
+    let escaped = escaped_queue_name(address);
+    let name = escaped
+        .as_deref()
+        .or(address.strip_prefix("queue://"))
         .unwrap_or(address);
     if Temporary::parse(name).is_some() {
         out.extend(DIRECT_REPLY_TO.bytes().chain([b'.']));
@@ -119,10 +120,7 @@ pub fn describe<'a>(
     // The ids and the reply-to are written one after the other into one buffer.
     other.clear();
     let mut put_id = |id: Option<MessageId<'_>>, header: &str| {
-        let text = match id? {
-            MessageId::String(text) => text.into(),
-            id => jms_correlation_id(id),
-        };
+        let text = message.id_text(id?);
         // An id that is too long for its property goes into a header.
         if text.len() > MAX_SHORT_BYTES {
             Value::from(&*text).put_entry(header, table);
@@ -137,7 +135,11 @@ pub fn describe<'a>(
     let correlation_id = put_id(stored.correlation_id, "x-correlation-id");
     let reply_to = stored.reply_to.map(|address| {
         let start = other.len();
-        put_reply_to(address, other);
+        if extras.reply_to == Some(address.as_bytes()) {
+            other.extend_from_slice(address.as_bytes());
+        } else {
+            put_reply_to(address, other);
+        }
         start..other.len()
     });
     let [message_id, correlation_id, reply_to] =
@@ -171,10 +173,5 @@ pub fn describe<'a>(
         ..extras
     };
 
-    let text = |name| view.message_annotation(name)?.as_text();
-    let envelope = Envelope {
-        exchange: text(EXCHANGE).unwrap_or_default(),
-        key: text(ROUTING_KEY).unwrap_or(queue),
-    };
-    (envelope, properties)
+    (message.envelope(queue), properties)
 }

@@ -167,10 +167,13 @@ impl Outgoing<'_> {
             None => {}
         }
 
-        if fields.reply_to.is_some()
+        if let Some(address) = fields.reply_to
             && let Some(target) = amqp10::reply_to(view)
         {
-            let name = (self.alias_of)(target.name).unwrap_or(target.name);
+            let escaped = crate::view::escaped_queue_name(address);
+            let name = (self.alias_of)(target.name)
+                .or(escaped.as_deref())
+                .unwrap_or(target.name);
             map.put_text(
                 property::REPLY_TO,
                 &[PREFIXES[target.jms_kind() as usize], name],

@@ -6,7 +6,7 @@ use crate::amqp10::{self, CONTENT_TYPE};
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::openwire::property_text;
 use crate::replay::{REPLAYED, replay_of};
-use crate::view::{Delivery, Kind, Outgoing, id_text};
+use crate::view::{Delivery, Kind, Outgoing};
 use packhorse_amqp10::message::BodySection;
 use packhorse_model::HeadFlags;
 use packhorse_stomp::FrameWriter;
@@ -46,7 +46,7 @@ impl<'a> Outgoing<'a> {
             |id: &str| !id.is_empty() && id.trim() == id && !id.contains(char::is_control);
         self.properties
             .message_id
-            .map(id_text)
+            .map(|id| self.id_text(id))
             .filter(|id| is_plain(id))
     }
 
@@ -97,7 +97,10 @@ impl<'a> Outgoing<'a> {
         };
         let user_id = properties.user_id.filter(|id| !id.is_empty());
         frame
-            .optional("correlation-id", properties.correlation_id.map(id_text))
+            .optional(
+                "correlation-id",
+                properties.correlation_id.map(|id| self.id_text(id)),
+            )
             .optional("type", properties.subject)
             .optional("JMSXGroupID", properties.group_id)
             .optional("JMSXGroupSeq", group_sequence.map(u32::cast_signed))

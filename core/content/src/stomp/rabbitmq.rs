@@ -1,7 +1,7 @@
 //! The headers that RabbitMQ's STOMP plugin maps to properties of AMQP 0-9-1.
 
 use crate::amqp091::extras;
-use crate::view::{Outgoing, id_text};
+use crate::view::Outgoing;
 use packhorse_amqp091::Properties;
 use packhorse_stomp::{Frame, FrameWriter};
 
@@ -54,7 +54,10 @@ pub(super) fn put_headers(message: &Outgoing<'_>, frame: &mut FrameWriter<'_>) {
             "timestamp",
             properties.creation_time.map(|at_ms| at_ms / 1000),
         )
-        .optional(MESSAGE_ID, properties.message_id.map(id_text))
+        .optional(
+            MESSAGE_ID,
+            properties.message_id.map(|id| message.id_text(id)),
+        )
         .optional(CONTENT_ENCODING, properties.content_encoding)
         .optional(APP_ID, app_id(message).map(String::from_utf8_lossy))
         .optional(USER_ID, user_id.map(String::from_utf8_lossy));

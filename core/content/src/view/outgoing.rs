@@ -1,7 +1,7 @@
 //! A stored message on its way to a consumer or an exchange.
 
 use super::Target;
-use crate::amqp091::{EXCHANGE, ROUTING_KEY};
+use crate::amqp091::{EXCHANGE, Envelope, ROUTING_KEY, retried};
 use crate::stream::Outline;
 use crate::{amqp10, derived};
 use packhorse_amqp10::Limits;
@@ -116,14 +116,36 @@ impl<'a> Outgoing<'a> {
         })
     }
 
+    /// Adds what the message has got since it was stored.
+    pub fn with_overlay(mut self, overlay: Option<&'a Overlay>) -> Outgoing<'a> {
+        self.delivery.overlay = overlay;
+        self
+    }
+
+    /// Returns where the message was published, by default to `queue` at the default exchange.
+    #[inline]
+    pub(crate) fn envelope(&self, queue: &'a str) -> Envelope<'a> {
+        if let Some(overlay) = self.delivery.overlay
+            && let Some(original) = retried::original_envelope(&self.view, overlay)
+        {
+            return original;
+        }
+
+        let text = |name| self.view.message_annotation(name)?.as_text();
+        Envelope {
+            exchange: text(EXCHANGE).unwrap_or_default(),
+            key: text(ROUTING_KEY).unwrap_or(queue),
+        }
+    }
+
     /// Returns the routing key as a topic, if the message was published to this exchange.
     pub fn topic_at(&self, exchange: &str) -> Option<Target<'a>> {
-        let annotation = |name| self.view.message_annotation(name)?.as_text();
-        if annotation(EXCHANGE)? != exchange {
+        let envelope = self.envelope("");
+        if envelope.exchange != exchange {
             return None;
         }
         Some(Target {
-            name: annotation(ROUTING_KEY)?,
+            name: envelope.key,
             is_topic: true,
         })
     }

@@ -1,6 +1,14 @@
 //! The destination or the reply-to of a message.
 
-use packhorse_model::Temporary;
+use packhorse_model::{Temporary, unescape};
+use std::borrow::Cow;
+
+/// Returns the name in RabbitMQ's address `/queues/NAME`, which is percent-encoded.
+#[inline]
+pub(crate) fn escaped_queue_name(address: &str) -> Option<Cow<'_, str>> {
+    let name = address.strip_prefix("/queues/")?;
+    Some(unescape(name).unwrap_or(name.into()))
+}
 
 /// A queue or a topic. It displays as a STOMP destination.
 #[derive(Clone, Copy, Debug)]

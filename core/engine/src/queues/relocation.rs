@@ -17,7 +17,7 @@ use crate::mail::{AdvisoryKind, Body, QueuesMail, Receipt, RelocatedEntry, Reque
 use crate::storage::Due;
 use crate::topology::{DeadLetterMark, Topology, Waiter};
 use bytes::Bytes;
-use packhorse_content::amqp091::Mark;
+use packhorse_content::amqp091::{Mark, mark_retried};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Content, EntryKey, Head, Overlay, QueueId, QueueName, REROUTING_QUEUE, Reason, Resident,
@@ -108,6 +108,8 @@ pub struct Move {
     pub refused: bool,
     /// The command lists the entries to move, instead of taking the oldest ones.
     pub is_selective: bool,
+    /// The command is a retry of dead letters.
+    pub is_retry: bool,
     /// The edited message that arrives in place of an entry.
     pub replacement: Option<(Head, Bytes)>,
 }
@@ -120,6 +122,7 @@ impl Move {
             moved: 0,
             refused: false,
             is_selective: false,
+            is_retry: false,
             replacement: None,
         }
     }
@@ -339,11 +342,15 @@ impl Driver {
 
         // An operator's move has its command id as the token. A dead letter has no token.
         let target = match relocation.token {
-            Some(command) => self
-                .relocations
-                .moves
-                .get(&command)
-                .map(|progress| progress.to),
+            Some(command) => {
+                let progress = self.relocations.moves.get(&command);
+                if progress.is_some_and(|progress| progress.is_retry)
+                    && let Some(slot) = self.slots.find(from.queue)
+                {
+                    restore_envelope(&mut self.slots[slot], relocation);
+                }
+                progress.map(|progress| progress.to)
+            }
             None => {
                 let reason = reason_of(relocation);
                 let mut name = &*topology.dead_letter_target(cx, from.queue, reason);
@@ -669,6 +676,18 @@ fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation:
 
     relocation.overlay.annotations =
         Mark::DeadLetterRoute.add_to_overlay(&relocation.overlay, &mark.encode());
+    source.annotate_relocation(relocation.key, relocation.overlay.annotations.clone());
+}
+
+/// Gives a retried letter the exchange and the routing key that a dead-letter exchange has replaced.
+fn restore_envelope(source: &mut Queue, relocation: &mut Relocation) {
+    // A letter that has its record in the overlay has come directly from its queue.
+    let overlay = source.overlay(relocation.key.level, relocation.key.sequence);
+    if overlay.is_some_and(|overlay| overlay.dead_letter.is_some()) {
+        return;
+    }
+
+    mark_retried(&mut relocation.overlay);
     source.annotate_relocation(relocation.key, relocation.overlay.annotations.clone());
 }
 

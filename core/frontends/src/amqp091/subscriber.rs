@@ -252,7 +252,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Encodes a delivery's frames. Returns its record if it needs an acknowledgement.
-    fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
+    fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Option<Sent> {
         let terms = &mut *self.terms;
         let about = &delivery.message;
         let deliveries = if terms.shows_count {
@@ -299,18 +299,9 @@ impl Writer<'_> {
 
         let out = self.output.next_frame();
         let channel = super::channel_of(terms.link);
-        let start = out.len();
         Frame::Method(method).encode(channel, out);
-        let size = Frame::Header(message.body.len() as u64 + message.unread, properties)
-            .encode(channel, out);
-        if size > self.frame_bytes {
-            out.truncate(start);
-            let sequence = about.key.sequence;
-            let limit = self.frame_bytes;
-            return Err(Unsent::TooLarge(format!(
-                "message {sequence} is left to other consumers: its headers must fit into frame_max = {limit}, got {size} bytes"
-            )));
-        }
+        // A content header cannot be split. As in RabbitMQ, it may exceed the client's `frame_max`.
+        Frame::Header(message.body.len() as u64 + message.unread, properties).encode(channel, out);
         Frame::encode_body(&message.body, self.frame_bytes, channel, out);
 
         let is_consumed = matches!(terms.mode, Mode::Consuming(_));
@@ -320,17 +311,17 @@ impl Writer<'_> {
         }
         self.ledger.last_tag = tag;
         if terms.no_ack {
-            return Ok(None);
+            return None;
         }
 
         terms.unacked += 1;
-        Ok(delivery.id.map(|delivery| Sent {
+        delivery.id.map(|delivery| Sent {
             tag,
             subscriber: terms.link.generation,
             delivery,
             is_consumed,
             deliveries: about.deliveries.try_into().unwrap_or(u16::MAX),
-        }))
+        })
     }
 
     /// Frees the output after a large message. This subscriber stops writing for now, so that a
@@ -384,7 +375,7 @@ impl Sink for Writer<'_> {
         delivery: &mut Delivery,
         content: &[u8],
     ) -> Result<(), Unsent> {
-        let sent = self.write(delivery, Stored::Whole(content))?;
+        let sent = self.write(delivery, Stored::Whole(content));
         self.ledger.record(sent);
         Ok(())
     }
@@ -400,14 +391,7 @@ impl Sink for Writer<'_> {
         delivery: &Delivery,
         outline: &Outline,
     ) -> Result<bool, Unsent> {
-        match self.write(delivery, Stored::Outline(outline)) {
-            Ok(sent) => self.ledger.unfinished = sent,
-            Err(unsent) => {
-                self.end_streaming();
-                return Err(unsent);
-            }
-        }
-
+        self.ledger.unfinished = self.write(delivery, Stored::Outline(outline));
         self.output.stream(Piece::Open {
             trailer: Vec::new(),
         });

@@ -12,11 +12,13 @@ use super::errors::describe;
 use super::link::{Kind, Link, LinkTable, Wire};
 use super::remote::{Remote, session_of};
 use super::terminus::OUTCOMES;
+use super::transfer::FrameBuffer;
 use bridge_link::BridgeLink;
 use packhorse_amqp10::codec::{
     self, Attach, AttachTarget, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
 };
 use packhorse_amqp10::engine::{self, Decision, DeliveryOutcome, Event, Misuse, SessionId};
+use packhorse_content::amqp091::mark_pulled;
 use packhorse_engine::command::{LinkState, Stall};
 use packhorse_engine::error::Error;
 use packhorse_engine::io::Level;
@@ -31,6 +33,8 @@ use packhorse_session::links::{
 use packhorse_session::session::Peer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+/// What precedes the name of a queue in the addresses of RabbitMQ 4.
+const RABBITMQ_4_PREFIX: &str = "/queues/";
 /// How many links share a session. This is below RabbitMQ's default limit of 256.
 const LINKS_PER_SESSION: u32 = 250;
 /// How long a closing bridge waits for outstanding settlements.
@@ -87,7 +91,7 @@ impl Plain {
         } else if version.starts_with("3.") {
             "/amq/queue/"
         } else {
-            "/queues/"
+            RABBITMQ_4_PREFIX
         };
         let hostname = bridge.hostname.as_deref().unwrap_or_default();
         let virtual_host = hostname.strip_prefix("vhost:").filter(|name| *name != "/");
@@ -134,7 +138,7 @@ impl Plain {
         let name = if is_in_host { full_name.local() } else { name };
 
         match self.prefix.as_str() {
-            "/queues/" => format!("/queues/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)),
+            RABBITMQ_4_PREFIX => format!("/queues/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)),
             prefix => format!("{prefix}{name}"),
         }
     }
@@ -424,6 +428,15 @@ impl Connection {
             } => {
                 self.note_session_failure(broker, *session, &reason(error));
                 self.on_end(broker, *session, None, *answered);
+            }
+            Event::Transfer(frame)
+                if frame.first
+                    && frame.format == 0
+                    && plain.prefix == RABBITMQ_4_PREFIX
+                    && let Some(payload) = &mark_pulled(frame.payload) =>
+            {
+                let marked = engine::TransferEvent { payload, ..*frame };
+                self.on_transfer(broker, &marked, FrameBuffer::Reused);
             }
             Event::Credit { token, .. } => _ = plain.wake(*token),
             Event::LinkFailed { token, fault, .. } => {

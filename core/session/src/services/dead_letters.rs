@@ -121,7 +121,7 @@ pub(super) fn address(
     let stored_head = *head;
     let mut buffers = Buffers::default();
     let message @ (from, properties) = describe(
-        &Outgoing::fields(&stored_head, &start),
+        &Outgoing::fields(&stored_head, &start).with_overlay(overlay),
         origin.queue,
         &mut buffers,
     );

@@ -19,6 +19,7 @@ use packhorse_api::messages::MessageFields;
 use packhorse_api::messages::{Enqueued, Message};
 use packhorse_api::queues::Removed;
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
+use packhorse_content::amqp091::mark_retried;
 use packhorse_model::{QueueId, Sequence};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -260,7 +261,11 @@ pub(crate) async fn retry_message(
     let edited = if changes.is_empty() {
         None
     } else {
-        let edited = json::edit(&message.stored(), changes).map_err(invalid_message)?;
+        let mut original = message.clone();
+        if original.routed_letter.is_some() {
+            mark_retried(&mut original.overlay);
+        }
+        let edited = json::edit(&original.stored(), changes).map_err(invalid_message)?;
         Some(Box::new(edited))
     };
     if let Some(edited) = &edited {

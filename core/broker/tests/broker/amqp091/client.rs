@@ -13,6 +13,7 @@ pub(crate) struct Rabbit {
     /// All its properties, encoded.
     pub(crate) properties: Vec<u8>,
     pub(crate) reply_to: String,
+    pub(crate) exchange: String,
     pub(crate) key: String,
 }
 
@@ -43,12 +44,26 @@ impl Rabbit {
         virtual_host: &str,
         expected: &str,
     ) -> Rabbit {
+        let mut client = Rabbit::handshake(world, user, password, virtual_host, 0);
+        client.expect(world, "open", expected);
+        client
+    }
+
+    /// Opens a connection without a channel. A `frame_max` of 0 accepts the broker's limit.
+    pub(crate) fn handshake(
+        world: &mut World,
+        user: &str,
+        password: &str,
+        virtual_host: &str,
+        frame_max: u32,
+    ) -> Rabbit {
         let pipe = world.pipe(world.next_shard(), true);
-        let mut client = Rabbit {
+        let client = Rabbit {
             pipe,
             headers: Vec::new(),
             properties: Vec::new(),
             reply_to: String::new(),
+            exchange: String::new(),
             key: String::new(),
         };
 
@@ -67,7 +82,7 @@ impl Rabbit {
             },
             Method::TuneOk {
                 channel_max: 0,
-                frame_max: 0,
+                frame_max,
                 heartbeat: 0,
             },
             Method::Open {
@@ -79,7 +94,6 @@ impl Rabbit {
             Frame::Method(method).encode(0, out);
         }
 
-        client.expect(world, "open", expected);
         client
     }
 
@@ -104,12 +118,19 @@ impl Rabbit {
             events += &match frame {
                 Frame::Method(
                     Method::Deliver {
-                        redelivered, key, ..
+                        redelivered,
+                        exchange,
+                        key,
+                        ..
                     }
                     | Method::GetOk {
-                        redelivered, key, ..
+                        redelivered,
+                        exchange,
+                        key,
+                        ..
                     },
                 ) => {
+                    self.exchange = exchange.into();
                     self.key = key.into();
                     if redelivered { " *" } else { " " }.into()
                 }

@@ -1,7 +1,10 @@
 //! Bridges over plain AMQP. The peer is a Packhorse broker that is treated like any other product.
 
 use super::{A, B, fresh, limit, send};
+use crate::amqp091::client::Rabbit;
 use crate::world::{Mesh, Msg, address, mesh, meshes};
+use packhorse_amqp10::codec::{self, MessageId};
+use packhorse_amqp091::Properties;
 use packhorse_broker::{Bridge, BridgeDirection, BridgeProtocol, Command, NetworkCommand};
 
 fn bridge(mesh: &mut Mesh, direction: BridgeDirection) {
@@ -158,5 +161,53 @@ fn a_bridge_creates_no_queue_for_a_qualified_name() {
         });
         mesh.pass(1_000);
         assert_eq!(crate::addresses::names(&mut mesh[A]), ["other"]);
+    });
+}
+
+#[test]
+fn a_message_from_rabbitmq_has_the_ids_and_reply_to_that_were_sent() {
+    // This is what RabbitMQ makes of the properties of AMQP 0-9-1.
+    let converted = codec::Properties {
+        message_id: Some(MessageId::Uuid([0xab; 16])),
+        correlation_id: Some(MessageId::Uuid([0xab; 16])),
+        reply_to: Some("/queues/a%20b"),
+        ..codec::Properties::default()
+    };
+    let mut sections = Vec::new();
+    converted.encode(&mut sections);
+
+    meshes(2, |mesh| {
+        let messages =
+            [16, 1_500_000, 16].map(|length| Msg::new(1).sections(&sections).length(length));
+        send(mesh, B, "q", messages);
+        mesh.bridge(A, B, |bridge| {
+            bridge.protocol = BridgeProtocol::Amqp;
+            bridge.direction = BridgeDirection::Pull;
+            bridge.address_prefix = Some("/queues/".into());
+            bridge.include = vec!["q".into()];
+        });
+        mesh.pass(1_000);
+        assert_eq!(mesh.depths("q"), [3, 0]);
+
+        let world = &mut mesh[A];
+        let mut rabbit = Rabbit::connect(world);
+        for _ in 0..2 {
+            rabbit.exchange(world, "get q");
+            let got = Properties::decode(&mut &rabbit.properties[..]).unwrap();
+            let fields = [got.message_id, got.correlation_id, got.reply_to];
+            let id = "urn:uuid:abababab-abab-abab-abab-abababababab";
+            assert_eq!(
+                fields.map(|field| String::from_utf8_lossy(field.unwrap())),
+                [id, id, "a b"]
+            );
+        }
+
+        let client = world.client("c");
+        let link = world[client].receiver("q", 1);
+        world.run();
+        assert_eq!(
+            world[client].links[link].got[0].view().properties(),
+            converted
+        );
     });
 }
