@@ -11,6 +11,7 @@ mod delayed;
 mod host_connections;
 mod host_sweep;
 mod job;
+mod job_route;
 mod job_search;
 mod leases;
 mod node_feeds;
@@ -23,6 +24,7 @@ mod statistics;
 
 pub(crate) use job::Job;
 pub use job::scheduled_message;
+pub(crate) use job_route::ExchangeRoute;
 pub(crate) use requests::parse_request;
 
 pub use dead_letters::routed_letter;

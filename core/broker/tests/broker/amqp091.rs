@@ -15,5 +15,6 @@ mod quorum;
 mod rejected;
 mod retries;
 mod rules;
+mod schedules;
 pub(crate) mod update_secret;
 pub(crate) mod virtual_hosts;

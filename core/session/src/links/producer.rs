@@ -549,8 +549,18 @@ impl Broker<'_> {
             return Ok(Plan::Unrouted(Box::new(Unrouted { to, upload })));
         }
 
+        // Only a delayed message can have a repeating schedule.
+        let exchange = match &to {
+            Addressee::Exchange(address) if message.head.due_ms().is_some() => {
+                Some(address.clone())
+            }
+            _ => None,
+        };
+
         match from.resolve_exchange(self, to, message)? {
-            Addressee::Routed(routes) if routes.is_empty() => Ok(Plan::Served(Ok(()))),
+            Addressee::Routed(routes) if routes.is_empty() && exchange.is_none() => {
+                Ok(Plan::Served(Ok(())))
+            }
             to => {
                 if let Some(handle) = message.txn {
                     self.note_sources(txns, handle, &to);
@@ -561,7 +571,7 @@ impl Broker<'_> {
                     producer: from,
                     message,
                 };
-                planner.plan(to)
+                planner.plan(to, exchange.as_deref())
             }
         }
     }

@@ -1,6 +1,7 @@
 //! A repeating schedule and its progress. It is stored as a delayed message of [`SCHEDULER_QUEUE`]
 //! that is due with the next delivery (`docs/formats/schedules.md`).
 
+use super::ExchangeRoute;
 use crate::links::{Broker, LARGE_FROM_BYTES, Publish};
 use bytes::Bytes;
 use packhorse_access::Access;
@@ -26,7 +27,7 @@ packhorse_lane::wire_struct! {
         pub(super) id: String,
         /// The name of the user who sent the message.
         owner: Option<String>,
-        /// Qualified addresses.
+        /// Qualified addresses. If the job has a route, only earlier releases send to them.
         destinations: Vec<String>,
         schedule: Schedule,
         ttl_ms: u64,
@@ -40,19 +41,24 @@ packhorse_lane::wire_struct! {
     }
 }
 
-/// Distinguishes a job's user and virtual hosts from ones that were created later under the same
-/// names. It is empty in jobs stored by earlier releases.
+/// Who has sent a job's message, and where. It distinguishes the user and the virtual hosts from
+/// later ones of the same names. Jobs stored by earlier releases lack some or all of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Origin {
     user: Option<StoredUser>,
     /// The generation of each destination's virtual host.
     host_generations: Vec<u64>,
+    /// Set if the message was sent to an exchange.
+    route: Option<ExchangeRoute>,
 }
 
 impl Wire<'_> for Origin {
     fn put(&self, out: &mut Vec<u8>) {
         self.user.put(out);
         self.host_generations.put(out);
+        if let Some(route) = &self.route {
+            route.put(out);
+        }
     }
 
     fn get(input: &mut &[u8]) -> Result<Origin, Malformed> {
@@ -62,6 +68,11 @@ impl Wire<'_> for Origin {
         Ok(Origin {
             user: Wire::get(input)?,
             host_generations: Wire::get(input)?,
+            route: if input.is_empty() {
+                None
+            } else {
+                Some(Wire::get(input)?)
+            },
         })
     }
 }
@@ -87,6 +98,7 @@ impl Job {
         broker: &mut Broker<'_>,
         user: &Principal,
         to: &[Address],
+        route: Option<ExchangeRoute>,
         mut schedule: Schedule,
         message: &Publish<'_>,
     ) -> Result<Job, Error> {
@@ -109,6 +121,7 @@ impl Job {
         let origin = Origin {
             user: StoredUser::of(user),
             host_generations: host_generations(broker, to),
+            route,
         };
         let cx = &mut *broker.cx;
         Ok(Job {
@@ -134,7 +147,11 @@ impl Job {
     pub(super) fn read(content: &[u8]) -> Option<Job> {
         Job::get(&mut open_envelope(content)?)
             .ok()
-            .filter(|job| !job.destinations.is_empty())
+            .filter(|job| !job.destinations.is_empty() || job.route().is_some())
+    }
+
+    pub(crate) fn route(&self) -> Option<&ExchangeRoute> {
+        self.origin.route.as_ref()
     }
 
     /// Returns the user who scheduled the message, or `None` if that user was removed. A job that
@@ -157,6 +174,10 @@ impl Job {
 
     /// Returns the destinations whose virtual hosts have not been deleted.
     pub(super) fn live_destinations(&self, broker: &Broker<'_>) -> Vec<Address> {
+        if let Some(route) = self.route() {
+            return route.live_destinations(broker);
+        }
+
         let mut live = Vec::new();
         for (index, text) in self.destinations.iter().enumerate() {
             let generation = self
@@ -190,10 +211,12 @@ impl Job {
         let is_persistent = true;
         let mut head = opaque_head(0, is_persistent, cx.broker_ms());
         head.delay_by(self.due_ms.saturating_sub(cx.wall_ms()));
-        let properties = [
-            (JOB_ID, self.id.as_str()),
-            ("destination", &self.destinations[0]),
-        ];
+
+        let destination = match self.route() {
+            Some(route) => route.label(),
+            None => self.destinations[0].clone(),
+        };
+        let properties = [(JOB_ID, self.id.as_str()), ("destination", &destination)];
         (head, envelope(&properties, &self.encode()))
     }
 

@@ -3,8 +3,9 @@
 
 use super::{Job, SCHEDULER_LINK, Sender, SourceQueue};
 use crate::links::relay::Addressee;
-use crate::links::{BARE_IS_QUEUE, Broker, RETURN_SEEN};
+use crate::links::{BARE_IS_QUEUE, Broker, Producer, RETURN_SEEN};
 use packhorse_access::Right;
+use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind, Throttle};
 use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription,
@@ -233,26 +234,34 @@ impl Scheduler {
         } else {
             job.owner(&broker.cx.access)
         };
-        let Destinations { kept, reachable } = examine_all(broker, owner.as_ref(), &job);
-
-        let Some(first) = kept.first() else {
-            broker
-                .cx
-                .record_unrouted(&job.id, "no destination is left for the schedule");
-            settle(broker, Outcome::Acknowledge);
-            return Ok(());
+        let producer = &mut self.sender.producer;
+        producer.user = Principal::System;
+        let addressed = match job.route() {
+            Some(route) => {
+                let (head, content) = &message;
+                route.address(
+                    broker,
+                    producer,
+                    owner.as_ref(),
+                    &Outgoing::fields(head, content),
+                )
+            }
+            None => address_destinations(broker, producer, owner.as_ref(), &mut job),
         };
-        if reachable.is_empty() {
-            settle(broker, RETURN_SEEN);
-            let text = format!(
-                "there is no {} \"{}\", and its sender may not create it",
-                first.kind(),
-                first.name()
-            );
-            return Err(Error::new(ErrorKind::NotFound, text));
+        match addressed {
+            Ok(Addressed::Ready) => {}
+            Ok(Addressed::Ended) => {
+                broker
+                    .cx
+                    .record_unrouted(&job.id, "no destination is left for the schedule");
+                settle(broker, Outcome::Acknowledge);
+                return Ok(());
+            }
+            Err(error) => {
+                settle(broker, RETURN_SEEN);
+                return Err(error);
+            }
         }
-
-        job.keep_destinations(broker, &kept);
 
         let txn = match broker.begin_own(&mut self.sender.txns, "packhorse.scheduler") {
             Ok(handle) => Some(handle),
@@ -268,12 +277,9 @@ impl Scheduler {
             has_failed: false,
         });
 
-        let producer = &mut self.sender.producer;
-        producer.user = Principal::System;
-        broker.address_composite(producer, &reachable)?;
         // Send as the owner, so that a destination created by this message counts against the
         // owner's limit.
-        producer.user = owner.unwrap_or(Principal::System);
+        self.sender.producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
 
         self.store_successor(broker, job, txn)
@@ -369,16 +375,22 @@ enum Destination {
     Ended,
 }
 
-/// The destinations of a due job.
-struct Destinations {
-    /// Those that remain in the job for later deliveries.
-    kept: Vec<Address>,
-    /// The qualified addresses of those that get the message now.
-    reachable: Vec<String>,
+/// The result of addressing a due job's message.
+pub(super) enum Addressed {
+    /// The message can be sent.
+    Ready,
+    /// The job has no destination left.
+    Ended,
 }
 
-#[inline]
-fn examine_all(broker: &Broker<'_>, owner: Option<&Principal>, job: &Job) -> Destinations {
+/// Addresses the producer's next message to a job's queues and topics, and removes those that have
+/// ended from the job. Fails if the delivery must wait.
+fn address_destinations(
+    broker: &mut Broker<'_>,
+    producer: &mut Producer,
+    owner: Option<&Principal>,
+    job: &mut Job,
+) -> Result<Addressed, Error> {
     let mut kept = Vec::new();
     let mut reachable = Vec::new();
     for address in job.live_destinations(broker) {
@@ -389,7 +401,22 @@ fn examine_all(broker: &Broker<'_>, owner: Option<&Principal>, job: &Job) -> Des
         }
         kept.push(address);
     }
-    Destinations { kept, reachable }
+
+    let Some(first) = kept.first() else {
+        return Ok(Addressed::Ended);
+    };
+    if reachable.is_empty() {
+        let text = format!(
+            "there is no {} \"{}\", and its sender may not create it",
+            first.kind(),
+            first.name()
+        );
+        return Err(Error::new(ErrorKind::NotFound, text));
+    }
+
+    job.keep_destinations(broker, &kept);
+    broker.address_composite(producer, &reachable)?;
+    Ok(Addressed::Ready)
 }
 
 /// Decides what a job can do with a destination. `owner` is `None` if the job's user was removed.

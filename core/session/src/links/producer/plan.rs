@@ -6,7 +6,7 @@ use super::rule_cache::RuleCache;
 use super::{Plan, Producer, Publish};
 use crate::links::Broker;
 use crate::links::relay::{Addressee, Recipient};
-use crate::services::{Job, parse_request};
+use crate::services::{ExchangeRoute, Job, parse_request};
 use packhorse_content::MessageFields;
 use packhorse_content::schedule::Schedule;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -88,9 +88,14 @@ pub(super) struct Planner<'a, 'b, 'm> {
 }
 
 impl Planner<'_, '_, '_> {
-    /// Decides where the message goes. Exchanges must have routed it already.
-    pub(super) fn plan(mut self, to: Addressee) -> Result<Plan, Error> {
-        if let Some(copies) = self.plan_schedule(&to)? {
+    /// Decides where the message goes. Exchanges must have routed it already. `exchange` has the
+    /// exchange and the routing key of a message that may have a repeating schedule.
+    pub(super) fn plan(
+        mut self,
+        to: Addressee,
+        exchange: Option<&(String, String)>,
+    ) -> Result<Plan, Error> {
+        if let Some(copies) = self.plan_schedule(&to, exchange)? {
             return self.finish(copies);
         }
 
@@ -206,25 +211,33 @@ impl Planner<'_, '_, '_> {
     }
 
     /// Replaces a message that has a repeating schedule with a job for the scheduler.
-    fn plan_schedule(&mut self, to: &Addressee) -> Result<Option<Copies>, Error> {
+    fn plan_schedule(
+        &mut self,
+        to: &Addressee,
+        exchange: Option<&(String, String)>,
+    ) -> Result<Option<Copies>, Error> {
         let fields = self.producer.fields_of(self.message);
         let wall_ms = self.broker.cx.now.wall_ms;
         let Some(schedule) = Schedule::repeating(&self.message.head, fields, wall_ms) else {
             return Ok(None);
         };
 
-        let sources = self.broker.addresses_of(to);
-        if sources.is_empty() || sources.contains(&delay_queue()) {
+        let route = exchange.and_then(|(name, key)| {
+            let needs_queue = !self.producer.relay_mut().allows_unroutable;
+            ExchangeRoute::new(self.broker, name, key, needs_queue)
+        });
+        let mut sources = self.broker.addresses_of(to);
+        if (sources.is_empty() && route.is_none()) || sources.contains(&delay_queue()) {
             return Ok(None);
         }
 
-        let job = Job::new(
-            self.broker,
-            &self.producer.user,
-            &sources,
-            schedule,
-            self.message,
-        )?;
+        let user = &self.producer.user;
+        let job = Job::new(self.broker, user, &sources, route, schedule, self.message)?;
+        if sources.is_empty() {
+            // The job's duplicate id is derived from its first source.
+            sources.extend(job.route().and_then(ExchangeRoute::as_topic));
+        }
+
         let (head, content) = job.entry(self.broker.cx);
         self.message.head = head;
         self.message.payload = Payload::Shared(content.into());

@@ -172,7 +172,7 @@ impl Addresses<'_> {
     }
 
     /// Returns the queues that a message can reach, whatever its headers are.
-    pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
+    pub(crate) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
         let mut names = Vec::new();
         let is_default_exchange = FullName::parse(exchange).local().is_empty();
         if is_default_exchange && let Ok(name) = QueueName::new(&[exchange, key].concat()) {
