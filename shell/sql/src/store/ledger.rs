@@ -4,6 +4,7 @@
 //! a query's result, and can be sent again unchanged. The memory store of `core/store` defines what
 //! each operation means.
 
+mod backlogs;
 mod bodies;
 mod branches;
 mod history;
@@ -19,6 +20,7 @@ use super::block::{Block, Change, Location, Span};
 use super::pages::Pages;
 use super::table::{Row, Table};
 use crate::codec::{Hex, StoredOverlay, StoredRedelivery};
+use backlogs::Backlogs;
 use bodies::Bodies;
 use branches::Branch;
 use bytes::Bytes;
@@ -52,6 +54,7 @@ pub(super) struct Ledger {
     /// Set if the store is paged.
     pub(super) pages: Option<Pages>,
     bodies: Bodies,
+    backlogs: Backlogs,
     queues: Queues,
     parts: Parts,
     branches: Table<Branch>,
@@ -64,6 +67,7 @@ impl Ledger {
     /// Completes the block and begins the next one.
     pub(super) fn take_block(&mut self) -> Block {
         let mut block = std::mem::take(&mut self.block);
+        self.backlogs.note_removals(&block);
 
         self.queues.write(&mut block);
         self.branches.write(&mut block);
@@ -211,7 +215,7 @@ impl Ledger {
 
     fn enqueue(&mut self, key: EntryKey, head: &Head, content: Stored, volatile: bool) {
         if self.queues.contains(key.queue) {
-            let location = self.locate(key.queue, content);
+            let location = self.locate(key, content);
             self.block.insert(key, head, location, volatile);
         } else {
             bodies::discard(content, &mut self.block);
@@ -219,10 +223,14 @@ impl Ledger {
     }
 
     /// Decides where a message's content goes. In a queue with retention, a copy will share it.
-    fn locate(&mut self, queue: QueueId, content: Stored) -> Location {
+    /// In a long backlog, a purge must be able to move the row without it.
+    fn locate(&mut self, key: EntryKey, content: Stored) -> Location {
+        let queue = key.queue;
+        let is_in_backlog = self.backlogs.add(key);
         let is_retained =
             queue.uses_stored_serial() && self.queues.contains(queue.companion(Companion::History));
-        self.bodies.locate(content, is_retained, &mut self.block)
+        self.bodies
+            .locate(content, is_retained || is_in_backlog, &mut self.block)
     }
 
     fn retain(&mut self, retain: Retain) {
@@ -259,6 +267,7 @@ impl Ledger {
         }
 
         self.parts.on_queue_deleted(id, &mut self.block);
+        self.backlogs.on_queue_deleted(id);
         self.history.on_queue_deleted(id);
         self.lanes.on_queue_deleted(id);
     }

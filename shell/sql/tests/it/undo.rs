@@ -108,12 +108,31 @@ fn a_removal_does_not_write_long_bodies_again() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn a_removal_of_short_messages_reuses_their_space() {
+fn a_removal_of_short_messages_writes_less_than_their_size() {
     for removal in [Removal::Purge, Removal::QueueDeletion] {
         let growth = measure(removal, 1024);
         assert!(
             growth.data < BACKLOG_BYTES * 2 / 3,
             "{removal:?}: {growth:?}"
         );
+        assert!(growth.log < BACKLOG_BYTES, "{removal:?}: {growth:?}");
     }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn rows_that_move_with_their_content_reuse_space() {
+    const COUNT: u64 = 32_768;
+    let server = Postgres::start_with(&["autovacuum=off"]).expect("needs PostgreSQL");
+    let table_bytes = || {
+        let rows = server.query("SELECT pg_relation_size('packhorse.ref')");
+        rows[0].parse::<u64>().unwrap()
+    };
+    let mut node = Node::open(&database(&server), "a", 1);
+    enqueue(&mut node, COUNT, &[7; 250]);
+
+    let before = table_bytes();
+    remove(&mut node, COUNT, Removal::Purge);
+    let after = table_bytes();
+    assert!(after < before * 7 / 4, "from {before} to {after} bytes");
 }

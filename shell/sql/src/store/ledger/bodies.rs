@@ -81,11 +81,11 @@ impl Bodies {
     pub(super) fn locate(
         &mut self,
         content: Stored,
-        is_retained: bool,
+        may_be_retained: bool,
         block: &mut Block,
     ) -> Location {
         let is_separate = |body: Body| {
-            (is_retained && body.length >= SHARE_FROM_BYTES)
+            (may_be_retained && body.length >= SHARE_FROM_BYTES)
                 || SEPARATE_BYTES.contains(&body.length)
                 || self.shared.contains_key(&self.address(body))
         };

@@ -3,6 +3,7 @@
 //! That block drops what does not survive a restart, flags what may have been delivered, and
 //! reserves sequence numbers.
 
+use super::backlogs::Backlogs;
 use super::messages::Scan;
 use super::work::{Parts, Work, WorkRow};
 use super::{Bodies, History, Lanes, Ledger, Queues};
@@ -40,6 +41,7 @@ impl Ledger {
             block: Block::default(),
             pages: start.page_entries.map(Pages::new),
             bodies: Bodies::new(lowest_body),
+            backlogs: Backlogs::default(),
             queues: Queues::read(reader).await?,
             parts: Parts::new(reader.node()),
             branches: Table::read(reader).await?,
