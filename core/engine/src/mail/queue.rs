@@ -174,6 +174,9 @@ pub enum Pacing {
     /// out if an answer is withheld. Its confirms are withheld only once half of the overflow
     /// allowance is used, and the replies to its commits are never withheld.
     Windowed,
+    /// As `Refusable`, for a dead letter or a delayed message that the broker routes. A full queue
+    /// that dead-letters the message also confirms it, because the broker would send it again.
+    Rerouted,
 }
 
 impl Pacing {

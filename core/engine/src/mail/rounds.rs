@@ -229,6 +229,8 @@ pub(crate) enum CopyVerdict {
     AcceptedAsExcess,
     /// The queue takes the copy, and withholds the confirm until its home node has the message.
     AcceptedForHome,
+    /// The queue is full, and takes the copy as a dead letter. See [`Pacing::Rerouted`].
+    AcceptedAsDeadLetter,
     /// The queue has the message already, and withholds the confirm until that is durable.
     Duplicate,
     Deleted,
@@ -241,12 +243,18 @@ impl CopyVerdict {
     pub(crate) fn is_accepted(&self) -> bool {
         matches!(
             self,
-            CopyVerdict::Accepted | CopyVerdict::AcceptedAsExcess | CopyVerdict::AcceptedForHome
+            CopyVerdict::Accepted
+                | CopyVerdict::AcceptedAsDeadLetter
+                | CopyVerdict::AcceptedAsExcess
+                | CopyVerdict::AcceptedForHome
         )
     }
 
     pub(crate) fn is_dead_lettered(&self) -> bool {
-        matches!(self, CopyVerdict::DeadLettered(_))
+        matches!(
+            self,
+            CopyVerdict::DeadLettered(_) | CopyVerdict::AcceptedAsDeadLetter
+        )
     }
 
     /// Returns whether the confirm must wait for an answer of the queue itself.

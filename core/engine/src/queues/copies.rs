@@ -7,7 +7,7 @@ use super::driver::Driver;
 use super::publish::Publisher;
 use crate::context::Context;
 use crate::mail::{
-    Answer, Completion, CopyVerdict, Message, Payload, Receipt, RoundMail, RoutedSend,
+    Answer, Completion, CopyVerdict, Message, Pacing, Payload, Receipt, RoundMail, RoutedSend,
 };
 use crate::publish::{LastRound, Outcome, SharedBody, annotate, send_to_targets};
 use crate::topology::Route;
@@ -94,15 +94,16 @@ impl Copier<'_> {
             let Some(slot) = target.slot else { continue };
             delay_confirm(publisher, cx, slot, &target.verdict, send, payload.length());
 
-            if target.verdict.is_accepted() {
-                let mut copy = copy_for(target.queue);
-                store_copy(publisher, cx, slot, &mut copy, &mut body);
-                awaits_store |= copy.head.persistent();
-            } else if target.verdict.is_dead_lettered() {
+            if target.verdict.is_dead_lettered() {
                 let mut copy = copy_for(target.queue);
                 publisher.driver.slots[slot].apply_durability(&mut copy.head);
                 publisher.prepare(cx, slot, &mut copy);
                 publisher.store_rejected(cx, slot, &copy, &mut body);
+                awaits_store |= target.verdict.is_accepted();
+            } else if target.verdict.is_accepted() {
+                let mut copy = copy_for(target.queue);
+                store_copy(publisher, cx, slot, &mut copy, &mut body);
+                awaits_store |= copy.head.persistent();
             } else if matches!(target.verdict, CopyVerdict::Duplicate) {
                 awaits_store = true;
             }
@@ -147,10 +148,12 @@ fn check_copy(
         Err(rejection) => {
             let queue = &publisher.driver.slots[slot];
             rejection.record(cx, Some(queue.name()), copy);
-            if rejection.leaves_dead_letter(cx, queue, copy) {
-                CopyVerdict::DeadLettered(Box::new(rejection.error))
-            } else {
+            if !rejection.leaves_dead_letter(cx, queue, copy) {
                 CopyVerdict::Refused(Box::new(rejection.error))
+            } else if send.pacing == Pacing::Rerouted {
+                CopyVerdict::AcceptedAsDeadLetter
+            } else {
+                CopyVerdict::DeadLettered(Box::new(rejection.error))
             }
         }
     }

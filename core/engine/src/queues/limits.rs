@@ -106,7 +106,7 @@ impl Rejection {
     /// Returns whether `queue` keeps the rejected message as a dead letter.
     ///
     /// A transaction fails as a whole instead. The broker's own producers retry, and each attempt
-    /// would leave another letter.
+    /// would leave another letter, unless it is confirmed as for [`Pacing::Rerouted`].
     #[cold]
     pub(super) fn leaves_dead_letter(
         &self,
@@ -122,7 +122,7 @@ impl Rejection {
 
         self.cause == Cause::Full
             && queue.can_dead_letter_rejected()
-            && !is_retried
+            && (!is_retried || message.pacing == Pacing::Rerouted)
             && cx.storage.has_space_for(&message.head, &message.payload)
     }
 

@@ -4,7 +4,7 @@
 use super::DISPATCH_RUN;
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
-use super::copies::enqueue_copy;
+use super::copies::{enqueue_copy, remember_identity};
 use super::driver::Driver;
 use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits, header_bytes};
@@ -163,13 +163,23 @@ impl Publisher<'_> {
             return rejection.send(cx, self.driver, id, message);
         }
 
-        rejection.answer(cx, self.driver, id, message);
         self.prepare(cx, slot, message);
         self.store_rejected(cx, slot, message, &mut SharedBody::default());
+
+        if message.pacing == Pacing::Rerouted
+            && let Completion::Enqueue {
+                from,
+                confirm: Some(tag),
+            } = message.completion
+        {
+            cx.storage.confirm(from, tag, &mut cx.outbox);
+        } else {
+            rejection.answer(cx, self.driver, id, message);
+        }
     }
 
-    /// Stores a rejected message as a dead letter. Its identity is not recorded, so that the
-    /// producer can send it again.
+    /// Stores a rejected message as a dead letter. If its producer gets a refusal, its identity is
+    /// not recorded, so that the producer can send it again.
     #[cold]
     pub(super) fn store_rejected(
         &mut self,
@@ -181,6 +191,9 @@ impl Publisher<'_> {
         let head = message.head;
         let sequence = self.driver.slots[slot].next_sequence();
         enqueue_copy(cx, self.driver, slot, head, &message.payload, body, None);
+        if message.pacing == Pacing::Rerouted {
+            remember_identity(cx, self.driver, slot, message);
+        }
 
         self.driver.lend(cx, slot, |queue, turn, out| {
             queue.reject_entry(head.level(), sequence, turn, out)

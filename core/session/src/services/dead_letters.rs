@@ -182,6 +182,33 @@ pub(super) fn address(
     )
 }
 
+/// Returns whether a letter must wait for a full queue, even if that queue would dead-letter it.
+/// `start` is the result of [`address`].
+pub(super) fn must_await_capacity(
+    broker: &Broker<'_>,
+    overlay: Option<&Overlay>,
+    head: &Head,
+    start: &[u8],
+) -> bool {
+    let Some(letter) = overlay.and_then(|overlay| overlay.dead_letter.as_ref()) else {
+        return false;
+    };
+    if is_at_least_once(broker, letter.address.as_str()) {
+        return true;
+    }
+    if letter.reason != Reason::Overflow {
+        return false;
+    }
+
+    // `queues_in_cycle` misses a cycle through a forwarding rule, and that of a message without
+    // headers. So a letter goes on only after its first overflow from a queue.
+    let mut buffers = Buffers::default();
+    let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
+    let latest = deaths(properties.headers.unwrap_or_default()).next();
+    let count = latest.and_then(|(.., death)| death.get("count")?.as_integer());
+    count != Some(1)
+}
+
 #[inline]
 fn clear_expiry(head: &mut Head) {
     head.ttl_ms = 0;
@@ -344,9 +371,8 @@ fn digest(queue: &str) -> [u8; 8] {
     stable_hash(queue.as_bytes()).to_be_bytes()
 }
 
-/// Returns the digests of the queues that the producer's next message can reach, or none if they
-/// are not known.
-fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
+/// Returns the queues that the producer's next message can reach, or none if they are not known.
+pub(super) fn recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<Address> {
     let sources = match producer
         .relay
         .as_ref()
@@ -361,7 +387,12 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
         return Vec::new();
     }
 
-    let recipients = broker.topology.forwarding().possible_targets(&sources);
+    broker.topology.forwarding().possible_targets(&sources)
+}
+
+/// Returns the digests of the [`recipients`].
+fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
+    let recipients = recipients(broker, producer);
     if recipients.len() > MAX_RECIPIENTS {
         return Vec::new();
     }

@@ -13,7 +13,7 @@ use packhorse_engine::error::{Error, ErrorKind, Throttle};
 use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription,
 };
-use packhorse_engine::topology::check_current;
+use packhorse_engine::topology::{DeadLetterRoute, check_current};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId,
@@ -60,6 +60,8 @@ impl Source {
 struct Copying {
     offset: u64,
     is_reading: bool,
+    /// The result of [`Rerouter::may_overflow`], which needs the letter's first part.
+    may_overflow: bool,
 }
 
 pub(super) struct Rerouter {
@@ -296,6 +298,7 @@ impl Rerouter {
             letter.head.arrived_ms = broker.cx.broker_ms();
             letter.head.flags = letter.head.flags.without(HeadFlags::DELAYED);
             part = self.address(broker, letter, part)?;
+            self.copying.may_overflow = self.may_overflow(broker, letter, &part);
         }
 
         let Sender { producer, txns, .. } = &mut self.sender;
@@ -320,9 +323,34 @@ impl Rerouter {
             confirm: Some(self.taken + 1),
             identity,
             txn: None,
-            pacing: Pacing::Refusable,
+            pacing: if self.copying.may_overflow {
+                Pacing::Rerouted
+            } else {
+                Pacing::Refusable
+            },
         };
         Ok(Some(broker.publish(producer, txns, message)))
+    }
+
+    /// Returns whether a full queue may dead-letter the addressed letter, instead of making it wait.
+    fn may_overflow(&self, broker: &Broker<'_>, letter: &Deliver, start: &[u8]) -> bool {
+        let topology = &*broker.topology;
+        let mut queues = dead_letters::recipients(broker, &self.sender.producer);
+        queues.retain(|address| {
+            let policy = topology.id_of(address).and_then(|id| topology.policy(id));
+            policy.is_some_and(|policy| policy.dead_letter_rejected)
+        });
+        if queues.is_empty() {
+            return false;
+        }
+
+        // The message was confirmed, and a queue without a dead-letter exchange would discard it.
+        let would_discard = queues.iter().any(|address| {
+            let route = topology.dead_letter_route(&broker.cx.access, address.name().as_str());
+            matches!(route, DeadLetterRoute::Discard)
+        });
+        let overlay = letter.overlay.as_deref();
+        !would_discard && !dead_letters::must_await_capacity(broker, overlay, &letter.head, start)
     }
 
     /// Chooses a letter's queues, and returns the start of its new content.

@@ -100,13 +100,75 @@ fn other_protocols_get_an_error_and_leave_a_dead_letter() {
 }
 
 #[test]
-fn a_failed_commit_and_a_waiting_dead_letter_leave_no_letters() {
+fn a_dead_letter_and_a_delayed_message_overflow_once() {
+    for send in ["send - wait", "send later - x-delay=50"] {
+        each(|world| {
+            let mut client = declare(world, "x-max-length=1");
+            for command in [
+                "queue wait x-message-ttl=50 x-dead-letter-exchange=amq.fanout",
+                "exchange later x-delayed-message x-delayed-type=fanout",
+                "chain later amq.fanout -; bind amq.fanout q -",
+            ] {
+                client.expect(world, command, "");
+            }
+
+            for body in ["a", "b", "1500000"] {
+                Rabbit::connect(world).expect(world, &format!("{send} {body}"), "");
+                world.pass(2_000);
+            }
+            client.drain(world, "dead", "b 1500000");
+            let reason = Table(&client.headers).get("x-last-death-reason");
+            assert_eq!(reason, Some("maxlen".into()));
+
+            // The other queue refuses the message, so the broker publishes it again and again.
+            let other = "queue other x-max-length=1 x-overflow=reject-publish";
+            let commands = format!("{other}; send - other c; bind amq.fanout other -; {send} d");
+            Rabbit::connect(world).expect(world, &commands, "");
+            world.pass(5_000);
+            world.restart();
+            world.pass(5_000);
+
+            let mut client = Rabbit::connect(world);
+            client.drain(world, "other", "c");
+            client.drain(world, "q", "a");
+            world.pass(5_000);
+            client.expect(world, "count q; count other; count dead", "0/0 1/0 1/0");
+        });
+    }
+}
+
+#[test]
+fn a_letter_does_not_circle_between_full_queues() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        let full = "x-max-length=0 x-overflow=reject-publish-dlx x-dead-letter-exchange=";
+        client.expect(
+            world,
+            &format!("queue a {full} x-dead-letter-routing-key=b"),
+            "",
+        );
+        client.expect(
+            world,
+            &format!("queue b {full} x-dead-letter-routing-key=a"),
+            "",
+        );
+
+        client.expect(world, "send - a x", "");
+        world.pass(5_000);
+        client.drain(world, "DLQ", "x");
+    });
+}
+
+#[test]
+fn a_failed_commit_and_an_at_least_once_letter_leave_no_letters() {
     each(|world| {
         let mut client = declare(world, "x-max-length=1");
         client.expect(world, "send - q first", "ack:1");
         Rabbit::connect(world).expect(world, "transacted; send - q a; commit", "406");
 
-        let source = "queue source x-dead-letter-exchange= x-dead-letter-routing-key=q";
+        let source = "queue source x-queue-type=quorum x-overflow=reject-publish \
+                      x-dead-letter-strategy=at-least-once \
+                      x-dead-letter-exchange= x-dead-letter-routing-key=q";
         client.expect(world, &format!("{source}; send - source b"), "ack:2");
         client.expect(world, "get source", "b");
         client.expect(world, "reject 1", "");
@@ -130,5 +192,25 @@ fn a_publish_through_the_management_api_leaves_a_dead_letter() {
 
         assert!(matches!(world.ask(publish), Reply::Refused(_)));
         client.expect(world, "count q; count dead", "0/0 1/0");
+    });
+}
+
+#[test]
+fn a_letter_waits_for_a_full_queue_that_would_discard_it() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(
+            world,
+            "queue q x-max-length=1 x-overflow=reject-publish-dlx",
+            "",
+        );
+        let route = "x-dead-letter-exchange= x-dead-letter-routing-key=q";
+        client.expect(world, &format!("queue wait x-message-ttl=50 {route}"), "");
+        client.expect(world, "send - wait a b", "");
+        world.pass(5_000);
+
+        client.expect(world, "consume q", "a");
+        world.pass(2_000);
+        client.expect(world, "", "b");
     });
 }

@@ -75,7 +75,7 @@ impl Intake<'_, '_> {
         let Some(slot) = slot else {
             return self.vote(copy, verdict, None);
         };
-        if verdict.is_dead_lettered() {
+        if matches!(verdict, CopyVerdict::DeadLettered(_)) {
             self.publisher.prepare(self.cx, slot, &mut message);
             return self.reserve_position(slot, copy, message.head, verdict, None);
         }
