@@ -10,6 +10,7 @@ pub(crate) mod pause;
 mod rates;
 mod readable;
 pub(crate) mod retention;
+pub(crate) mod sections;
 mod sentences;
 mod shapes;
 pub(crate) mod single;

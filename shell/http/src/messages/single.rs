@@ -2,6 +2,7 @@
 
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
+use super::sections::{self, SECTIONS};
 use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
@@ -123,15 +124,26 @@ impl Subject {
 /// Get a message with its body
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages/{sequence}",
-    params(MessagePath),
+    params(
+        MessagePath,
+        ("amqp_sections" = Option<bool>, Query, description = "Adds a field of this name, with the AMQP 1.0 sections before the body in base64"),
+    ),
     responses((status = 200, body = Message, description = "The message, which stays as it is"))
 ))]
-pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Message> {
+pub(crate) async fn get_message(app: Shared, mut request: ApiRequest) -> Answer<Message> {
+    let wants_sections = request.query.split_off(SECTIONS).flag(SECTIONS)?;
     let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
     let links = Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?;
-    Ok(Json(super::shapes::whole(&message, &links)))
+
+    let mut shown = super::shapes::whole(&message, &links);
+    if wants_sections {
+        shown
+            .fields
+            .insert(SECTIONS.into(), sections::show(&message.stored()).into());
+    }
+    Ok(Json(shown))
 }
 
 /// Download the body of a message

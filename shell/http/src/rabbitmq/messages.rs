@@ -1,37 +1,30 @@
 //! `publish` below an exchange and `get` below a queue, which tests and scripts use instead of a
 //! client.
 
+mod properties;
+
 use super::Call;
+use crate::messages::sections::{self, SECTIONS};
 use crate::problem::Problem;
 use crate::service::{Draft, Field, body_field, encode};
 use crate::{forwards, routes};
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_access::Right;
-use packhorse_api::messages::{Binary, Message, MessageFields};
-use packhorse_api::{field, to_json};
+use packhorse_api::field;
+use packhorse_api::messages::{Message, MessageFields};
 use packhorse_broker::{RoutingCommand, RoutingReply};
-use packhorse_model::FullName;
-use serde_json::{Map, Value, json};
+use packhorse_content::amqp091::{Buffers, Envelope, Incoming, describe, queue_of};
+use packhorse_content::table::Properties;
+use packhorse_content::view::Outgoing;
+use packhorse_model::{FullName, Temporary};
+use serde_json::{Value, json};
 
 const MAX_COUNT: u64 = 100;
 /// The management API returns at most this much of a body.
 const MAX_BODY_BYTES: u64 = 1 << 20;
-/// Properties, and the fields of the management API that have the same values.
-const FIELDS: [(&str, Field<MessageFields>); 9] = [
-    ("headers", body_field!(MessageFields.properties)),
-    ("type", body_field!(MessageFields.subject)),
-    ("priority", body_field!(MessageFields.priority)),
-    ("message_id", body_field!(MessageFields.message_id)),
-    ("correlation_id", body_field!(MessageFields.correlation_id)),
-    ("reply_to", body_field!(MessageFields.reply_to)),
-    ("user_id", body_field!(MessageFields.user_id)),
-    ("content_type", body_field!(MessageFields.content_type)),
-    (
-        "content_encoding",
-        body_field!(MessageFields.content_encoding),
-    ),
-];
+/// The field of a message with its whole encoding in AMQP 1.0.
+const ENCODED: Field<MessageFields> = Field::unchecked("amqp");
 
 fn invalid(field: &str, value: &Value, rule: &str) -> Problem {
     let detail = format!("{field:.100} = {:.100}: {rule}", value.to_string());
@@ -50,10 +43,12 @@ fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
 
 /// Converts the body of a `publish` request to a message of the management API.
 fn compose(body: &Value, exchange: &str, key: &str) -> Result<Draft<MessageFields>, Problem> {
-    const UNSUPPORTED: &str = "not supported over HTTP; use an AMQP client";
+    let given = text(body, "payload")?;
     let payload = match text(body, "payload_encoding")? {
-        "string" => BASE64_STANDARD.encode(text(body, "payload")?),
-        "base64" => text(body, "payload")?.into(),
+        "string" => given.into(),
+        "base64" => BASE64_STANDARD
+            .decode(given)
+            .map_err(|_| invalid("payload", &body["payload"], "must be base64"))?,
         other => {
             return Err(invalid(
                 "payload_encoding",
@@ -63,38 +58,31 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Draft<MessageField
         }
     };
 
-    let annotations = json!({ "x-exchange": exchange, "x-routing-key": key });
-    let binary = to_json(&Binary { base64: payload });
-    let mut message = Draft::empty()
-        .with(body_field!(MessageFields.body), binary)
-        .with(body_field!(MessageFields.annotations), annotations);
+    let refuse = |rule: String| invalid("properties", &body["properties"], &rule);
+    let header = properties::encode(&body["properties"])?;
+    let properties =
+        Properties::decode(&mut &header[..]).map_err(|error| refuse(error.to_string()))?;
 
-    for (name, value) in body["properties"].as_object().into_iter().flatten() {
-        let (field, value) = match (name.as_str(), number(value)) {
-            ("delivery_mode", Some(mode @ (1 | 2))) => {
-                (body_field!(MessageFields.durable), json!(mode == 2))
-            }
-            ("expiration", Some(ms @ 1..)) => (body_field!(MessageFields.ttl_ms), json!(ms)),
-            ("timestamp", Some(seconds)) => (
-                body_field!(MessageFields.creation_time),
-                json!(seconds.saturating_mul(1000)),
-            ),
-            (name, _) if let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) => {
-                (*field, value.clone())
-            }
-            _ => return Err(invalid(name, value, UNSUPPORTED)),
-        };
-        message.set(field, value);
-    }
+    let incoming = Incoming {
+        envelope: Envelope { exchange, key },
+        properties,
+        length: payload.len() as u32,
+        broker_ms: 0,
+    };
+    let mut content = Vec::new();
+    let arrival = incoming
+        .encode(&mut Buffers::default(), &mut content)
+        .map_err(|error| refuse(error.text))?;
+    content.extend(payload);
 
-    let headers = &body["properties"]["headers"];
-    match ["CC", "BCC", "x-delay"]
-        .into_iter()
-        .find(|name| headers.get(name).is_some())
-    {
-        Some(name) => Err(invalid(name, &headers[name], UNSUPPORTED)),
-        None => Ok(message),
-    }
+    Ok(Draft::empty()
+        .with(ENCODED, BASE64_STANDARD.encode(content))
+        .with(
+            body_field!(MessageFields.durable),
+            properties.delivery_mode != Some(1),
+        )
+        .with(body_field!(MessageFields.priority), properties.priority)
+        .with(body_field!(MessageFields.ttl_ms), arrival.head.expires_ms()))
 }
 
 /// Publishes the message in the body, and answers once it is confirmed.
@@ -114,7 +102,12 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     }
 
     let message = compose(&call.body, exchange, key)?;
-    let routed = if exchange.is_empty() {
+    let routed = if exchange.is_empty() && Temporary::parse(queue_of(key)).is_some() {
+        // The name of a reply queue is the same in all hosts, so this only checks the host.
+        call.qualify(host, "").await?;
+        let reply = routes::publish(queue_of(key)).draft(&message);
+        is_found(call.client.execute(reply).await)?
+    } else if exchange.is_empty() {
         send_to_queue(call, &call.qualify(host, key).await?, &message).await?
     } else {
         send_to_exchange(call, &call.qualify(host, exchange).await?, key, &message).await?
@@ -212,40 +205,24 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         Ok(text) if request["encoding"] != "base64" => ("string", text.to_owned()),
         _ => ("base64", BASE64_STANDARD.encode(&payload)),
     };
-    let fields = Value::from(message.fields);
-    let properties = show_properties(&fields);
-    let annotation = |name: &str| fields[field!(MessageFields.annotations)][name].as_str();
-    let is_redelivered = fields[field!(MessageFields.delivery_count)] != 0;
+
+    let deliveries = message.fields.get(field!(MessageFields.delivery_count));
+    let is_redelivered = deliveries.is_some_and(|count| count != 0);
+    let (head, content) = sections::read(message.fields)
+        .map_err(|detail| Problem::conflict("message-unreadable", detail))?;
+    let mut buffers = Buffers::default();
+    let queue = FullName::parse(queue).local();
+    let (envelope, properties) = describe(&Outgoing::fields(&head, &content), queue, &mut buffers);
+
     Ok(json!({
         "payload": payload,
         "payload_encoding": encoding,
         "payload_bytes": bytes,
-        "properties": properties,
-        "exchange": annotation("x-exchange").unwrap_or_default(),
+        "properties": properties::show(properties),
+        "exchange": envelope.exchange,
         "redelivered": is_redelivered,
-        "routing_key": annotation("x-routing-key").unwrap_or(FullName::parse(queue).local()),
+        "routing_key": envelope.key,
     }))
-}
-
-fn show_properties(fields: &Value) -> Map<String, Value> {
-    let mut properties = Map::new();
-    for (name, field) in FIELDS {
-        let value = &fields[field.name()];
-        if !value.is_null() {
-            properties.insert(name.into(), value.clone());
-        }
-    }
-
-    let is_durable = fields[field!(MessageFields.durable)] == true;
-    let delivery_mode = if is_durable { 2 } else { 1 };
-    properties.insert("delivery_mode".into(), delivery_mode.into());
-    if let Some(ms) = fields[field!(MessageFields.ttl_ms)].as_u64() {
-        properties.insert("expiration".into(), ms.to_string().into());
-    }
-    if let Some(ms) = fields[field!(MessageFields.creation_time)].as_u64() {
-        properties.insert("timestamp".into(), (ms / 1000).into());
-    }
-    properties
 }
 
 /// Reads all messages before it removes one, and returns every message that it may have removed.
@@ -272,13 +249,17 @@ pub(super) async fn get(call: &Call, queue: &str) -> Result<Value, Problem> {
     })?;
 
     let ready = read_ready(call, queue, count).await?;
+    let mut remaining = call.get(routes::get_queue(queue)).await?.counts.ready;
 
     // Like `basic.get`, this is a use of the queue. A failure to record that must not hide messages.
     let touch = RoutingCommand::QueueTouch(queue.into());
     _ = forwards::ask_as(call.app(), &call.caller, touch).await;
 
     let mut messages = Vec::new();
-    for (message, sequence) in ready {
+    for (mut message, sequence) in ready {
+        remaining = remaining.saturating_sub(1);
+        message["message_count"] = remaining.into();
+
         if removes {
             let request = routes::delete_message(queue, &sequence);
             match call.client.execute(request).await {
@@ -314,7 +295,7 @@ async fn read_ready(call: &Call, queue: &str, count: u64) -> Result<Vec<(Value, 
         after = page.next;
 
         for listed in page.messages {
-            match call.get(routes::get_message(queue, &listed.sequence)).await {
+            match read_message(call, queue, &listed.sequence).await {
                 Ok(message) => found.push((show(&call.body, queue, message)?, listed.sequence)),
                 Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
                 Err(problem) => return Err(problem),
@@ -322,4 +303,13 @@ async fn read_ready(call: &Call, queue: &str, count: u64) -> Result<Vec<(Value, 
         }
     }
     Ok(found)
+}
+
+async fn read_message(call: &Call, queue: &str, sequence: &str) -> Result<Message, Problem> {
+    let request = routes::get_message(queue, sequence);
+    match call.get(request.clone().query(SECTIONS, "true")).await {
+        // A node of an earlier release does not know the parameter.
+        Err(problem) if problem.status == StatusCode::BAD_REQUEST => call.get(request).await,
+        result => result,
+    }
 }

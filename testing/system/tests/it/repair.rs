@@ -9,6 +9,7 @@ mod inputs;
 mod messages;
 mod providers;
 mod rabbitmq;
+mod rabbitmq_messages;
 mod rabbitmq_tools;
 mod regex_permissions;
 mod targets;
