@@ -2,10 +2,12 @@
 //! written for, and what it observes must agree. A cluster can be compared with a single broker in the same way.
 
 mod artemis;
+mod classic;
 mod cluster;
 mod compare;
 mod import;
 mod intended;
+mod jms;
 mod peer;
 mod rabbitmq;
 mod script;
@@ -35,6 +37,7 @@ const SUITES: &[Suite] = &[
     rabbitmq::import::SUITE,
     artemis::SUITE,
     artemis::import::SUITE,
+    classic::SUITE,
     cluster::AMQP091,
     cluster::AMQP091_NODE_DOWN,
     cluster::CORE,
@@ -55,6 +58,8 @@ pub(crate) struct Suite {
     /// The value of `--peer`.
     name: &'static str,
     reference: Reference,
+    /// The listener of Packhorse that serves the client, by its name in the ready file.
+    listener: &'static str,
     peer_environment: &'static [(&'static str, &'static str)],
     /// Settings that Packhorse needs to match the configuration of the reference broker.
     broker_environment: &'static [(&'static str, &'static str)],
@@ -70,7 +75,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this suite, such as rabbitmq, artemis or cluster.
+    /// With --differential, only this suite, such as rabbitmq, artemis, classic or cluster.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.

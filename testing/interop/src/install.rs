@@ -34,7 +34,7 @@ pub(crate) fn prepare(kind: Kind, cache: &Path, sources: &Path) -> Result<Recipe
     match kind {
         Kind::Proton => python(&from, &to),
         Kind::Rhea => node(&from, &to),
-        Kind::QpidJms => java(&from, "src", "Client", &to, &to),
+        Kind::QpidJms => java(&from, &["src"], "Client", &to, &to),
         Kind::GoAmqp => go(&from, &to, "client"),
         Kind::Fe2o3 => rust(&from, &to),
     }
@@ -59,7 +59,7 @@ pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recip
         Kind::GoAmqp => go(&from, &to, "example"),
         Kind::QpidJms => java(
             &from,
-            "src/main/java/example",
+            &["src/main/java/example"],
             "example.Application",
             &to.join("example"),
             &to,
@@ -74,7 +74,7 @@ pub(crate) fn openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> 
     let to = cache.join("java");
     java(
         &sources.join("java/openwire"),
-        "src",
+        &["src"],
         "Checks",
         &to.join("openwire"),
         &to,
@@ -90,7 +90,7 @@ pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
     );
     java(
         &from,
-        "src/main/java/example",
+        &["src/main/java/example"],
         "example.Orders",
         &to.join("spring-xa"),
         &to,
@@ -101,7 +101,13 @@ pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
 pub(crate) fn artemis(cache: &Path) -> Result<Recipe, String> {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/java/artemis");
     let downloads = cache.join("java");
-    java(&from, "src", "Main", &downloads.join("artemis"), &downloads)
+    java(
+        &from,
+        &["src"],
+        "Main",
+        &downloads.join("artemis"),
+        &downloads,
+    )
 }
 
 /// Prepares the differential tests' program for AMQP 0-9-1.
@@ -113,20 +119,29 @@ pub(crate) fn differential_pika(cache: &Path, sources: &Path) -> Result<Recipe, 
     python(&sources.join("differential/pika"), &to).map_err(Missing::Broken)
 }
 
-/// Prepares the differential tests' program for Core. It shares the downloads of Qpid JMS.
+/// Prepares the differential tests' program for Core.
 pub(crate) fn differential_core(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
+    differential_jms("core", "CoreApplication", cache, sources)
+}
+
+/// Prepares the differential tests' program for OpenWire.
+pub(crate) fn differential_openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
+    differential_jms("openwire", "OpenWireApplication", cache, sources)
+}
+
+/// Compiles the shared JMS application with the part for one client. It shares the downloads of Qpid JMS.
+fn differential_jms(
+    client: &str,
+    main: &str,
+    cache: &Path,
+    sources: &Path,
+) -> Result<Recipe, Missing> {
     require_tools(Kind::QpidJms)?;
     let downloads = cache.join("java");
-    let to = downloads.join("differential");
+    let from = sources.join("differential").join(client);
+    let to = downloads.join(format!("differential-{client}"));
 
-    java(
-        &sources.join("differential/core"),
-        "src",
-        "Main",
-        &to,
-        &downloads,
-    )
-    .map_err(Missing::Broken)
+    java(&from, &["src", "../jms"], main, &to, &downloads).map_err(Missing::Broken)
 }
 
 fn require_tools(kind: Kind) -> Result<(), Missing> {
@@ -237,7 +252,7 @@ fn node(from: &Path, to: &Path) -> Result<Recipe, String> {
 
 fn java(
     from: &Path,
-    folder: &str,
+    folders: &[&str],
     main: &str,
     to: &Path,
     downloads: &Path,
@@ -245,10 +260,11 @@ fn java(
     const CLASS_PATH: &str =
         "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath";
     fs::create_dir_all(to).map_err(|error| error.to_string())?;
-    let folder = fs::read_dir(from.join(folder)).map_err(|error| error.to_string())?;
-    let mut sources: Vec<PathBuf> = folder
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .collect();
+    let mut sources = Vec::new();
+    for folder in folders {
+        let entries = fs::read_dir(from.join(folder)).map_err(|error| error.to_string())?;
+        sources.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
+    }
     sources.sort(); // in the order of names, for the sum over them
     let (pom, list, classes) = (
         from.join("pom.xml"),

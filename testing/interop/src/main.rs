@@ -83,7 +83,7 @@ struct Arguments {
     /// Runs the checks of the ActiveMQ client instead; --feature selects among them.
     #[arg(long, conflicts_with = "amqp")]
     openwire: bool,
-    /// Compares Packhorse with RabbitMQ and Artemis on generated scripts instead.
+    /// Compares Packhorse with RabbitMQ, Artemis and ActiveMQ Classic on generated scripts instead.
     #[arg(long, conflicts_with = "amqp")]
     differential: bool,
     #[command(flatten)]

@@ -1,15 +1,12 @@
 //! The suite that compares Packhorse with Artemis, through the JMS API of its Core client.
 
-mod generator;
 pub(super) mod import;
 mod intended;
-mod profile;
 
+use super::jms::generator;
+use super::jms::profile::Profile;
 use super::{Reference, Suite};
 use crate::install;
-
-/// The deliveries before a message is dead-lettered. Both brokers have this limit instead of their default of 10.
-const DELIVERY_LIMIT: u32 = 3;
 
 /// Adds the address settings that `artemis create` writes. The compiler flag shortens the many restarts.
 const PEER_OPTIONS: &str = "-XX:TieredStopAtLevel=1 \
@@ -25,10 +22,11 @@ const PEER_OPTIONS: &str = "-XX:TieredStopAtLevel=1 \
 pub(super) const SUITE: Suite = Suite {
     name: "artemis",
     reference: Reference::Peer("artemis-embedded"),
+    listener: "amqp",
     peer_environment: &[("JDK_JAVA_OPTIONS", PEER_OPTIONS)],
     broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
     install_client: install::differential_core,
-    generate: generator::generate,
+    generate: |seed| generator::generate(seed, Profile::for_core),
     importer: None,
     intended: intended::DIFFERENCES,
 };

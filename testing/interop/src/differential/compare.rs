@@ -1,13 +1,16 @@
 //! Compares what a client observed on the two brokers.
 
 use std::collections::BTreeSet;
-use std::fmt;
+use std::{fmt, slice};
 
 use serde_json::Value as Json;
 
 use super::import::{Importer, Review};
-use super::intended::Intended;
+use super::intended::{Handling, Intended};
 use super::script::Script;
+
+/// A field in which a client tells the rules what it has done with a message. It is not compared.
+pub(super) const HISTORY: &str = "history";
 
 /// The observations of one script: one for each step, and a last one of what was left in the queues.
 pub(super) struct Observed {
@@ -19,7 +22,7 @@ pub(super) struct Observed {
 
 pub(super) enum Verdict {
     Agree,
-    /// The first difference is the intended one of this name, and Packhorse lost nothing.
+    /// The comparison has met only intended differences, most recently this one, and Packhorse lost nothing.
     Intended(&'static str),
     /// The import announced the first difference, which is of this kind.
     Reported(&'static str),
@@ -81,43 +84,69 @@ pub(super) fn judge(
     intended: &[Intended],
     importer: Option<&Importer>,
 ) -> Verdict {
-    let mut pairs = observed.peer.iter().zip(&observed.ours);
-    let Some(position) = pairs.position(|(peer, ours)| peer != ours) else {
-        return Verdict::Agree;
-    };
+    let lost: Vec<String> = bodies(&observed.peer)
+        .difference(&bodies(&observed.ours))
+        .cloned()
+        .collect();
+    let mut verdict = Verdict::Agree;
 
-    let difference = Difference {
-        position,
-        step: script
-            .steps
-            .get(position)
-            .cloned()
-            .unwrap_or_else(|| "the end".into()),
-        peer: observed.peer[position].clone(),
-        ours: observed.ours[position].clone(),
-        lost: bodies(&observed.peer)
-            .difference(&bodies(&observed.ours))
-            .cloned()
-            .collect(),
-    };
-
-    if let Some(importer) = importer {
-        match (importer.review)(script, observed, &difference) {
-            Review::WidenedRight => return Verdict::Differ(difference),
-            Review::Reported(kind) => return Verdict::Reported(kind),
-            Review::Unreported => {}
+    for (position, (peer, ours)) in observed.peer.iter().zip(&observed.ours).enumerate() {
+        if without(peer, &[HISTORY]) == without(ours, &[HISTORY]) {
+            continue;
         }
-    }
 
-    // No rule excuses a lost message.
-    if difference.lost.is_empty()
-        && let Some(rule) = intended
+        let difference = Difference {
+            position,
+            step: script
+                .steps
+                .get(position)
+                .cloned()
+                .unwrap_or_else(|| "the end".into()),
+            peer: peer.clone(),
+            ours: ours.clone(),
+            lost: lost.clone(),
+        };
+
+        if let Some(importer) = importer {
+            match (importer.review)(script, observed, &difference) {
+                Review::WidenedRight => return Verdict::Differ(difference),
+                Review::Reported(kind) => return Verdict::Reported(kind),
+                Review::Unreported => {}
+            }
+        }
+
+        match intended
             .iter()
             .find(|rule| rule.explains(script, &difference))
-    {
-        return Verdict::Intended(rule.name);
+        {
+            Some(rule)
+                if matches!(rule.handling, Handling::Isolated(_)) && bodies_agree(&difference) =>
+            {
+                verdict = Verdict::Intended(rule.name);
+            }
+            // No rule excuses a lost message.
+            Some(rule) if lost.is_empty() => return Verdict::Intended(rule.name),
+            _ => return Verdict::Differ(difference),
+        }
     }
-    Verdict::Differ(difference)
+    verdict
+}
+
+fn bodies_agree(difference: &Difference) -> bool {
+    bodies(slice::from_ref(&difference.peer)) == bodies(slice::from_ref(&difference.ours))
+}
+
+/// Returns `value` without the fields of these names, at any depth.
+pub(super) fn without(value: &Json, names: &[&str]) -> Json {
+    match value {
+        Json::Array(items) => items.iter().map(|item| without(item, names)).collect(),
+        Json::Object(fields) => fields
+            .iter()
+            .filter(|(name, _)| !names.contains(&name.as_str()))
+            .map(|(name, field)| (name.clone(), without(field, names)))
+            .collect(),
+        _ => value.clone(),
+    }
 }
 
 /// Returns the values of all fields named `body`, which identify the delivered messages.
@@ -142,7 +171,6 @@ fn bodies(observations: &[Json]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::intended::Handling;
     use super::*;
     use serde_json::json;
 
@@ -175,6 +203,26 @@ mod tests {
         assert!(matches!(
             verdict(json!(1), json!(2), &ANYTHING),
             Verdict::Intended("anything")
+        ));
+    }
+
+    #[test]
+    fn the_comparison_continues_after_an_isolated_difference() {
+        let rules = [Intended {
+            name: "first",
+            handling: Handling::Isolated(|_, difference| difference.position == 0),
+        }];
+        let observed = Observed {
+            peer: vec![json!(1), json!(1)],
+            ours: vec![json!(2), json!(2)],
+            report: Vec::new(),
+        };
+
+        let verdict = judge(&Script::new(Vec::new()), &observed, &rules, None);
+
+        assert!(matches!(
+            verdict,
+            Verdict::Differ(Difference { position: 1, .. })
         ));
     }
 

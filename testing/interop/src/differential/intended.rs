@@ -13,14 +13,35 @@ pub(super) struct Intended {
 pub(super) enum Handling {
     /// Scripts can meet the difference, and this function recognizes it.
     Explained(fn(&Script, &Difference) -> bool),
+    /// As `Explained`, but the difference does not change what later steps do, so the comparison goes on.
+    Isolated(fn(&Script, &Difference) -> bool),
     /// The generator avoids the case, or the client leaves the detail out of its observations.
     Avoided,
+}
+
+pub(super) const fn avoided(name: &'static str) -> Intended {
+    Intended {
+        name,
+        handling: Handling::Avoided,
+    }
+}
+
+pub(super) const fn explained(
+    name: &'static str,
+    recognizes: fn(&Script, &Difference) -> bool,
+) -> Intended {
+    Intended {
+        name,
+        handling: Handling::Explained(recognizes),
+    }
 }
 
 impl Intended {
     pub(super) fn explains(&self, script: &Script, difference: &Difference) -> bool {
         match self.handling {
-            Handling::Explained(recognizes) => recognizes(script, difference),
+            Handling::Explained(recognizes) | Handling::Isolated(recognizes) => {
+                recognizes(script, difference)
+            }
             Handling::Avoided => false,
         }
     }

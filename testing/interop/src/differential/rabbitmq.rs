@@ -7,15 +7,14 @@ mod recognizers;
 mod restarts;
 mod topology;
 
-use super::compare::Difference;
-use super::intended::{Handling, Intended};
-use super::script::Script;
+use super::intended::{Intended, avoided, explained};
 use super::{Reference, Suite};
 use crate::install;
 
 pub(super) const SUITE: Suite = Suite {
     name: "rabbitmq",
     reference: Reference::Peer("rabbitmq"),
+    listener: "amqp",
     peer_environment: &[("RABBITMQ_QUEUE", "classic")],
     broker_environment: &[],
     install_client: install::differential_pika,
@@ -37,6 +36,8 @@ const INTENDED: &[Intended] = &[
         "A restart while a consumer of a quorum queue holds messages",
         restarts::spares_an_attempt,
     ),
+    avoided("A quorum queue has the default delivery limit, and its consumer keeps crashing"),
+    avoided("The broker closes a consumer for an expired token or an operator"),
     explained(
         "A restart with transient messages that have died in a quorum queue",
         restarts::keeps_transient_letters,
@@ -125,20 +126,6 @@ const INTENDED: &[Intended] = &[
     avoided("The queue that a consistent-hash exchange chooses"),
     avoided("The server property `product`"),
 ];
-
-const fn explained(name: &'static str, recognizes: fn(&Script, &Difference) -> bool) -> Intended {
-    Intended {
-        name,
-        handling: Handling::Explained(recognizes),
-    }
-}
-
-const fn avoided(name: &'static str) -> Intended {
-    Intended {
-        name,
-        handling: Handling::Avoided,
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,8 @@
 //! port and the `pace`:
 //!
 //! - `{"do": "run", "scripts": [{"name": …, "steps": […]}, …]}` runs one phase of each script, concurrently, and leaves the
-//!   connections open. The answer's `observations` has a list for each script, with one value per step.
+//!   connections open. The answer's `observations` has a list for each script, with one value per step. A script's
+//!   `restartFollows` says whether it has another phase.
 //! - `{"do": "finish", "scripts": [{"name": …}, …]}` closes the connections, receives what is left, and deletes what the
 //!   script has created. The answer's `observations` has one value per script.
 //!
@@ -46,6 +47,8 @@ pub(super) struct Sides {
 struct Side {
     client: Client,
     server: Server,
+    /// See [`Suite::listener`].
+    listener: &'static str,
 }
 
 enum Server {
@@ -90,10 +93,12 @@ impl Sides {
             peer: Side {
                 client: Client::start(client)?,
                 server: peer,
+                listener: suite.listener,
             },
             ours: Side {
                 client: Client::start(client)?,
                 server: Server::Packhorse(Box::new(ours)),
+                listener: suite.listener,
             },
             scripts_run: 0,
             importer: suite.importer,
@@ -195,9 +200,11 @@ impl Side {
         pace: Pace,
         observations: &mut [Vec<Json>],
     ) -> Result<(), String> {
-        let scripts = group
-            .iter()
-            .map(|index| json!({"name": runs[*index].name, "steps": runs[*index].phases[phase]}));
+        let scripts = group.iter().map(|index| {
+            let Run { name, phases } = &runs[*index];
+            let restart_follows = phase + 1 < phases.len();
+            json!({"name": name, "steps": phases[phase], "restartFollows": restart_follows})
+        });
         for (index, answer) in group.iter().zip(self.call("run", scripts.collect(), pace)?) {
             match answer {
                 Json::Array(values) if values.len() == runs[*index].phases[phase].len() => {
@@ -231,7 +238,7 @@ impl Side {
     /// Sends a command, and returns the client's answer for each script.
     fn call(&mut self, verb: &str, scripts: Vec<Json>, pace: Pace) -> Result<Vec<Json>, String> {
         let count = scripts.len();
-        let ports = self.server.ports();
+        let ports = self.server.ports(self.listener)?;
         let http = self.server.http_port();
         let command = json!({"do": verb, "ports": ports, "http": http, "pace": pace as u32, "scripts": scripts});
 
@@ -249,13 +256,13 @@ impl Side {
 }
 
 impl Server {
-    fn ports(&self) -> Vec<u16> {
+    fn ports(&self, listener: &str) -> Result<Vec<u16>, String> {
         match self {
-            Server::Peer(peer) => vec![peer.address().port()],
+            Server::Peer(peer) => Ok(vec![peer.address().port()]),
             Server::Packhorse(broker) => broker
                 .nodes()
                 .iter()
-                .map(|node| node.amqp().port())
+                .map(|node| Ok(node.listener(listener)?.port()))
                 .collect(),
         }
     }

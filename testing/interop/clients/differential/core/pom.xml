@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The driver asks Maven for the class path and compiles src/ itself. -->
+<!-- The driver asks Maven for the class path and compiles src/ and ../jms/ itself. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>packhorse.interop</groupId>

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use super::super::compare::Difference;
-use super::super::intended::{Handling, Intended};
+use super::super::intended::{Intended, avoided, explained};
+use super::super::jms::DELIVERY_LIMIT;
 use super::super::script::Script;
-use super::DELIVERY_LIMIT;
 
 const XA_RBOTHER: i32 = 104;
 const XAER_RMFAIL: i32 = -7;
@@ -79,20 +79,6 @@ pub(super) const DIFFERENCES: &[Intended] = &[
     avoided("The failed deliveries of a paged message, after a restart"),
     avoided("A selector has `name <> 1` for a string, `name <> missing`, `-0.0 < 0.0` or `7 / 2`"),
 ];
-
-const fn avoided(name: &'static str) -> Intended {
-    Intended {
-        name,
-        handling: Handling::Avoided,
-    }
-}
-
-const fn explained(name: &'static str, recognizes: fn(&Script, &Difference) -> bool) -> Intended {
-    Intended {
-        name,
-        handling: Handling::Explained(recognizes),
-    }
-}
 
 /// Packhorse delivers a message once more than the limit, because the restart has raised only its delivery count.
 fn restart_used_no_attempt(script: &Script, difference: &Difference) -> bool {

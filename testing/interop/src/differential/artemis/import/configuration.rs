@@ -5,9 +5,9 @@
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
 
-use super::super::profile::percent;
 use super::model::FILTERS;
 use super::pick;
+use crate::differential::jms::profile::percent;
 
 const ADDRESSES: [&str; 5] = [
     "@.eu.orders",

@@ -3,10 +3,10 @@
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
 
-use super::super::profile::percent;
 use super::configuration::{Configuration, Feature, LETTER_ADDRESSES};
 use super::model::{COLORS, Model, colors_of, items, queues_of, text};
 use super::pick;
+use crate::differential::jms::profile::percent;
 
 struct Traffic<'a> {
     rng: &'a mut Rng,

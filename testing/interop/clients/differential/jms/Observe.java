@@ -7,7 +7,6 @@ import jakarta.jms.JMSException;
 import jakarta.jms.Message;
 import java.util.List;
 import javax.transaction.xa.XAException;
-import org.apache.activemq.artemis.api.core.ActiveMQException;
 
 /** Turns what an application sees into values that are equal on brokers that behave alike. */
 final class Observe {
@@ -42,10 +41,6 @@ final class Observe {
         seen.addProperty("error", error.getClass().getSimpleName());
         if (error instanceof XAException xa) {
             seen.addProperty("code", xa.errorCode);
-        } else if (error instanceof ActiveMQException core) {
-            seen.addProperty("code", core.getType().name());
-        } else if (error.getCause() instanceof ActiveMQException core) {
-            seen.addProperty("code", core.getType().name());
         }
         return seen;
     }

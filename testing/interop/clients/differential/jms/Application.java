@@ -1,6 +1,7 @@
 import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
+import jakarta.jms.Connection;
 import jakarta.jms.DeliveryMode;
 import jakarta.jms.Destination;
 import jakarta.jms.JMSException;
@@ -13,8 +14,6 @@ import jakarta.jms.Session;
 import jakarta.jms.TemporaryQueue;
 import jakarta.jms.TemporaryTopic;
 import jakarta.jms.Topic;
-import jakarta.jms.XAConnection;
-import jakarta.jms.XASession;
 import java.util.ArrayList;
 import java.util.Enumeration;
 import java.util.List;
@@ -22,45 +21,38 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
-import java.util.concurrent.ConcurrentHashMap;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
-import org.apache.activemq.artemis.api.core.ActiveMQException;
-import org.apache.activemq.artemis.api.core.client.ClientSessionFactory;
-import org.apache.activemq.artemis.api.jms.ActiveMQJMSConstants;
-import org.apache.activemq.artemis.jms.client.ActiveMQConnection;
-import org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory;
-import org.apache.activemq.artemis.jms.client.ActiveMQDestination;
-import org.apache.activemq.artemis.jms.client.ActiveMQMessage;
 
-/** The JMS application that one script describes. Each step has taken effect in the broker before the next one begins. */
-final class Application {
+/**
+ * The JMS application that one script describes. Each step has taken effect in the broker before the next one begins.
+ *
+ * <p>A subclass for each client adds what the JMS API leaves open.
+ */
+abstract class Application implements Branches.Provider {
     /** How long a broker gets for work that no response waits for, at the normal pace. */
     private static final int QUIET_MILLISECONDS = 40;
-    private static final Map<String, ActiveMQConnectionFactory> FACTORIES = new ConcurrentHashMap<>();
     private static final Map<String, Integer> MODES = Map.of(
         "auto", Session.AUTO_ACKNOWLEDGE,
         "client", Session.CLIENT_ACKNOWLEDGE,
         "dups-ok", Session.DUPS_OK_ACKNOWLEDGE,
-        "individual", ActiveMQJMSConstants.INDIVIDUAL_ACKNOWLEDGE,
         "transacted", Session.SESSION_TRANSACTED);
 
     /** The resource is null unless it is an XA session. */
-    private record OpenSession(ActiveMQConnection connection, Session jms, XAResource resource, List<Message> unacknowledged) { }
+    record OpenSession(Connection connection, Session jms, XAResource resource, List<Message> unacknowledged) { }
 
     /** The messages of a volatile consumer end with it or with its connection. */
-    private record OpenConsumer(OpenSession session, MessageConsumer jms, boolean isVolatile) { }
+    record OpenConsumer(OpenSession session, MessageConsumer jms, boolean isVolatile) { }
 
-    private final String script;
-    private final String prefix;
+    final String script;
+    final String prefix;
+    final Map<String, Connection> connections = new TreeMap<>();
+    final Map<String, OpenConsumer> consumers = new TreeMap<>();
+    /** The broker's names of the queues that the script may have created. */
+    final Set<String> queues = new TreeSet<>();
     private final Branches branches;
-    private final Probes probes;
-    private final Map<String, ActiveMQConnection> connections = new TreeMap<>();
     private final Map<String, OpenSession> sessions = new TreeMap<>();
-    private final Map<String, OpenConsumer> consumers = new TreeMap<>();
     private final Map<String, Destination> temporaries = new TreeMap<>();
-    /** The broker's names of the queues and durable subscriptions that the script may have created. */
-    private final Set<String> queues = new TreeSet<>();
     private JsonArray ports;
     /** The node of a cluster that the latest connection went to. A single broker stands for every node. */
     private int node;
@@ -69,8 +61,45 @@ final class Application {
     Application(String script) {
         this.script = script;
         prefix = script + "-";
-        branches = new Branches(script);
-        probes = new Probes(script);
+        branches = new Branches(script, this);
+    }
+
+    /** Connects with the options of a step. Without any, a message stays in its queue until a step receives it. */
+    abstract Connection newConnection(Step options) throws JMSException;
+
+    abstract OpenSession newXaSession(Connection connection) throws JMSException;
+
+    abstract int individualAcknowledgeMode();
+
+    /** Makes a round trip, which follows the session's commands that have no response. */
+    abstract void awaitBroker(OpenSession session) throws JMSException;
+
+    /** Receives one message, or returns null if the broker has none for the consumer. */
+    abstract Message next(OpenConsumer consumer) throws JMSException, InterruptedException;
+
+    /** Receives the script's first dead letter, or returns null. */
+    abstract Message takeDeadLetter(OpenSession session) throws JMSException, InterruptedException;
+
+    /** Empties and deletes the script's queues and durable subscriptions, and returns the messages of each. */
+    abstract JsonObject collectQueues() throws Exception;
+
+    /** Called after the last step before a restart of the broker. */
+    void beforeRestart() throws JMSException, InterruptedException { }
+
+    /** Called before a step sends a new message or a dead letter. */
+    abstract void beforeSend(Step step, Message message) throws JMSException;
+
+    JsonArray observe(List<Message> messages) throws JMSException {
+        return Observe.messages(messages);
+    }
+
+    JsonObject observe(Exception error) {
+        return Observe.error(error);
+    }
+
+    @Override
+    public XAResource newResource(Connection connection) throws JMSException {
+        return newXaSession(connection).resource();
     }
 
     void setBroker(JsonArray ports, int pace) {
@@ -80,23 +109,20 @@ final class Application {
 
     JsonElement run(Step step) throws InterruptedException {
         try {
-            if (Probes.VERBS.contains(step.text("do"))) {
-                return probes.run(step, factory(Probes.OPTIONS), QUIET_MILLISECONDS * pace);
-            }
             return step.text("session") == null ? runOutsideSession(step) : runInSession(step);
         } catch (Step.Skipped skipped) {
             return Observe.SKIPPED;
-        } catch (JMSException | XAException | ActiveMQException error) {
-            return Observe.error(error);
+        } catch (JMSException | XAException error) {
+            return observe(error);
         }
     }
 
-    private JsonElement runOutsideSession(Step step) throws JMSException, XAException, InterruptedException {
+    JsonElement runOutsideSession(Step step) throws JMSException, XAException, InterruptedException {
         switch (step.text("do")) {
             case "connect" -> connect(step);
             case "disconnect" -> disconnect(step.find("connection", connections));
             case "receive" -> {
-                return Observe.messages(receive(step.find("consumer", consumers), step.number("count", 1)));
+                return observe(receive(step.find("consumer", consumers), step.number("count", 1)));
             }
             case "close-consumer" -> closeConsumer(step);
             case "delete-temporary" -> deleteTemporary(step.find("name", temporaries));
@@ -125,13 +151,13 @@ final class Application {
         }
     }
 
-    private JsonElement work(Step step, OpenSession session) throws JMSException, XAException, InterruptedException {
+    JsonElement work(Step step, OpenSession session) throws JMSException, XAException, InterruptedException {
         switch (step.text("do")) {
             case "send" -> send(step, session);
             case "consume" -> consume(step, session);
             case "browse" -> {
                 Queue queue = (Queue) destination(step.text("from"), session.jms());
-                return Observe.messages(browse(session.jms(), queue, step.text("selector")));
+                return observe(browse(step, session, queue));
             }
             case "acknowledge" -> acknowledge(session, step.number("index", 0));
             case "recover" -> {
@@ -143,40 +169,33 @@ final class Application {
             case "unsubscribe" -> session.jms().unsubscribe(prefix + step.text("subscription"));
             case "create-temporary" -> createTemporary(step.text("name"), session.jms());
             case "retry-dead-letter" -> {
-                return retryDeadLetter(step, session.jms());
+                return retryDeadLetter(step, session);
             }
             default -> {
                 Step.skipUnless(session.resource() != null);
-                return branches.run(step, (XAConnection) session.connection(), session.resource());
+                return branches.run(step, session.connection(), session.resource());
             }
         }
         return Observe.OK;
     }
 
-    /** Makes a round trip, which follows the session's packets that have no response. */
-    private static void awaitBroker(OpenSession session) throws JMSException {
-        session.jms().createQueue(DeadLetters.QUEUE);
+    int quietMilliseconds() {
+        return QUIET_MILLISECONDS * pace;
     }
 
-    private void awaitQuiet() throws InterruptedException {
-        Thread.sleep((long) QUIET_MILLISECONDS * pace);
+    void awaitQuiet() throws InterruptedException {
+        Thread.sleep(quietMilliseconds());
     }
 
-    /** Without prefetch, a message stays in its queue until a step receives it, so that consumers cannot race. */
-    private ActiveMQConnectionFactory factory(boolean prefetches) {
-        return factory(prefetches ? "" : "&consumerWindowSize=0");
-    }
-
-    private ActiveMQConnectionFactory factory(String options) {
-        String url = "tcp://127.0.0.1:" + ports.get(node % ports.size()) + "?blockOnNonDurableSend=true&useTopologyForLoadBalancing=false" + options;
-        return FACTORIES.computeIfAbsent(url, ActiveMQConnectionFactory::new);
+    String brokerUrl() {
+        return "tcp://127.0.0.1:" + ports.get(node % ports.size());
     }
 
     private void connect(Step step) throws JMSException {
         Step.skipUnless(!connections.containsKey(step.text("connection")));
 
         node = step.number("node", 0);
-        ActiveMQConnection connection = (ActiveMQConnection) factory(step.flag("prefetch")).createXAConnection();
+        Connection connection = newConnection(step);
         try {
             if (step.text("clientId") != null) {
                 connection.setClientID(prefix + step.text("clientId"));
@@ -189,51 +208,61 @@ final class Application {
         connections.put(step.text("connection"), connection);
     }
 
-    private void disconnect(ActiveMQConnection connection) throws JMSException, XAException, InterruptedException {
+    private void disconnect(Connection connection) throws JMSException, XAException, InterruptedException {
         try {
             for (OpenSession session : sessions.values()) {
                 if (session.connection() == connection) {
                     branches.delist(session.resource());
                 }
             }
-            branches.rollBackUnprepared((XAConnection) connection);
+            branches.rollBackUnprepared(connection);
         } finally {
-            connections.values().remove(connection);
-            sessions.values().removeIf(session -> session.connection() == connection);
-            consumers.values().removeIf(consumer -> consumer.session().connection() == connection);
-            connection.close();
+            forget(connection);
+            close(connection);
             awaitQuiet();
         }
     }
 
+    void close(Connection connection) throws JMSException, InterruptedException {
+        connection.close();
+    }
+
+    /** Forgets a connection that has ended, with all that it had open. */
+    void forget(Connection connection) {
+        branches.forgetUnprepared(connection);
+        connections.values().remove(connection);
+        sessions.values().removeIf(session -> session.connection() == connection);
+        consumers.values().removeIf(consumer -> consumer.session().connection() == connection);
+    }
+
     /** Releases the connections that a restart of the broker has broken. */
     private void forgetConnections() throws JMSException {
-        probes.disconnect();
-        branches.forgetUnprepared();
-        consumers.clear();
-        sessions.clear();
         temporaries.clear();
-        for (ActiveMQConnection connection : connections.values()) {
-            connection.close();
+        for (Connection connection : List.copyOf(connections.values())) {
+            forget(connection);
+            releaseBroken(connection);
         }
-        connections.clear();
+    }
+
+    void releaseBroken(Connection connection) throws JMSException {
+        connection.close();
     }
 
     private void openSession(Step step) throws JMSException {
         Step.skipUnless(!sessions.containsKey(step.text("session")));
-        ActiveMQConnection connection = step.find("connection", connections);
+        Connection connection = step.find("connection", connections);
 
         OpenSession session;
         if (step.text("mode").equals("xa")) {
-            XASession jms = ((XAConnection) connection).createXASession();
-            session = new OpenSession(connection, jms, jms.getXAResource(), new ArrayList<>());
+            session = newXaSession(connection);
         } else {
-            session = new OpenSession(connection, connection.createSession(MODES.get(step.text("mode"))), null, new ArrayList<>());
+            int mode = step.text("mode").equals("individual") ? individualAcknowledgeMode() : MODES.get(step.text("mode"));
+            session = new OpenSession(connection, connection.createSession(mode), null, new ArrayList<>());
         }
         sessions.put(step.text("session"), session);
     }
 
-    private void closeSession(OpenSession session) throws JMSException, XAException, InterruptedException {
+    void closeSession(OpenSession session) throws JMSException, XAException, InterruptedException {
         try {
             branches.delist(session.resource());
         } finally {
@@ -284,6 +313,8 @@ final class Application {
             message.setStringProperty(Observe.DUPLICATE_ID, step.text("id"));
         }
 
+        beforeSend(step, message);
+
         int mode = step.flag("nonPersistent") ? DeliveryMode.NON_PERSISTENT : DeliveryMode.PERSISTENT;
         try (MessageProducer producer = session.jms().createProducer(destination(step.text("to"), session.jms()))) {
             producer.send(message, mode, step.number("priority", Message.DEFAULT_PRIORITY), 0);
@@ -291,7 +322,7 @@ final class Application {
         branches.noteWork(session.resource());
     }
 
-    private void consume(Step step, OpenSession session) throws JMSException {
+    void consume(Step step, OpenSession session) throws JMSException, InterruptedException {
         Step.skipUnless(!consumers.containsKey(step.text("consumer")));
 
         Session jms = session.jms();
@@ -299,9 +330,6 @@ final class Application {
         String selector = step.text("selector");
         String subscription = prefix + step.text("subscription");
         boolean isDurable = step.flag("durable");
-        if (isDurable) {
-            queues.add(ActiveMQDestination.createQueueNameForSubscription(true, session.connection().getClientID(), subscription).toString());
-        }
 
         MessageConsumer consumer;
         if (step.flag("shared") && isDurable) {
@@ -318,17 +346,17 @@ final class Application {
         consumers.put(step.text("consumer"), new OpenConsumer(session, consumer, isVolatile));
     }
 
-    private void closeConsumer(Step step) throws JMSException, InterruptedException {
+    void closeConsumer(Step step) throws JMSException, InterruptedException {
         OpenConsumer consumer = step.find("consumer", consumers);
         consumers.remove(step.text("consumer"));
         consumer.jms().close();
         awaitQuiet();
     }
 
-    private List<Message> receive(OpenConsumer consumer, int count) throws JMSException, InterruptedException {
+    List<Message> receive(OpenConsumer consumer, int count) throws JMSException, InterruptedException {
         List<Message> messages = new ArrayList<>();
         while (messages.size() < count) {
-            Message message = Receives.next(consumer.session().jms(), consumer.jms());
+            Message message = next(consumer);
             if (message == null) {
                 break;
             }
@@ -339,6 +367,10 @@ final class Application {
         consumer.session().unacknowledged().addAll(messages);
         awaitBroker(consumer.session());
         return messages;
+    }
+
+    List<Message> browse(Step step, OpenSession session, Queue queue) throws JMSException, InterruptedException {
+        return browse(session.jms(), queue, step.text("selector"));
     }
 
     static List<Message> browse(Session session, Queue queue, String selector) throws JMSException {
@@ -360,18 +392,16 @@ final class Application {
     }
 
     /** Receives a dead letter and sends it on, as an operator's tool does. */
-    private JsonElement retryDeadLetter(Step step, Session session) throws JMSException, InterruptedException {
-        Destination to = destination(step.text("to"), session);
+    private JsonElement retryDeadLetter(Step step, OpenSession session) throws JMSException, InterruptedException {
+        Destination to = destination(step.text("to"), session.jms());
         awaitQuiet();
 
-        Message letter = DeadLetters.takeFirst(session, script);
+        Message letter = takeDeadLetter(session);
         Step.skipUnless(letter != null);
-        JsonObject seen = Observe.message(letter);
-        if (!step.flag("keepId")) {
-            ((ActiveMQMessage) letter).getCoreMessage().removeProperty(Observe.DUPLICATE_ID);
-        }
+        JsonElement seen = observe(List.of(letter)).get(0);
+        beforeSend(step, letter);
 
-        try (MessageProducer producer = session.createProducer(to)) {
+        try (MessageProducer producer = session.jms().createProducer(to)) {
             producer.send(letter);
         }
         return seen;
@@ -383,31 +413,28 @@ final class Application {
         try {
             for (Map.Entry<String, OpenConsumer> entry : consumers.entrySet()) {
                 if (entry.getValue().isVolatile()) {
-                    seen.add(entry.getKey(), Observe.messages(receive(entry.getValue(), Integer.MAX_VALUE)));
+                    seen.add(entry.getKey(), observe(receive(entry.getValue(), Integer.MAX_VALUE)));
                 }
             }
-            for (ActiveMQConnection connection : List.copyOf(connections.values())) {
+            for (Connection connection : List.copyOf(connections.values())) {
                 disconnect(connection);
             }
-            probes.disconnect();
             collectLeftovers(seen);
-        } catch (JMSException | XAException | ActiveMQException error) {
-            seen.add("failure", Observe.error(error));
+        } catch (JMSException | XAException error) {
+            seen.add("failure", observe(error));
         }
         return seen;
     }
 
     private void collectLeftovers(JsonObject seen) throws Exception {
-        try (ActiveMQConnection connection = (ActiveMQConnection) factory(false).createXAConnection()) {
+        try (Connection connection = newConnection(Step.EMPTY)) {
             connection.start();
-            branches.commitPrepared((XAConnection) connection);
+            branches.commitPrepared(connection);
 
             awaitQuiet();
-            seen.add("deadLetters", Observe.messages(DeadLetters.takeAll(connection.createSession(), script)));
+            seen.add("deadLetters", observe(DeadLetters.takeAll(connection.createSession(), script)));
         }
 
-        try (ClientSessionFactory core = factory(false).getServerLocator().createSessionFactory()) {
-            seen.add("queues", Leftovers.collect(core, queues, prefix));
-        }
+        seen.add("queues", collectQueues());
     }
 }

@@ -1,7 +1,6 @@
 import jakarta.jms.JMSException;
 import jakarta.jms.Message;
 import jakarta.jms.MessageConsumer;
-import jakarta.jms.Queue;
 import jakarta.jms.Session;
 import java.util.ArrayList;
 import java.util.List;
@@ -15,20 +14,25 @@ import java.util.TreeSet;
 final class DeadLetters {
     static final String QUEUE = "DLQ";
 
-    /** Returns null if the script has no dead letter. */
-    static Message takeFirst(Session session, String script) throws JMSException {
-        Queue queue = session.createQueue(QUEUE);
+    /** Returns a selector for the script's first dead letter, or null if it has none. */
+    static String selectFirst(Session session, String script) throws JMSException {
         String selector = "script = '" + script + "'";
 
         TreeSet<String> names = new TreeSet<>();
-        for (Message letter : Application.browse(session, queue, selector)) {
+        for (Message letter : Application.browse(session, session.createQueue(QUEUE), selector)) {
             names.add(letter.getStringProperty("name"));
         }
-        if (names.isEmpty()) {
+        return names.isEmpty() ? null : selector + " AND name = '" + names.first() + "'";
+    }
+
+    /** Returns null if the script has no dead letter. */
+    static Message takeFirst(Session session, String script) throws JMSException {
+        String selector = selectFirst(session, script);
+        if (selector == null) {
             return null;
         }
 
-        try (MessageConsumer consumer = session.createConsumer(queue, selector + " AND name = '" + names.first() + "'")) {
+        try (MessageConsumer consumer = session.createConsumer(session.createQueue(QUEUE), selector)) {
             return consumer.receiveNoWait();
         }
     }

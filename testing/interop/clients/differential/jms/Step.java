@@ -3,6 +3,8 @@ import java.util.Map;
 
 /** One step of a script. An absent field reads as null, false or the given default. */
 record Step(JsonObject fields) {
+    static final Step EMPTY = new Step(new JsonObject());
+
     /** The step does not apply, because shrinking or an earlier error has removed what it needs. */
     static final class Skipped extends RuntimeException {
         private static final long serialVersionUID = 1;

@@ -1,8 +1,8 @@
 import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonPrimitive;
+import jakarta.jms.Connection;
 import jakarta.jms.JMSException;
-import jakarta.jms.XAConnection;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.List;
@@ -12,29 +12,37 @@ import java.util.TreeSet;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
-import org.apache.activemq.artemis.core.transaction.impl.XidImpl;
 
 /** The transaction manager of one script. It skips the steps that the XA specification forbids a manager. */
 final class Branches {
+    /** What differs between the clients. */
+    interface Provider {
+        Xid newXid(byte[] globalId, byte[] qualifier);
+
+        XAResource newResource(Connection connection) throws JMSException;
+    }
+
     private enum State { ACTIVE, SUSPENDED, ENDED, FAILED, PREPARED }
 
     private static final class Branch {
         private Xid xid;
         private State state;
-        private XAConnection connection;
+        private Connection connection;
         /** The resource that has worked in the branch most recently. */
         private XAResource worker;
         private boolean hasWork;
     }
 
+    private final Provider provider;
     private final byte[] globalId;
     private final Map<String, Branch> branches = new TreeMap<>();
 
-    Branches(String script) {
+    Branches(String script, Provider provider) {
+        this.provider = provider;
         globalId = script.getBytes(StandardCharsets.UTF_8);
     }
 
-    JsonElement run(Step step, XAConnection connection, XAResource resource) throws XAException {
+    JsonElement run(Step step, Connection connection, XAResource resource) throws XAException {
         switch (step.text("do")) {
             case "xa-start" -> start(step.text("branch"), connection, resource);
             case "xa-suspend" -> end(step.find("branch", branches), resource, XAResource.TMSUSPEND, State.SUSPENDED);
@@ -61,7 +69,7 @@ final class Branches {
     }
 
     /** Starts a new branch, resumes a suspended one, or joins one that has ended. */
-    private void start(String name, XAConnection connection, XAResource resource) throws XAException {
+    private void start(String name, Connection connection, XAResource resource) throws XAException {
         for (Branch other : branches.values()) {
             Step.skipUnless(other.worker != resource || other.state != State.ACTIVE);
         }
@@ -69,7 +77,7 @@ final class Branches {
         Branch branch = branches.get(name);
         if (branch == null) {
             branch = new Branch();
-            branch.xid = new XidImpl(name.getBytes(StandardCharsets.UTF_8), 1, globalId);
+            branch.xid = provider.newXid(globalId, name.getBytes(StandardCharsets.UTF_8));
             branch.connection = connection;
             resource.start(branch.xid, XAResource.TMNOFLAGS);
             branches.put(name, branch);
@@ -157,24 +165,24 @@ final class Branches {
     }
 
     /** Rolls back the unprepared branches of a connection that is about to close, which Artemis would leave to a timeout. */
-    void rollBackUnprepared(XAConnection connection) throws XAException, JMSException {
+    void rollBackUnprepared(Connection connection) throws XAException, JMSException {
         for (Branch branch : List.copyOf(branches.values())) {
             if (branch.connection == connection && branch.state != State.PREPARED) {
                 branches.values().remove(branch);
-                connection.createXASession().getXAResource().rollback(branch.xid);
+                provider.newResource(connection).rollback(branch.xid);
             }
         }
     }
 
-    /** A restart of the broker ends all branches but the prepared ones. */
-    void forgetUnprepared() {
-        branches.values().removeIf(branch -> branch.state != State.PREPARED);
+    /** The loss of a connection ends all its branches but the prepared ones. */
+    void forgetUnprepared(Connection connection) {
+        branches.values().removeIf(branch -> branch.connection == connection && branch.state != State.PREPARED);
     }
 
     /** Commits the branches that are still in doubt. */
-    void commitPrepared(XAConnection connection) throws XAException, JMSException {
+    void commitPrepared(Connection connection) throws XAException, JMSException {
         for (Branch branch : branches.values()) {
-            connection.createXASession().getXAResource().commit(branch.xid, false);
+            provider.newResource(connection).commit(branch.xid, false);
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 
 use super::super::script::Script;
 use super::DELIVERY_LIMIT;
-use super::profile::{Mode, Profile, percent};
+use super::profile::{Mode, Profile, Protocol, percent};
 
 const MAX_CONNECTIONS: usize = 3;
 const MAX_SESSIONS: usize = 4;
@@ -37,6 +37,14 @@ const ACTIONS: &[(u32, Action)] = &[
     (3, Generator::unsubscribe),
     (3, Generator::retry_dead_letter),
     (8, Generator::manage_temporary),
+];
+
+/// Further actions for OpenWire, whose client acknowledges ranges and reports little when it closes.
+const OPENWIRE_ACTIONS: &[(u32, Action)] = &[
+    (14, Generator::receive_part_of_backlog),
+    (8, Generator::consume),
+    (3, Generator::disconnect_while_busy),
+    (3, Generator::cut),
 ];
 
 #[derive(Clone)]
@@ -110,9 +118,12 @@ struct Generator {
     may_have_dead_letters: bool,
 }
 
-pub(super) fn generate(seed: u64) -> Script {
+pub(in crate::differential) fn generate(
+    seed: u64,
+    draw_profile: fn(&mut Rng) -> Profile,
+) -> Script {
     let mut rng = Rng::with_seed(seed);
-    let profile = Profile::draw(&mut rng);
+    let profile = draw_profile(&mut rng);
     let length = profile.length;
     let restart_after = profile.restart_after;
     let mut generator = Generator::new(rng, profile);
@@ -168,10 +179,14 @@ impl Generator {
             return Generator::consume;
         }
 
+        let actions = match self.profile.protocol {
+            Protocol::Core => ACTIONS.to_vec(),
+            Protocol::OpenWire => [ACTIONS, OPENWIRE_ACTIONS].concat(),
+        };
         let mut remaining = self
             .rng
-            .u32(..ACTIONS.iter().map(|(weight, _)| weight).sum::<u32>());
-        for (weight, action) in ACTIONS {
+            .u32(..actions.iter().map(|(weight, _)| weight).sum::<u32>());
+        for (weight, action) in &actions {
             if remaining < *weight {
                 return *action;
             }
@@ -182,6 +197,10 @@ impl Generator {
 
     fn percent(&mut self, share: u8) -> bool {
         percent(&mut self.rng, share)
+    }
+
+    fn is_core(&self) -> bool {
+        self.profile.protocol == Protocol::Core
     }
 
     fn new_name(&mut self, kind: &str) -> String {
@@ -234,8 +253,11 @@ impl Generator {
             None,
         ])?;
         let name = self.new_name("connection");
-        let prefetch = self.profile.prefetches;
-        self.push(json!({"do": "connect", "connection": name, "clientId": client_id, "prefetch": prefetch}));
+        let mut step = self.profile.connection_options.clone();
+        step["do"] = "connect".into();
+        step["connection"] = name.clone().into();
+        step["clientId"] = client_id.into();
+        self.push(step);
 
         let is_taken = client_id.is_some()
             && self
@@ -253,7 +275,32 @@ impl Generator {
 
     fn disconnect(&mut self) -> Option<()> {
         let name = self.rng.choice(&self.connections)?.name.clone();
-        self.push(json!({"do": "disconnect", "connection": name}));
+        self.end_connection("disconnect", &name);
+        Some(())
+    }
+
+    /// Closes a connection just after each of its consumers has received a message.
+    fn disconnect_while_busy(&mut self) -> Option<()> {
+        let name = self.any_busy_consumer()?.session.connection.name;
+        for consumer in self.consumers.clone() {
+            if consumer.session.connection.name == name {
+                self.receive_from(&consumer, 1);
+            }
+        }
+
+        self.end_connection("disconnect", &name);
+        Some(())
+    }
+
+    /// Closes the socket of a connection, as the death of the application does.
+    fn cut(&mut self) -> Option<()> {
+        let name = self.any_busy_consumer()?.session.connection.name;
+        self.end_connection("cut", &name);
+        Some(())
+    }
+
+    fn end_connection(&mut self, verb: &str, name: &str) {
+        self.push(json!({"do": verb, "connection": name}));
 
         self.connections
             .retain(|connection| connection.name != name);
@@ -261,7 +308,6 @@ impl Generator {
             .retain(|temporary| temporary.connection != name);
         self.forget_unprepared(|branch| branch.session.connection.name == name);
         self.forget_sessions(|session| session.connection.name == name);
-        Some(())
     }
 
     fn restart(&mut self) {
@@ -409,7 +455,10 @@ impl Generator {
         let mut kind = *self.rng.choice(&self.profile.subscription_kinds)?;
         let client_id = session.connection.client_id;
         if kind.is_durable && client_id.is_none() && self.percent(90) {
-            kind.is_shared = true;
+            match self.profile.protocol {
+                Protocol::Core => kind.is_shared = true,
+                Protocol::OpenWire => kind.is_durable = false,
+            }
         }
 
         step["durable"] = kind.is_durable.into();
@@ -419,7 +468,12 @@ impl Generator {
         let has_or = step["selector"]
             .as_str()
             .is_some_and(|text| text.to_uppercase().contains(" OR "));
-        step["noLocal"] = (!kind.is_shared && self.percent(20) && !has_or).into();
+        let has_same_no_local = match self.profile.protocol {
+            Protocol::Core => !has_or,
+            // Classic applies it to one connection, and not to the later ones of the client id.
+            Protocol::OpenWire => !kind.is_durable,
+        };
+        step["noLocal"] = (!kind.is_shared && self.percent(20) && has_same_no_local).into();
         if !kind.is_durable && !kind.is_shared {
             return Some(step["consumer"].to_string());
         }
@@ -493,7 +547,8 @@ impl Generator {
             step["priority"] = self.rng.u8(..10).into();
         }
         if self.profile.has_non_persistent {
-            step["nonPersistent"] = self.percent(50).into();
+            // Classic keeps the order only within each delivery mode.
+            step["nonPersistent"] = (!self.is_core() || self.percent(50)).into();
         }
         if self.profile.has_duplicate_ids && self.percent(50) {
             step["id"] = self.new_name("id").into();
@@ -509,6 +564,14 @@ impl Generator {
         for mut step in self.batches[batch].sends.clone() {
             step["session"] = session.name.clone().into();
             step["body"] = self.new_name("message").into();
+
+            // Classic dispatches the messages of a commit one by one, and Packhorse by priority.
+            if !self.is_core()
+                && self.profile.prefetches
+                && self.batches[batch].pending_in.is_some()
+            {
+                step["priority"] = Json::Null;
+            }
             self.push(step);
         }
 
@@ -526,6 +589,29 @@ impl Generator {
 
         if self.percent(50) {
             let succeeds = self.percent(50);
+            self.complete(&consumer.session, succeeds);
+        }
+        Some(())
+    }
+
+    /// Leaves a consumer with messages that it has received, and others that it has at most prefetched.
+    fn receive_part_of_backlog(&mut self) -> Option<()> {
+        let consumer = self.rng.choice(&self.consumers)?.clone();
+        let backlog = self.rng.u32(3..=6);
+        let sends = (0..backlog)
+            .map(|_| self.new_send(&consumer.from))
+            .collect();
+        self.batches.push(Batch {
+            sends,
+            pending_in: None,
+            is_repeatable: false,
+        });
+        self.send(self.batches.len() - 1)?;
+
+        let count = self.rng.u32(1..backlog);
+        self.receive_from(&consumer, count);
+        if self.percent(60) {
+            let succeeds = self.percent(70);
             self.complete(&consumer.session, succeeds);
         }
         Some(())
@@ -563,12 +649,29 @@ impl Generator {
         }
 
         let count = self.rng.u32(1..=2);
-        for _ in 0..self.rng.u32(DELIVERY_LIMIT - 1..=DELIVERY_LIMIT) {
+        for attempt in 1..=self.rng.u32(DELIVERY_LIMIT - 1..=DELIVERY_LIMIT) {
             self.receive_from(&consumer, count);
+
+            // Over OpenWire, the client decides that a message has failed too often.
+            if attempt == DELIVERY_LIMIT
+                && !self.is_core()
+                && self.has_same_dead_letters_on_classic(&consumer)
+            {
+                self.push(json!({"do": "exhaust-redeliveries", "consumer": consumer.name}));
+            }
             self.complete(&consumer.session, false);
         }
         self.may_have_dead_letters = true;
         Some(())
+    }
+
+    /// Classic makes every dead letter persistent, and has none for a non-durable subscription.
+    fn has_same_dead_letters_on_classic(&self, consumer: &Consumer) -> bool {
+        let is_durable = self
+            .steps
+            .iter()
+            .any(|step| step["consumer"] == consumer.name && step["durable"] == true);
+        !self.profile.has_non_persistent && (is_durable || is_queue(&consumer.from))
     }
 
     fn retry_dead_letter(&mut self) -> Option<()> {
@@ -582,7 +685,7 @@ impl Generator {
 
         // Outside a transaction, Artemis would drop the letter as a duplicate of itself.
         let pending_in = self.transaction_of(&session);
-        let keeps_id = pending_in.is_some();
+        let keeps_id = self.is_core() && pending_in.is_some();
         let step = json!({"do": "retry-dead-letter", "session": session.name, "to": to, "keepId": keeps_id});
         self.batches.push(Batch {
             sends: vec![step.clone()],
@@ -657,7 +760,7 @@ impl Generator {
 
     /// Empties the client's buffers first, because Artemis would count a delivery for the first message in each.
     fn recover(&mut self, session: &Session) {
-        if self.profile.prefetches {
+        if self.is_core() && self.profile.prefetches {
             for consumer in self.consumers.clone() {
                 if consumer.session.name == session.name {
                     self.receive_from(&consumer, ALL);
@@ -681,6 +784,9 @@ impl Generator {
 
     /// Usually starts a branch for an XA session that has none. Outside a branch, the session is not transacted.
     fn enlist(&mut self, session: &Session) {
+        if !self.is_core() {
+            self.free_session(session);
+        }
         if session.mode != Mode::Xa || self.active_branch(session).is_some() || self.percent(5) {
             return;
         }
@@ -694,6 +800,27 @@ impl Generator {
         self.push_xa("xa-start", session, self.branches.len() - 1);
     }
 
+    /// Resumes or decides the branch that a session has left open. activemq-client has one list of received messages
+    /// per consumer, and would acknowledge those of the open branch in the next one too.
+    fn free_session(&mut self, session: &Session) {
+        let is_own = |branch: &Branch| branch.session.name == session.name;
+        let Some(index) = self.branches.iter().position(is_own) else {
+            return;
+        };
+
+        match self.branches[index].state {
+            BranchState::Active => {}
+            BranchState::Suspended => {
+                self.push_xa("xa-start", session, index);
+                self.branches[index].state = BranchState::Active;
+            }
+            BranchState::Ended | BranchState::Prepared => {
+                let commits = self.percent(65);
+                self.decide_branch(session, index, commits);
+            }
+        }
+    }
+
     /// Takes the session's branch towards its outcome. Some branches stop on the way, for `continue_branch`.
     fn complete_branch(&mut self, session: &Session, commits: bool) {
         let Some(index) = self.active_branch(session) else {
@@ -704,6 +831,12 @@ impl Generator {
             self.push_xa("xa-suspend", session, index);
             self.branches[index].state = BranchState::Suspended;
             return;
+        }
+
+        // At a restart, Classic forgets a prepared branch that has stored nothing.
+        if !self.is_core() && self.profile.restart_after.is_some() {
+            let body = self.new_name("message");
+            self.push(json!({"do": "send", "session": session.name, "to": "queue3", "body": body}));
         }
 
         let fails = !commits && self.percent(30);

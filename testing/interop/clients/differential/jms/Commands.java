@@ -13,13 +13,20 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.function.Function;
 
 /** Answers the commands of the differential tests, which testing/interop/src/differential/side.rs describes. */
-public final class Main {
+final class Commands {
     private static final Map<String, Application> APPLICATIONS = new ConcurrentHashMap<>();
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
 
-    public static void main(String[] args) throws Exception {
+    private final Function<String, Application> newApplication;
+
+    Commands(Function<String, Application> newApplication) {
+        this.newApplication = newApplication;
+    }
+
+    void serve() throws Exception {
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             System.out.println(answer(JsonParser.parseString(line).getAsJsonObject()));
@@ -27,7 +34,7 @@ public final class Main {
         System.exit(0);
     }
 
-    private static JsonObject answer(JsonObject command) throws InterruptedException {
+    private JsonObject answer(JsonObject command) throws InterruptedException {
         List<Future<JsonElement>> results = new ArrayList<>();
         for (JsonElement script : command.getAsJsonArray("scripts")) {
             results.add(THREADS.submit(() -> run(command, script.getAsJsonObject())));
@@ -46,9 +53,9 @@ public final class Main {
         return answer;
     }
 
-    private static JsonElement run(JsonObject command, JsonObject script) throws Exception {
+    private JsonElement run(JsonObject command, JsonObject script) throws Exception {
         String name = script.get("name").getAsString();
-        Application application = APPLICATIONS.computeIfAbsent(name, Application::new);
+        Application application = APPLICATIONS.computeIfAbsent(name, newApplication);
         application.setBroker(command.getAsJsonArray("ports"), command.get("pace").getAsInt());
 
         if (command.get("do").getAsString().equals("finish")) {
@@ -59,6 +66,9 @@ public final class Main {
         JsonArray observations = new JsonArray();
         for (JsonElement step : script.getAsJsonArray("steps")) {
             observations.add(application.run(new Step(step.getAsJsonObject())));
+        }
+        if (script.get("restartFollows").getAsBoolean()) {
+            application.beforeRestart();
         }
         return observations;
     }

@@ -3,9 +3,24 @@
 //! Each application uses only a few names and features, so that its steps meet each other.
 
 use fastrand::Rng;
+use serde_json::{Value as Json, json};
 
 const QUEUES: [&str; 2] = ["queue1", "queue2"];
 const TOPICS: [&str; 2] = ["topic1", "topic2"];
+
+/// The default of activemq-client for queues. It is more than a script sends.
+const DEFAULT_PREFETCH: u32 = 1_000;
+const PREFETCH_SIZES: [u32; 9] = [
+    0,
+    0,
+    1,
+    2,
+    5,
+    DEFAULT_PREFETCH,
+    DEFAULT_PREFETCH,
+    DEFAULT_PREFETCH,
+    DEFAULT_PREFETCH,
+];
 
 /// Each message has the property `size` from 0 to 9, and most have a `color`.
 const SELECTORS: [&str; 10] = [
@@ -50,12 +65,21 @@ pub(super) struct SubscriptionKind {
     pub(super) is_shared: bool,
 }
 
-pub(super) struct Profile {
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Protocol {
+    Core,
+    OpenWire,
+}
+
+pub(in crate::differential) struct Profile {
+    pub(super) protocol: Protocol,
+    /// The client's settings, as fields of each `connect` step.
+    pub(super) connection_options: Json,
     pub(super) length: usize,
     /// The number of steps before the restart, if there is one.
     pub(super) restart_after: Option<usize>,
-    /// Whether consumers have the client's default window. Then they do not compete, and all messages have one priority,
-    /// because the contents of the client's buffer depend on timing.
+    /// Whether the client buffers messages. The buffer's contents depend on timing, so consumers then do not compete.
+    /// With Core, all messages then have one priority too.
     pub(super) prefetches: bool,
     pub(super) has_priorities: bool,
     pub(super) has_non_persistent: bool,
@@ -70,7 +94,7 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    pub(super) fn draw(rng: &mut Rng) -> Profile {
+    pub(in crate::differential) fn for_core(rng: &mut Rng) -> Profile {
         use Mode::{Auto, Client, DupsOk, Individual, Transacted, Xa};
 
         let length = rng.usize(25..=50);
@@ -110,6 +134,8 @@ impl Profile {
         let selector_count = rng.usize(..3);
 
         Profile {
+            protocol: Protocol::Core,
+            connection_options: json!({"prefetch": prefetches}),
             length,
             restart_after,
             prefetches,
@@ -128,10 +154,60 @@ impl Profile {
             selectors: sample(rng, &SELECTORS, selector_count),
         }
     }
+
+    /// activemq-client has more ways to prefetch and acknowledge, but neither shared subscriptions nor duplicate ids.
+    pub(in crate::differential) fn for_openwire(rng: &mut Rng) -> Profile {
+        let mut profile = Profile::for_core(rng);
+        for kind in &mut profile.subscription_kinds {
+            kind.is_shared = false;
+        }
+
+        // Consumers that prefetch need a queue each.
+        if profile.destinations == [QUEUES[0]] && percent(rng, 60) {
+            profile.destinations = QUEUES.to_vec();
+        }
+
+        let prefetch = PREFETCH_SIZES[rng.usize(..PREFETCH_SIZES.len())];
+        let sorts_by_priority = prefetch == DEFAULT_PREFETCH && percent(rng, 50);
+        if sorts_by_priority {
+            // Only in this mode does the client acknowledge a range of messages that it has reordered.
+            profile.modes.push(Mode::Client);
+        }
+
+        // The brokers refill a small buffer at different moments, which would decide what a message can overtake.
+        let has_priorities =
+            sorts_by_priority || matches!(prefetch, 0 | DEFAULT_PREFETCH) && percent(rng, 40);
+
+        // Classic keeps no non-persistent message for a subscription without a consumer.
+        let has_non_persistent = percent(rng, 15);
+        if has_non_persistent {
+            for kind in &mut profile.subscription_kinds {
+                kind.is_durable = false;
+            }
+        }
+
+        let connection_options = json!({
+            "prefetch": prefetch,
+            "messagePrioritySupported": sorts_by_priority,
+            "optimizeAcknowledge": percent(rng, 15),
+            "transactedIndividualAck": percent(rng, 15),
+        });
+
+        Profile {
+            protocol: Protocol::OpenWire,
+            connection_options,
+            length: profile.length + 15,
+            prefetches: prefetch > 0,
+            has_priorities,
+            has_non_persistent,
+            has_duplicate_ids: false,
+            ..profile
+        }
+    }
 }
 
 /// Returns true in `share` of 100 cases.
-pub(super) fn percent(rng: &mut Rng, share: u8) -> bool {
+pub(in crate::differential) fn percent(rng: &mut Rng, share: u8) -> bool {
     rng.u8(..100) < share
 }
 
