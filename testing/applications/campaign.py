@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from cluster import Cluster
-from ledger import Ledger
+from orders import Ledger
 from processes import Failure, Processes
 
 MANAGERS = ["atomikos", "narayana"]

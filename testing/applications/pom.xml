@@ -6,9 +6,15 @@
   <version>1</version>
   <dependencies>
     <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>6.3.1</version></dependency>
+    <dependency><groupId>org.apache.qpid</groupId><artifactId>qpid-jms-client</artifactId><version>2.10.0</version></dependency>
     <dependency><groupId>org.apache.artemis</groupId><artifactId>artemis-jakarta-client</artifactId><version>2.57.0</version></dependency>
     <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId><version>6.2.19</version></dependency>
     <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.2.19</version></dependency>
+    <dependency><groupId>org.springframework.amqp</groupId><artifactId>spring-rabbit</artifactId><version>3.2.8</version></dependency>
+    <dependency><groupId>org.apache.camel</groupId><artifactId>camel-core-engine</artifactId><version>4.10.7</version></dependency>
+    <dependency><groupId>org.apache.camel</groupId><artifactId>camel-core-languages</artifactId><version>4.10.7</version></dependency>
+    <dependency><groupId>org.apache.camel</groupId><artifactId>camel-jms</artifactId><version>4.10.7</version></dependency>
+    <dependency><groupId>org.apache.camel</groupId><artifactId>camel-sjms</artifactId><version>4.10.7</version></dependency>
     <dependency><groupId>org.messaginghub</groupId><artifactId>pooled-jms</artifactId><version>3.1.9</version></dependency>
     <dependency><groupId>com.atomikos</groupId><artifactId>transactions-jta</artifactId><version>6.0.0</version><classifier>jakarta</classifier></dependency>
     <dependency><groupId>com.atomikos</groupId><artifactId>transactions-jms</artifactId><version>6.0.0</version><classifier>jakarta</classifier></dependency>

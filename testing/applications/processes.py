@@ -1,14 +1,19 @@
-"""The campaign's child processes. None may exit unless it is told to."""
+"""A campaign's child processes. None may exit unless it is told to."""
 
 import os
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 TIMEOUT_SECONDS = 120
+POLL_SECONDS = 0.1
+
+# Ends the waits of all threads, because only the main thread gets a signal.
+INTERRUPTED = threading.Event()
 
 
 class Failure(Exception):
@@ -31,31 +36,51 @@ class Processes:
                 command,
                 cwd=self.directory,
                 env=inherited | variables,
+                stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
                 process_group=0,
             )
 
+    def send_line(self, name: str, line: str) -> None:
+        pipe = self.running[name].stdin
+        assert pipe is not None
+        os.write(pipe.fileno(), f"{line}\n".encode())
+
     def stop(self, name: str) -> None:
         self.running[name].terminate()
-        code = self.running[name].wait(TIMEOUT_SECONDS)
+        try:
+            code = self.running[name].wait(TIMEOUT_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise Failure(f"{name} did not shut down") from None
+
         del self.running[name]
         if code != 0:
             raise Failure(f"{name} shut down with code {code}")
 
+    def kill(self, name: str) -> None:
+        """Kills a process together with its children."""
+        process = self.running.pop(name)
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+    def check(self) -> None:
+        if INTERRUPTED.is_set():
+            raise Failure("interrupted")
+        for name, process in list(self.running.items()):
+            if process.poll() is not None:
+                raise Failure(f"{name} exited with code {process.returncode}")
+
     def wait_until(self, what: str, holds: Callable[[], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
-            for name, process in self.running.items():
-                if process.poll() is not None:
-                    raise Failure(f"{name} exited with code {process.returncode}")
+            self.check()
             if holds():
                 return
-            time.sleep(0.25)
+            time.sleep(POLL_SECONDS)
         raise Failure(f"timed out waiting until {what}")
 
     def close(self) -> None:
-        for process in reversed(self.running.values()):
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+        for name in reversed(list(self.running)):
+            self.kill(name)

@@ -32,6 +32,7 @@ const PARTS: &[Part] = &[
         "test openwire -- --feature classic-drain",
         false,
     ),
+    ("ledger", "test ledger -- --seeds 300", false),
     ("console", "test console", false),
     ("monitoring", "test monitoring", false),
     ("client-peers", "test client-peers", false),

@@ -147,6 +147,12 @@ pub(crate) const STEPS: &[Step] = &[
         run: harnesses::differential,
     },
     Step {
+        name: "ledger",
+        what: "real applications lose nothing",
+        quick: false,
+        run: harnesses::ledger,
+    },
+    Step {
         name: "console",
         what: "the web console in Chromium, and its lints",
         quick: false,

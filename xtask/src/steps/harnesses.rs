@@ -269,6 +269,28 @@ pub(super) fn differential(context: &mut Context) -> Result<Outcome, String> {
     summary(finished)
 }
 
+pub(super) fn ledger(context: &mut Context) -> Result<Outcome, String> {
+    await_clients(context);
+    let application = program(context, "packhorse-ledger-app")?;
+
+    let has_postgres = Path::new("/usr/lib/postgresql").exists() || command::is_installed("initdb");
+    if !has_postgres || !command::is_installed("mvn") || !command::is_installed("python3") {
+        return context.missing(
+            "Maven, Python or PostgreSQL",
+            "apt-get install default-jdk-headless maven python3-venv postgresql",
+        );
+    }
+
+    let mut driver = Command::new(context.root.join("testing/applications/run-ledger"));
+    driver.env("CACHE", context.metadata.target.join("applications"));
+    driver.arg(program(context, "packhorse")?);
+    driver.arg("--rust-application").arg(application);
+    if context.sample {
+        driver.arg("--sample");
+    }
+    summary(run(context, driver.args(&context.passed_on), "ledger")?)
+}
+
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let (driver, broker) = (

@@ -1,4 +1,4 @@
-"""What an application has sent and received."""
+"""What an application of the XA campaign has sent and received."""
 
 from collections import defaultdict
 from dataclasses import dataclass

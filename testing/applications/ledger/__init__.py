@@ -1,0 +1,1 @@
+"""Seeded runs of real applications, judged by what the applications write down."""

@@ -1,0 +1,167 @@
+"""Runs real applications through seeded faults, and checks their ledgers."""
+
+import argparse
+import os
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from processes import INTERRUPTED, Failure
+
+from .application import Application
+from .deployments import DEPLOYMENTS, Deployment
+from .launcher import Launcher
+from .plan import SAMPLE_SEEDS, Plan, draw_plan
+from .postgres import Postgres
+from .run import Run
+
+ROOT = Path(__file__).parents[3]
+RUST_PACKAGE = "packhorse-ledger-app"
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="run-ledger", description=__doc__)
+    add = parser.add_argument
+    add("broker", type=Path, help="the packhorse binary")
+    add("--seeds", type=int, default=30, metavar="N", help="run N seeds (30)")
+    add("--first", type=int, default=1, metavar="SEED", help="begin with this seed")
+    add("--seed", type=int, nargs="+", help="replay these seeds, and keep their files")
+    add("--sample", action="store_true", help="run the fixed seeds of CI")
+    add("--deployment", choices=DEPLOYMENTS, help="use this one instead of the seed's")
+    add("--only", default="", metavar="WORDS", help="applications with all these words")
+    add("--list", action="store_true", help="print the plans instead of running them")
+    add("--jobs", type=int, default=12, metavar="N", help="runs at once (12)")
+    add(
+        "--stall",
+        type=int,
+        default=90,
+        metavar="SECONDS",
+        help="limit without progress (90)",
+    )
+    add("--java-log", default="error", metavar="LEVEL", help="such as warn or debug")
+    add("--rust-application", type=Path, metavar="PATH", help="instead of building it")
+    return parser.parse_args()
+
+
+def select_plans(arguments: argparse.Namespace) -> list[Plan]:
+    seeds = arguments.seed or range(arguments.first, arguments.first + arguments.seeds)
+    if arguments.sample:
+        seeds = SAMPLE_SEEDS
+
+    words = set(arguments.only.split())
+    plans = [draw_plan(seed, arguments.deployment) for seed in dict.fromkeys(seeds)]
+    for plan in plans:
+        plan.applications = [
+            habits for habits in plan.applications if words <= set(str(habits).split())
+        ]
+    return [plan for plan in plans if plan.applications]
+
+
+def build_rust_application() -> Path:
+    subprocess.run(["cargo", "build", "--package", RUST_PACKAGE], cwd=ROOT, check=True)
+    return ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug" / RUST_PACKAGE
+
+
+def describe_violations(app: Application) -> list[str]:
+    lines = [app.stall] if app.stall else []
+    for what, numbers in app.ledger.violations().items():
+        share = f"{len(numbers)} of {len(app.ledger.confirmed)}"
+        lines.append(f"{share} {what}, such as {sorted(numbers)[:6]}")
+
+    if not lines:
+        return []
+    return [f"{app.name}: {app.habits}", *(f"  {line}" for line in lines)]
+
+
+class Campaign:
+    def __init__(self, arguments: argparse.Namespace, directory: Path) -> None:
+        self.arguments = arguments
+        self.directory = directory
+        rust = arguments.rust_application or build_rust_application()
+        self.launcher = Launcher(
+            directory, rust.resolve(strict=True), arguments.java_log
+        )
+        self.postgres = Postgres()
+        # These keep their ports, because a client that did not close may still dial them.
+        self.deployments: list[Deployment] = []
+
+    def run_all(self, plans: list[Plan]) -> int:
+        """Returns the number of runs that passed."""
+        pool = ThreadPoolExecutor(self.arguments.jobs)
+        try:
+            runs = [pool.submit(self.run_and_report, plan) for plan in plans]
+            return sum(run.result() for run in as_completed(runs))
+        finally:
+            INTERRUPTED.set()
+            pool.shutdown(cancel_futures=True)
+
+    def run_and_report(self, plan: Plan) -> bool:
+        began = time.monotonic()
+        directory = self.directory / f"seed{plan.seed}"
+        directory.mkdir()
+        try:
+            failures = self.run(plan, directory)
+        except Failure as error:
+            failures = [str(error)]
+
+        result = "FAILED" if failures else "ok"
+        heading = f"{result} {plan} ({time.monotonic() - began:.0f} s)"
+        print("\n  ".join([heading, *failures]) + "\n", end="", flush=True)
+        if not failures and not self.arguments.seed:
+            shutil.rmtree(directory, ignore_errors=True)
+        return not failures
+
+    def run(self, plan: Plan, directory: Path) -> list[str]:
+        binary = self.arguments.broker.resolve()
+        deployment = DEPLOYMENTS[plan.deployment](directory, binary, self.postgres)
+        self.deployments.append(deployment)
+
+        with closing(deployment), ExitStack() as stack:
+            applications = []
+            for index, habits in enumerate(plan.applications):
+                app = Application(index, habits, deployment, self.launcher)
+                applications.append(stack.enter_context(closing(app)))
+            Run(deployment, applications, self.arguments.stall).execute(plan.events)
+
+        return [line for app in applications for line in describe_violations(app)]
+
+    def close(self) -> None:
+        self.launcher.close()
+        self.postgres.close()
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    plans = select_plans(arguments)
+    if not plans:
+        sys.exit("no application of these seeds matches; see --list")
+    if arguments.list:
+        for plan in plans:
+            print(plan, *plan.applications, sep="\n  ")
+        return 0
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+
+    directory = Path(tempfile.mkdtemp(prefix="packhorse-ledger-"))
+    print(f"logs and ledgers are in {directory}, and stay after a failure", flush=True)
+    with closing(Campaign(arguments, directory)) as campaign:
+        passed = campaign.run_all(plans)
+
+    failed = len(plans) - passed
+    if failed == 0 and not arguments.seed:
+        shutil.rmtree(directory)
+    print(f"{passed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

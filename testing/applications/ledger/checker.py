@@ -1,0 +1,118 @@
+"""Reads the lines of an application's ledger, and finds the violations in them."""
+
+from collections import Counter
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Contract:
+    """What an application may expect of its client and its mode."""
+
+    # It sends each message on in a transaction, so its output has each exactly once.
+    moves: bool = False
+    # It asked for delivery without acknowledgements, so an event loses what is in flight.
+    at_most_once: bool = False
+    # Its client repeats an interrupted send in a way that the broker cannot recognize.
+    resends: bool = False
+
+
+class Ledger:
+    def __init__(self, contract: Contract) -> None:
+        self.contract = contract
+        self.ready: set[str] = set()
+        self.stopped: set[str] = set()
+        self.is_in_fault = False
+        self.is_calm = False
+
+        self.sent: set[int] = set()
+        self.sent_in_calm: set[int] = set()
+        self.confirmed: set[int] = set()
+        # How many faults each send overlapped.
+        self.interruptions: Counter[int] = Counter()
+
+        self.received: set[int] = set()
+        self.unflagged: Counter[int] = Counter()
+        self.processed: Counter[int] = Counter()
+        self.rolled_back: Counter[int] = Counter()
+        self.committed: Counter[int] = Counter()
+        self.damaged: set[int] = set()
+
+        self.output: Counter[int] = Counter()
+        self.dead_letters: set[int] = set()
+
+    def add(self, line: str) -> None:
+        match line.split():
+            case ["sending", number]:
+                self.add_send(int(number))
+            case ["confirmed", number]:
+                self.confirmed.add(int(number))
+            case ["delivered", number]:
+                self.received.add(int(number))
+                self.unflagged[int(number)] += 1
+            case ["redelivered", number]:
+                self.received.add(int(number))
+            case ["processed", number]:
+                self.processed[int(number)] += 1
+            case ["rolled-back", number]:
+                self.rolled_back[int(number)] += 1
+            case ["committed", number]:
+                self.committed[int(number)] += 1
+            case ["damaged", number]:
+                self.damaged.add(int(number))
+            case ["output", number]:
+                self.output[int(number)] += 1
+            case ["dead-letter", number]:
+                self.dead_letters.add(int(number))
+            case ["ready", instance]:
+                self.ready.add(instance)
+            case ["stopped", instance]:
+                self.stopped.add(instance)
+            case ["fault", _]:
+                self.is_in_fault = True
+                self.interruptions.update(self.sent - self.confirmed)
+            case ["recovered"]:
+                self.is_in_fault = False
+            case ["calm"]:
+                self.is_calm = True
+            case ["error" | "threw" | "starting" | "stopping", *_]:
+                pass
+            case _:
+                raise ValueError(f"invalid ledger line {line!r}")
+
+    def add_send(self, number: int) -> None:
+        self.sent.add(number)
+        if self.is_in_fault:
+            self.interruptions[number] += 1
+        if self.is_calm:
+            self.sent_in_calm.add(number)
+
+    def outstanding(self) -> set[int]:
+        """Returns the messages that the application has yet to process."""
+        owed = self.confirmed
+        if self.contract.at_most_once:
+            owed = owed & self.sent_in_calm
+        return {n for n in owed if self.processed[n] <= self.rolled_back[n]}
+
+    def repeated(self, counts: Counter[int]) -> set[int]:
+        """Returns the messages that occur more often than the client can have sent them."""
+        resends = self.interruptions if self.contract.resends else Counter()
+        return {n for n, count in counts.items() if count > 1 + resends[n]}
+
+    def violations(self) -> dict[str, set[int]]:
+        found = {
+            "confirmed but not processed": self.outstanding() - self.dead_letters,
+            "dead-lettered although healthy": self.dead_letters,
+            "repeated without the flag": self.repeated(self.unflagged),
+            "committed twice": self.repeated(self.committed),
+            "never sent": (self.received | set(self.output)) - self.sent,
+            "damaged": self.damaged,
+        }
+
+        # The output settles every commit that was in doubt.
+        if self.contract.moves:
+            due = self.confirmed - self.outstanding() - self.dead_letters
+            due |= set(self.committed)
+            found["processed but not moved"] = due - set(self.output)
+            found["moved twice"] = self.repeated(self.output)
+
+        return {what: numbers for what, numbers in found.items() if numbers}

@@ -1,0 +1,211 @@
+"""Carries out one plan."""
+
+import time
+from collections.abc import Callable
+from random import Random
+
+from processes import POLL_SECONDS, Failure
+
+from . import audit
+from .application import Application
+from .deployments import Deployment
+from .plan import REDEPLOY, Event
+
+LIVE_MESSAGES = 300
+LIVE_PAUSE_MS = 80
+FINAL_MESSAGES = 10
+
+LINGER_SECONDS = 1
+REDEPLOY_AFTER_SECONDS = 5
+
+
+class Run:
+    def __init__(
+        self,
+        deployment: Deployment,
+        applications: list[Application],
+        stall_seconds: int,
+    ) -> None:
+        self.deployment = deployment
+        self.applications = applications
+        self.stall_seconds = stall_seconds
+
+    @property
+    def active(self) -> list[Application]:
+        return [app for app in self.applications if app.stall is None]
+
+    def execute(self, events: list[Event]) -> None:
+        self.deployment.start()
+        self.subscribe()
+        self.send_backlogs()
+
+        self.start_consumers(self.active)
+        for app in self.active:
+            if app.habits.live:
+                app.start_producer(LIVE_MESSAGES, LIVE_PAUSE_MS)
+
+        for event in events:
+            self.await_work(event.after_messages)
+            self.apply(event)
+
+        self.finish_sending()
+        self.finish_processing()
+        self.audit()
+
+    def subscribe(self) -> None:
+        for app in self.active:
+            if app.habits.topic:
+                app.start_subscriber()
+        self.require(
+            "it has subscribed",
+            lambda app: not app.habits.topic or app.consumer in app.ledger.ready,
+        )
+        self.stop_consumers(self.active)
+
+    def send_backlogs(self) -> None:
+        for app in self.active:
+            if app.habits.backlog > 0:
+                app.start_producer(app.habits.backlog)
+        self.await_producers()
+
+    def start_consumers(self, applications: list[Application]) -> None:
+        for app in applications:
+            app.start_consumer()
+        self.require(
+            "its consumer starts", lambda app: app.consumer in app.ledger.ready
+        )
+
+    def stop_consumers(self, applications: list[Application]) -> None:
+        for app in applications:
+            app.stop(app.consumer)
+        self.require(
+            "its consumer closes",
+            lambda app: app not in applications or not app.is_running(app.consumer),
+        )
+
+    def await_producers(self) -> None:
+        self.require("its producer ends", lambda app: not app.is_running(app.producer))
+
+    def await_work(self, messages: int) -> None:
+        """Lets each application complete some work, so no message is always the one in hand."""
+        goals = {}
+        for app in self.active:
+            app.refresh()
+            goals[app] = slow_progress(app) + messages + app.habits.batch - 1
+
+        def has_worked(app: Application) -> bool:
+            is_done = not app.is_running(app.producer) and not app.ledger.outstanding()
+            return is_done or slow_progress(app) >= goals[app]
+
+        self.require_work("it goes on processing", has_worked)
+
+    def apply(self, event: Event) -> None:
+        if event.kind == REDEPLOY:
+            self.stop_consumers(self.active)
+            self.start_consumers(self.active)
+            return
+
+        self.record(f"fault {event.kind}")
+        self.deployment.apply(event.kind, Random(event.seed))
+        self.record("recovered")
+
+    def finish_sending(self) -> None:
+        self.await_work(1)
+        for app in self.applications:
+            app.slow_file.unlink()
+            app.stop(app.producer)
+        self.await_producers()
+
+        # The others get nothing new, because a new message can wake a stalled consumer.
+        self.record("calm")
+        for app in self.active:
+            if app.habits.live:
+                app.start_producer(FINAL_MESSAGES)
+        self.await_producers()
+
+    def finish_processing(self) -> None:
+        self.require_work(
+            "it has processed everything", lambda app: not app.ledger.outstanding()
+        )
+
+        # A message whose commit was in doubt may still come again, and so may a repeat.
+        # The depth only says how long to wait for those.
+        self.require_work(
+            "its transactions have emptied its queues",
+            lambda app: app.habits.mode != "transacted" or self.depth(app) == 0,
+        )
+        # Other modes may hold acknowledgements back until they close.
+        self.wait(lambda app: self.depth(app) == 0, LINGER_SECONDS)
+        self.stop_consumers(self.active)
+
+    def audit(self) -> None:
+        dead_letters = audit.drain(self.deployment, "DLQ")
+        for app in self.applications:
+            for number in dead_letters:
+                if number in app.numbers:
+                    app.record(f"dead-letter {number}")
+            if app.habits.moves:
+                for number in audit.drain(self.deployment, app.output):
+                    app.record(f"output {number}")
+            app.refresh()
+
+            if not app.ledger.confirmed and app.stall is None:
+                raise Failure(f"no send of {app.name} was confirmed")
+
+    def record(self, line: str) -> None:
+        for app in self.applications:
+            app.record(line)
+
+    def depth(self, app: Application) -> int | None:
+        depths = self.deployment.depths()
+        if depths is None:
+            return None
+        prefixes = tuple(app.destinations)
+        return sum(depth for name, depth in depths.items() if name.startswith(prefixes))
+
+    def require_work(self, what: str, holds: Callable[[Application], bool]) -> None:
+        """As `require`, but redeploys once if a client may have forgotten its deliveries."""
+        idle = self.wait(
+            lambda app: not app.habits.may_need_redeployment() or holds(app),
+            REDEPLOY_AFTER_SECONDS,
+        )
+        self.stop_consumers(idle)
+        self.start_consumers([app for app in idle if app.stall is None])
+        self.require(what, holds)
+
+    def require(self, what: str, holds: Callable[[Application], bool]) -> None:
+        """Waits for each application. One that stalls takes no further part."""
+        for app in self.wait(holds, self.stall_seconds):
+            app.stall = f"stalled before {what}; its queues hold {self.depth(app)}"
+            app.stop(app.producer)
+            app.stop(app.consumer)
+
+    def wait(
+        self, holds: Callable[[Application], bool], seconds: int
+    ) -> list[Application]:
+        """Returns the applications that are still waiting after so long without progress."""
+        waiting = self.active
+        latest_progress = -1
+        # Counting polls instead of time stretches the limit on a busy machine.
+        idle_polls = 0
+
+        while True:
+            self.deployment.processes.check()
+            for app in waiting:
+                app.refresh()
+                app.processes.check()
+            waiting = [app for app in waiting if not holds(app)]
+
+            progress = sum(
+                len(app.ledger.confirmed) + len(app.ledger.processed) for app in waiting
+            )
+            idle_polls = idle_polls + 1 if progress == latest_progress else 0
+            latest_progress = progress
+            if not waiting or idle_polls * POLL_SECONDS >= seconds:
+                return waiting
+            time.sleep(POLL_SECONDS)
+
+
+def slow_progress(app: Application) -> int:
+    """Counts the processed messages of the first destination, which is the slow one."""
+    return sum(number % app.habits.destinations == 0 for number in app.ledger.processed)

@@ -1,0 +1,96 @@
+"""The checker reports each violation, and excuses only what the contract allows."""
+
+import unittest
+
+from .checker import Contract, Ledger
+
+PLAIN = Contract()
+MOVER = Contract(moves=True)
+RESENDING = Contract(resends=True)
+AT_MOST_ONCE = Contract(at_most_once=True)
+
+SENT = ["sending 1", "confirmed 1"]
+FIRST = ["delivered 1", "processed 1"]
+AGAIN = ["redelivered 1", "processed 1"]
+FAULT = ["fault cut", "recovered"]
+INTERRUPTED = ["sending 1", *FAULT, "confirmed 1"]
+
+
+class CheckerTest(unittest.TestCase):
+    def expect(self, contract: Contract, lines: list[str], *violations: str) -> None:
+        ledger = Ledger(contract)
+        for line in lines:
+            ledger.add(line)
+        self.assertEqual(ledger.violations(), {what: {1} for what in violations})
+
+    def test_a_confirmed_message_must_be_processed(self) -> None:
+        self.expect(PLAIN, SENT + FIRST)
+        self.expect(PLAIN, SENT + FAULT, "confirmed but not processed")
+
+    def test_an_unconfirmed_message_may_arrive_or_not(self) -> None:
+        self.expect(PLAIN, ["sending 1"])
+        self.expect(PLAIN, ["sending 1", *FIRST])
+
+    def test_a_listener_that_threw_has_not_processed(self) -> None:
+        lines = [*SENT, "delivered 1", "threw 1"]
+        self.expect(PLAIN, lines, "confirmed but not processed")
+        self.expect(PLAIN, lines + AGAIN)
+
+    def test_a_rollback_undoes_the_processing(self) -> None:
+        lines = [*SENT, *FIRST, "rolled-back 1"]
+        self.expect(PLAIN, lines, "confirmed but not processed")
+        self.expect(PLAIN, lines + AGAIN)
+
+    def test_a_dead_letter_is_reported_even_if_it_was_processed(self) -> None:
+        for lines in [SENT, SENT + FIRST]:
+            self.expect(
+                PLAIN, [*lines, "dead-letter 1"], "dead-lettered although healthy"
+            )
+
+    def test_a_repeat_must_be_flagged(self) -> None:
+        self.expect(PLAIN, SENT + FIRST + AGAIN)
+        self.expect(PLAIN, SENT + FIRST + FIRST, "repeated without the flag")
+
+    def test_the_flagged_copy_may_overtake_a_prefetched_one(self) -> None:
+        self.expect(PLAIN, SENT + AGAIN + FIRST)
+
+    def test_each_fault_during_a_send_excuses_one_resend(self) -> None:
+        self.expect(RESENDING, INTERRUPTED + FIRST * 2)
+        self.expect(RESENDING, ["fault cut", *SENT, "recovered"] + FIRST * 2)
+        self.expect(RESENDING, INTERRUPTED + FIRST * 3, "repeated without the flag")
+
+    def test_nothing_else_excuses_a_resend(self) -> None:
+        self.expect(PLAIN, INTERRUPTED + FIRST * 2, "repeated without the flag")
+        self.expect(RESENDING, SENT + FAULT + FIRST * 2, "repeated without the flag")
+        self.expect(RESENDING, FAULT + SENT + FIRST * 2, "repeated without the flag")
+
+    def test_a_message_is_committed_once(self) -> None:
+        self.expect(PLAIN, [*SENT, *FIRST, "error in commit", *AGAIN, "committed 1"])
+        lines = [*SENT, *FIRST, "committed 1", *AGAIN, "committed 1"]
+        self.expect(PLAIN, lines, "committed twice")
+
+    def test_a_mover_has_one_output_even_after_a_commit_in_doubt(self) -> None:
+        lines = [*SENT, *FIRST, "error in commit"]
+        self.expect(MOVER, lines, "processed but not moved")
+        self.expect(MOVER, [*lines, "output 1"])
+        self.expect(MOVER, [*lines, *AGAIN, "output 1", "output 1"], "moved twice")
+
+    def test_the_commit_of_an_unconfirmed_message_must_have_an_output(self) -> None:
+        self.expect(
+            MOVER, ["sending 1", *FIRST, "committed 1"], "processed but not moved"
+        )
+
+    def test_at_most_once_loses_nothing_after_the_events(self) -> None:
+        self.expect(AT_MOST_ONCE, [*SENT, *FAULT, "calm"])
+        self.expect(AT_MOST_ONCE, ["calm", *SENT], "confirmed but not processed")
+
+    def test_an_invented_message_is_reported(self) -> None:
+        self.expect(PLAIN, FIRST, "never sent")
+        self.expect(MOVER, ["output 1"], "never sent")
+
+    def test_a_changed_body_is_reported(self) -> None:
+        self.expect(PLAIN, [*SENT, *FIRST, "damaged 1"], "damaged")
+
+    def test_an_unknown_line_is_an_error(self) -> None:
+        with self.assertRaises(ValueError):
+            Ledger(PLAIN).add("confirm 1")
