@@ -24,6 +24,7 @@ def contract_of(habits: Habits, has_one_store: bool) -> Contract:
 
     return Contract(
         moves=habits.moves,
+        releases_failures=habits.mode in habits.client.releasing_modes,
         at_most_once=habits.mode == "none",
         resends=resend is not Resend.NEVER
         and not is_recognized

@@ -14,6 +14,8 @@ class Contract:
     at_most_once: bool = False
     # Its client repeats an interrupted send in a way that the broker cannot recognize.
     resends: bool = False
+    # Its client returns a message as unseen when the listener throws.
+    releases_failures: bool = False
 
 
 class Ledger:
@@ -51,6 +53,9 @@ class Ledger:
                 self.unflagged[int(number)] += 1
             case ["redelivered", number]:
                 self.received.add(int(number))
+            case ["threw", number]:
+                if self.contract.releases_failures:
+                    self.unflagged[int(number)] -= 1
             case ["processed", number]:
                 self.processed[int(number)] += 1
             case ["rolled-back", number]:
@@ -74,7 +79,7 @@ class Ledger:
                 self.is_in_fault = False
             case ["calm"]:
                 self.is_calm = True
-            case ["error" | "threw" | "starting" | "stopping", *_]:
+            case ["error" | "starting" | "stopping", *_]:
                 pass
             case _:
                 raise ValueError(f"invalid ledger line {line!r}")

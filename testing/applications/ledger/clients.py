@@ -34,6 +34,8 @@ class Client:
     # Whether its failover can forget deliveries of a transacted session without telling
     # the broker, which must then leave them with the consumer until that closes.
     forgets_deliveries: bool = False
+    # The modes in which it releases a message on which a listener has thrown.
+    releasing_modes: tuple[str, ...] = ()
 
     def format_url(self, kind: str, addresses: list[str]) -> str:
         joined = self.separator.join(map(self.address.format, addresses))
@@ -122,6 +124,7 @@ CLIENTS = [
         },
         resend_with_failover=Resend.BLINDLY,
         forgets_deliveries=True,
+        releasing_modes=AUTOMATIC,
     ),
     Client(
         "spring-amqp",

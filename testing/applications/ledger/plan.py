@@ -10,7 +10,7 @@ APPLICATIONS_PER_RUN = 3
 REDEPLOY = "redeploy"
 
 # What CI runs. A test checks that they cover every client and event.
-SAMPLE_SEEDS = [117, 206, 256, 267, 300]
+SAMPLE_SEEDS = [198, 458, 488, 1015, 1180, 1219]
 
 # More than the broker's default delivery limit, and that of any client.
 SERIES_LENGTH = 11

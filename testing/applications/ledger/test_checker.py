@@ -51,6 +51,13 @@ class CheckerTest(unittest.TestCase):
         self.expect(PLAIN, SENT + FIRST + AGAIN)
         self.expect(PLAIN, SENT + FIRST + FIRST, "repeated without the flag")
 
+    def test_only_a_released_failure_may_return_unflagged(self) -> None:
+        releasing = Contract(releases_failures=True)
+        lines = [*SENT, "delivered 1", "threw 1", *FIRST]
+        self.expect(releasing, lines)
+        self.expect(releasing, lines + FIRST, "repeated without the flag")
+        self.expect(PLAIN, lines, "repeated without the flag")
+
     def test_the_flagged_copy_may_overtake_a_prefetched_one(self) -> None:
         self.expect(PLAIN, SENT + AGAIN + FIRST)
 
