@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const QUEUES: [&str; 3] = ["a", "b", "c"];
 const ALL: [&str; 4] = ["a", "b", "c", "DLQ"];
 
-struct Dice(u64);
+pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
+    pub(crate) fn roll(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;

@@ -126,6 +126,12 @@ impl Connection {
         id: &TransactionId<'_>,
     ) -> Result<(), Error> {
         match (self.transactions.work_in(id, WorkKind::Ack), span) {
+            (Ok(Some(handle)), Some(span)) if self.has_missed_rollback(key, &span, id) => {
+                self.session
+                    .txns
+                    .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
+                self.revoke_copies(broker);
+            }
             (Ok(Some(handle)), Some(span)) => self.enlist(broker, key, span.range(), handle),
 
             // Advisories are no deliveries, so their acks cover nothing.
@@ -144,6 +150,22 @@ impl Connection {
         }
 
         Ok(())
+    }
+
+    /// Returns whether an ack includes a message of a rolled-back branch that the client has not
+    /// redelivered. That happens if another process rolls back, or after a suspend and a resume.
+    #[inline]
+    fn has_missed_rollback(&self, key: Key, span: &Span, id: &TransactionId<'_>) -> bool {
+        if !self.client.reports_redeliveries || matches!(id, TransactionId::Local(_)) {
+            return false;
+        }
+
+        self.consumers.get(key).is_some_and(|subscriber| {
+            let mut included = subscriber.deliveries.iter(span.range());
+            included.any(|delivery| {
+                delivery.state == State::RolledBack && delivery.position() != span.last
+            })
+        })
     }
 
     #[cold]

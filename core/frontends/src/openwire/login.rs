@@ -30,6 +30,8 @@ pub(super) struct Client {
     /// The peer resends unconfirmed messages after a failure.
     pub(super) resends: bool,
     pub(super) has_reconnected: bool,
+    /// The client reports each local redelivery. Older ones omit the first of a message.
+    pub(super) reports_redeliveries: bool,
     pub(super) expects: Expects,
 }
 

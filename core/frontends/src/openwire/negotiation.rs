@@ -52,9 +52,8 @@ impl Connection {
         self.session.start_heartbeats(broker, intervals);
         self.client.inactivity_ms = timeout_ms;
 
-        self.output.uses_jakarta = info
-            .provider_version
-            .is_some_and(|version| needs_jakarta(broker, &version.to_str()));
+        let version = parse_version(&info.provider_version.unwrap_or_default().to_str());
+        self.output.uses_jakarta = needs_jakarta(broker, version);
         let texts = [
             ("product", info.provider_name),
             ("version", info.provider_version),
@@ -64,6 +63,7 @@ impl Connection {
             .filter_map(|(name, text)| Some((name, text?.to_str())))
             .collect();
         let is_java = info.provider_name.is_some_and(|name| name == "ActiveMQ");
+        self.client.reports_redeliveries = is_java && version >= [Some(5), Some(18), None];
         self.output.strings = if is_java {
             Strings::Standard
         } else {
@@ -92,13 +92,18 @@ impl Connection {
     }
 }
 
+/// The major, minor and patch numbers of a client library.
+type Version = [Option<u32>; 3];
+
+fn parse_version(text: &str) -> Version {
+    let mut numbers = text.split(['.', '-']).map(|number| number.parse().ok());
+    [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten)
+}
+
 /// Returns whether a client knows JMS exceptions only under `jakarta.jms`. From 5.18.4 and 6.1 on,
 /// clients translate.
-fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
-    let mut numbers = version
-        .split(['.', '-'])
-        .map(|number| number.parse::<u32>().ok());
-    match [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten) {
+fn needs_jakarta(broker: &Broker<'_>, version: Version) -> bool {
+    match version {
         [Some(6), Some(0), _] => true,
         // These versions exist as both a `javax` and a `jakarta` build, which look the same on the
         // wire. So a broker setting decides.

@@ -2,6 +2,7 @@
 
 use super::client::*;
 use super::consuming::consuming;
+use crate::random::Dice;
 use crate::world::{World, each};
 use packhorse_openwire::AckKind::*;
 use packhorse_openwire::*;
@@ -96,13 +97,8 @@ fn next_index(waiting: &[i64], arrived: usize, priorities: &[i8]) -> usize {
 
 #[test]
 fn in_any_order_by_priority_acks_remove_only_received_messages_and_finally_all() {
-    let mut state = 1_u64;
-    let mut below = |limit: usize| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 33) as usize % limit
-    };
+    let mut dice = Dice(0x9e37_79b9);
+    let mut below = |limit| dice.roll(limit) as usize;
 
     for _ in 0..40 {
         let priorities = [(); 9].map(|()| below(3) as i8);

@@ -440,3 +440,40 @@ fn a_dead_letter_with_a_duplicate_id_can_be_sent_back() {
         assert_eq!(world.queue("q").counters.depth, 1);
     });
 }
+
+#[test]
+fn a_branch_cannot_acknowledge_a_rolled_back_message_that_the_client_has_skipped() {
+    let format = WireFormatInfo {
+        version: 12,
+        provider_name: Some("ActiveMQ".into()),
+        provider_version: Some("5.18.7".into()),
+        ..WireFormatInfo::default()
+    };
+    let both = MessageAck {
+        transaction_id: branch("y"),
+        ..ack(Standard, 1, 2)
+    };
+
+    for (is_redelivered, left) in [(false, "1* 2*"), (true, "")] {
+        each(|world| {
+            let mut jms = Jms::dial(world, "c", format);
+            jms.ok(world, login("c"));
+            jms.fill(world, "q", [1, 2]);
+            jms.ok(world, consume("q", 9));
+            work(world, &mut jms, branch("x"));
+            jms.ok(world, txn(End, branch("x")));
+            Jms::connect(world, "recovery").ok(world, txn(Rollback, branch("x")));
+            if is_redelivered {
+                jms.ok(world, ack(Redelivered, 1, 1));
+            }
+
+            jms.tell(world, txn(Begin, branch("y")));
+            jms.tell(world, both);
+            jms.call(world, txn(End, branch("y")));
+            let result = jms.call(world, txn(CommitOnePhase, branch("y")));
+
+            assert_eq!(result == OK, is_redelivered);
+            assert_eq!(peek(world, "q"), left);
+        });
+    }
+}
