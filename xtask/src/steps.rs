@@ -142,7 +142,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "differential",
-        what: "RabbitMQ, Artemis and a cluster agree",
+        what: "three other brokers and a cluster agree",
         quick: false,
         run: harnesses::differential,
     },

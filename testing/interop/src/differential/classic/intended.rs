@@ -38,6 +38,11 @@ pub(super) const DIFFERENCES: &[Intended] = &[
         "A consumer with a small prefetch holds unacknowledged messages",
         |script, difference| explains(script, difference, classic_has_stalled),
     ),
+    Intended {
+        name: "A send to another connection's temporary destination that has ended",
+        handling: Handling::Isolated(refusal_is_standard),
+    },
+    avoided("A branch receives messages, and is then resumed or joined"),
     avoided("A commit has messages of several priorities"),
     avoided("Persistent and non-persistent messages share a destination"),
     avoided("A non-persistent message for a durable subscription without a consumer"),
@@ -271,6 +276,12 @@ fn classic_has_stalled(script: &Script, _: &Difference, lists: &Lists) -> bool {
         && lists.are_of_open_consumer
         && lists.first_mismatch() == Some(lists.peer.len())
         && lists.only_on_ours().into_iter().all(is_new)
+}
+
+fn refusal_is_standard(_: &Script, difference: &Difference) -> bool {
+    difference.step["do"] == "send"
+        && difference.peer["error"] == "DestinationDoesNotExistException"
+        && difference.ours["error"] == "InvalidDestinationException"
 }
 
 #[cfg(test)]

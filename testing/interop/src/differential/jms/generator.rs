@@ -827,7 +827,7 @@ impl Generator {
             return;
         };
 
-        if self.percent(8) {
+        if self.percent(8) && self.may_start_again(index) {
             self.push_xa("xa-suspend", session, index);
             self.branches[index].state = BranchState::Suspended;
             return;
@@ -850,6 +850,13 @@ impl Generator {
         if fails || self.percent(75) {
             self.decide_branch(session, index, commits);
         }
+    }
+
+    /// When activemq-client starts a branch again, the consumers that have received in it never learn its outcome.
+    fn may_start_again(&self, index: usize) -> bool {
+        let name = &self.branches[index].name;
+        let mut since_start = self.steps.iter().skip_while(|step| step["branch"] != *name);
+        self.is_core() || since_start.all(|step| step["do"] != "receive")
     }
 
     fn decide_branch(&mut self, session: &Session, index: usize, commits: bool) {
@@ -875,7 +882,8 @@ impl Generator {
         let resumes = state == BranchState::Suspended && worker.name == session.name;
         let joins = state == BranchState::Ended
             && worker.connection.name == session.connection.name
-            && self.percent(40);
+            && self.percent(40)
+            && self.may_start_again(index);
         if may_start && (resumes || joins) {
             self.push_xa("xa-start", &session, index);
             self.branches[index].session = session;
