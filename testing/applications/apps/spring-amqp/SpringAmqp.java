@@ -59,6 +59,8 @@ final class SpringAmqp implements Application {
         container.setMessageListener(listener);
         container.setChannelTransacted(instance.is("mode", "transacted"));
         container.setRecoveryInterval(Instance.RETRY_MS);
+        // Otherwise a connection that is cut during its login stops the container for good.
+        container.setPossibleAuthenticationFailureFatal(false);
         container.setAcknowledgeMode(switch (instance.text("mode")) {
             case "none" -> AcknowledgeMode.NONE;
             case "individual" -> AcknowledgeMode.MANUAL;
