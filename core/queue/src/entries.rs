@@ -410,7 +410,6 @@ impl Entries {
         };
         Past {
             has_failed,
-            is_recovered: history.is_recovered,
             delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
         }
     }

@@ -51,8 +51,6 @@ pub(crate) struct History {
     /// A delivery has failed, so the redelivery delay starts when the entry is ready again. For a
     /// consumer that retains the entry, that can be much later.
     pub(crate) owes_backoff: bool,
-    /// The counts are as the store had them: no delivery has ended since the broker started.
-    pub(crate) is_recovered: bool,
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 
@@ -73,7 +71,6 @@ impl History {
         self.passed = 0;
 
         self.owes_backoff |= transition.attempts > 0;
-        self.is_recovered = false;
     }
 
     /// Returns whether the history differs from that of an entry that was never delivered.

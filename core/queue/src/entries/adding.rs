@@ -206,9 +206,6 @@ impl Entries {
         if suspect.is_some() && slot.packed.history == NONE {
             slot.packed.history = self.histories.add(head.level(), key.sequence);
         }
-        if slot.packed.history != NONE {
-            self.histories.get_mut(slot.packed.history).is_recovered = true;
-        }
         slot
     }
 

@@ -15,8 +15,6 @@ use packhorse_model::Outcome;
 pub struct Past {
     /// An attempt was charged. Otherwise the earlier deliveries were only interrupted.
     pub has_failed: bool,
-    /// No delivery has ended since the broker started.
-    pub is_recovered: bool,
     /// The redelivery delay that follows its latest failure.
     pub delay_ms: u32,
 }
