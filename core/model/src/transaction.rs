@@ -88,4 +88,6 @@ pub enum Resolution {
     Commit,
     /// Discards the sent messages, and requeues the acknowledged ones.
     Rollback,
+    /// As `Rollback`, for a cause that is no message's fault. It uses no delivery attempt.
+    Interrupted,
 }

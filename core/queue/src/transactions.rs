@@ -715,7 +715,7 @@ impl<'t> Parts<'_, 't> {
         }
 
         let part = transactions.parts.remove(&txn);
-        if resolution == Resolution::Rollback {
+        if resolution != Resolution::Commit {
             // Operations that are still in flight must be dropped when they arrive. A prepared part
             // has received all of them, although its counter is 0 after a restart.
             let received = match &part {
@@ -770,7 +770,7 @@ impl<'t> Parts<'_, 't> {
         }
         self.transactions
             .ending
-            .push_back(Ending::new(part, is_commit));
+            .push_back(Ending::new(part, resolution));
     }
 
     /// Handles [`crate::Input::DropRefused`]. Returns whether a part was rolled back.
@@ -878,6 +878,5 @@ fn plant_released_remove(part: &mut Part) -> Option<Ending> {
     let mut released = Part::default();
     released.prepared = true;
     released.removes.extend(part.removes.pop());
-    let is_commit = false;
-    Some(Ending::new(released, is_commit))
+    Some(Ending::new(released, Resolution::Rollback))
 }

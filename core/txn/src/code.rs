@@ -168,6 +168,12 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Returns whether the cause is no fault of the messages that the transaction has received.
+    #[must_use]
+    pub fn is_interruption(self) -> bool {
+        matches!(self, Cause::Full | Cause::Memory | Cause::QueueGone)
+    }
+
     /// Returns the XA code for this cause.
     #[must_use]
     pub fn code(self) -> Code {

@@ -783,9 +783,14 @@ impl<P> Txn<P> {
 
 /// Tells every queue to roll back its part, and leaves the transaction without parts.
 fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
+    let resolution = match txn.cause {
+        Some(cause) if cause.is_interruption() => Resolution::Interrupted,
+        _ => Resolution::Rollback,
+    };
+
     txn.staged_bytes = 0;
     let parts = core::mem::take(&mut txn.parts);
-    apply(id, parts, Resolution::Rollback, out);
+    apply(id, parts, resolution, out);
 }
 
 /// Tells every queue how its part is resolved.

@@ -3,5 +3,6 @@
 
 mod delivery_limits;
 mod dismissals;
+mod failed_transactions;
 mod lost_consumers;
 mod stomp_acks;

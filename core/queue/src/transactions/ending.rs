@@ -11,7 +11,9 @@ use crate::input::Effect;
 use crate::relocate::Cause;
 use crate::slot::{Flag, Slot};
 use alloc::string::String;
-use packhorse_model::{Content, Head, LargeId, Planted, Reason, Resident, Sequence, planted};
+use packhorse_model::{
+    Content, Head, LargeId, Planted, Reason, Resident, Resolution, Sequence, planted,
+};
 use packhorse_store::Stored;
 
 /// A part that is decided.
@@ -19,15 +21,17 @@ use packhorse_store::Stored;
 pub(super) struct Ending {
     pub(super) part: Part,
     commit: bool,
+    is_interrupted: bool,
     /// How many of its adds, and then of its removes, are done.
     done: usize,
 }
 
 impl Ending {
-    pub(super) fn new(part: Part, commit: bool) -> Ending {
+    pub(super) fn new(part: Part, resolution: Resolution) -> Ending {
         Ending {
             part,
-            commit,
+            commit: resolution == Resolution::Commit,
+            is_interrupted: resolution == Resolution::Interrupted,
             done: 0,
         }
     }
@@ -258,9 +262,9 @@ impl Parts<'_, '_> {
             return;
         }
 
-        // A rollback counts as a failed attempt, unless the broker's shutdown has caused it.
+        // A rollback counts as a failed attempt, unless the broker has caused it.
         let is_prepared = ending.part.prepared;
-        if !is_prepared && self.transactions.is_stopping {
+        if !is_prepared && (ending.is_interrupted || self.transactions.is_stopping) {
             self.cx.transition(level, place, Event::ReturnLost);
             return;
         }

@@ -12,7 +12,7 @@ use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Receipt, Request, TxnHandle};
 use packhorse_model::{Outcome, SortedMap, TxnId};
 use packhorse_queue::DeliveryKey;
-use packhorse_txn::{Cause, Control, Part};
+use packhorse_txn::{Cause, Control, NoWork, Part};
 
 /// The prefix of the rejection detail for a message that cannot be converted to its consumer's
 /// protocol.
@@ -242,10 +242,11 @@ impl Consumer {
             // The transaction takes no more work. The outcome is applied afterwards, if it commits.
             None => Pending::Late(outcome),
             Some((txn, control)) => {
-                if self.add_removals(broker, txn, control, 1) {
-                    broker.request(self.queue, Request::StageSettle { txn, key, outcome });
-                } else {
-                    self.settle_key(broker, key, RETURN_SEEN, None);
+                match self.add_removals(broker, txn, control, 1) {
+                    Ok(()) => {
+                        broker.request(self.queue, Request::StageSettle { txn, key, outcome })
+                    }
+                    Err(returned) => _ = self.settle_key(broker, key, returned, None),
                 }
                 if !wants_confirm {
                     return;
@@ -292,11 +293,16 @@ impl Consumer {
 
         let keys = txns.key_buffer();
         keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
-        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
-            broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
-        } else {
-            for key in keys.iter() {
-                self.settle_key(broker, *key, RETURN_SEEN, None);
+        if keys.is_empty() {
+            return 0;
+        }
+
+        match self.add_removals(broker, txn, control, keys.len()) {
+            Ok(()) => broker.queues.stage_accept(broker.cx, self.queue, txn, keys),
+            Err(returned) => {
+                for key in keys.iter() {
+                    self.settle_key(broker, *key, returned.clone(), None);
+                }
             }
         }
         keys.len()
@@ -316,20 +322,20 @@ impl Consumer {
         };
         let keys = txns.key_buffer();
         keys.extend(deliveries.filter_map(|id| self.unsettled.get(id)));
-        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
+        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()).is_ok() {
             broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
         }
     }
 
-    /// Tells the transaction's coordinator of `count` settlements. Returns false, and logs why, if
-    /// it refuses them.
+    /// Tells the transaction's coordinator of `count` settlements. If it refuses them, logs why,
+    /// and returns the outcome that gives them back to their queue.
     fn add_removals(
         &self,
         broker: &mut Broker<'_>,
         txn: TxnId,
         control: Control,
         count: usize,
-    ) -> bool {
+    ) -> Result<(), Outcome> {
         let part = Part {
             removes: count as u64,
             ..Part::default()
@@ -339,8 +345,9 @@ impl Consumer {
                 .transactions
                 .add_work(broker.cx, broker.queues, txn, control, self.queue, part)
         else {
-            return true;
+            return Ok(());
         };
+        let attempted = !matches!(why, NoWork::RolledBack(cause) if cause.is_interruption());
 
         let deliveries = if count == 1 {
             "a delivery".to_string()
@@ -352,7 +359,7 @@ impl Consumer {
             Error::from(why).text
         );
         broker.log(Level::Info, self.link.connection, text);
-        false
+        Err(Outcome::ReturnLost { attempted })
     }
 
     /// Completes a delivery whose transaction has ended.

@@ -200,6 +200,7 @@ impl<P> Home<P> {
         let Some(mut txn) = self.remove_txn(id) else {
             return;
         };
+        txn.cause = Some(cause);
         undo(id, &mut txn, out);
 
         let reply = if txn.is_local() {

@@ -317,7 +317,7 @@ impl World {
                     "committed what was refused"
                 );
             }
-            Resolution::Rollback => {
+            Resolution::Rollback | Resolution::Interrupted => {
                 let is_durable_rollback = decided == Some((Decision::Rollback, true));
                 assert!(
                     is_durable_rollback || decided.is_none() && !has_prepare_record,
@@ -726,8 +726,8 @@ impl World {
             .iter()
             .filter(|(other, ..)| *other == txn)
             .map(|(_, _, outcome, _)| *outcome);
-        outcomes.next() == Some(Resolution::Rollback)
-            && outcomes.all(|outcome| outcome == Resolution::Rollback)
+        let is_undone = |outcome| matches!(outcome, Resolution::Rollback | Resolution::Interrupted);
+        outcomes.next().is_some_and(is_undone) && outcomes.all(is_undone)
     }
 
     pub(crate) fn advance_ms(&mut self, ms: u64) {

@@ -1,0 +1,48 @@
+//! A transaction that fails for its target's sake charges nothing that it has received.
+
+use crate::artemis::client::peek;
+use crate::coordinator::{controlled, declare, discharge};
+use crate::world::{World, each_with, number};
+use packhorse_amqp10::codec::Outcome;
+use packhorse_broker::{OnFull, QueueLimits, QueuePatch};
+
+fn fill_target(world: &mut World) {
+    let limits = QueueLimits {
+        max_messages: Some(1),
+        max_bytes: None,
+        on_full: OnFull::Reject,
+    };
+    let patch = QueuePatch {
+        limits: Some(limits),
+        ..QueuePatch::default()
+    };
+    world.put("target", patch);
+    world.fill("target", [9]);
+}
+
+#[test]
+fn a_full_target_dead_letters_nothing_that_a_transaction_moves() {
+    each_with(
+        |config| config.delivery_limit = 1,
+        |world| {
+            fill_target(world);
+            world.fill("q", [1, 2]);
+            let (client, control) = controlled(world, "mover");
+            let source = world[client].receiver("q", 2);
+            let target = world[client].sender("target");
+            let txn = declare(world, client, control);
+
+            // The second settlement finds the transaction failed.
+            for index in 0..2 {
+                world[client].decide_in(&txn, source, index, Some(Outcome::Accepted), true);
+                world.run();
+                world[client].send_in(&txn, target, number(1), false);
+                world.run();
+            }
+
+            let result = discharge(world, client, control, &txn, false);
+            assert_eq!(result, "rejected amqp:transaction:rollback");
+            assert_eq!([peek(world, "q"), peek(world, "DLQ")], ["1* 2*", ""]);
+        },
+    );
+}
