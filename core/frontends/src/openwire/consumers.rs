@@ -23,6 +23,11 @@ use packhorse_session::session::Link;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+/// The session of the consumers that belong to a connection, such as the client's own for advisories.
+const CONNECTION_SESSION: i64 = -1;
+/// How long a client that has reconnected may take to restore its consumers' prefetch.
+const RESTORE_WAIT_MS: u64 = 5_000;
+
 /// How a consumer ends.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Departure {
@@ -70,6 +75,10 @@ pub(super) struct Consumers {
     /// Consumers that wait for space in the output.
     blocked: VecDeque<Key>,
     timers: SortedSet<(u64, Key)>,
+    /// A client that reconnects while a listener is busy recreates all consumers without a prefetch,
+    /// and restores it later. After two such reconnects in a row it never does, so the broker assumes
+    /// a prefetch at this time.
+    restore_at_ms: Option<u64>,
 }
 
 impl Consumers {
@@ -92,10 +101,20 @@ impl Consumers {
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| *at_ms)
+        let timer_ms = self.timers.first().map(|(at_ms, _)| *at_ms);
+        timer_ms.into_iter().chain(self.restore_at_ms).min()
     }
 
     pub(super) fn wake_due(&mut self, now_ms: u64) {
+        if self.restore_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.restore_at_ms = None;
+            for key in Vec::from_iter(self.keys(Key::MIN..=Key::MAX)) {
+                if let Some(subscriber) = self.wake(key) {
+                    subscriber.assume_prefetch();
+                }
+            }
+        }
+
         while self.deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
             && let Some((_, key)) = self.timers.pop_first()
         {
@@ -111,6 +130,7 @@ impl Consumers {
     }
 
     pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
+        self.restore_at_ms = None;
         if let Some(subscriber) = self.wake(control.consumer_id.into()) {
             subscriber.set_prefetch(control.prefetch);
         }
@@ -207,6 +227,14 @@ impl Connection {
                     .jms_error(command, "InvalidSelectorException", &error.to_string());
                 return Ok(());
             }
+        }
+
+        // The client's own consumer has a prefetch, whatever the application has set.
+        if self.client.has_reconnected
+            && key.session == CONNECTION_SESSION
+            && info.prefetch_size == 0
+        {
+            self.consumers.restore_at_ms = Some(broker.env().mono_ms + RESTORE_WAIT_MS);
         }
 
         let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);

@@ -26,6 +26,8 @@ use std::collections::VecDeque;
 
 /// How long deliveries wait for credit before other consumers can have them.
 const SURPLUS_MS: u64 = 100;
+/// The default of activemq-client for queues.
+const ASSUMED_PREFETCH: i32 = 1_000;
 
 /// What dispatching borrows from the connection.
 pub(super) struct Outlet<'a, 'b> {
@@ -116,6 +118,8 @@ pub(super) struct Subscriber {
     ready: VecDeque<u32>,
     surplus_until_ms: Option<u64>,
     has_ended_browse: bool,
+    has_pulled: bool,
+    is_prefetch_assumed: bool,
 }
 
 impl Subscriber {
@@ -161,7 +165,16 @@ impl Subscriber {
         self.sources.remove(&link)
     }
 
+    /// Gives a prefetch to a consumer that neither has one nor pulls, until it does either.
+    pub(super) fn assume_prefetch(&mut self) {
+        if self.demand.prefetch == 0 && !self.has_pulled {
+            self.set_prefetch(ASSUMED_PREFETCH);
+            self.is_prefetch_assumed = true;
+        }
+    }
+
     pub(super) fn set_prefetch(&mut self, prefetch: i32) {
+        self.is_prefetch_assumed = false;
         self.demand.prefetch = prefetch.max(0) as u32;
         let pull = if self.demand.prefetch == 0 {
             self.demand.pull
@@ -186,6 +199,11 @@ impl Subscriber {
 
     /// Asks for one message. A timeout of 0 waits indefinitely, and a negative one not at all.
     pub(super) fn pull(&mut self, timeout_ms: i64, now_ms: u64) {
+        self.has_pulled = true;
+        if self.is_prefetch_assumed {
+            self.set_prefetch(0);
+        }
+
         if self.demand.prefetch == 0 {
             let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
             self.set_pull(Some(Pull::Waiting { until_ms }));

@@ -181,3 +181,26 @@ fn converted_messages_have_distinct_stable_and_small_ids() {
         );
     });
 }
+
+#[test]
+fn a_consumer_whose_prefetch_the_client_never_restores_gets_messages() {
+    for (own_prefetch, expected) in [(0, "1 2"), (1000, "")] {
+        each(|world| {
+            let own = ConsumerInfo {
+                consumer_id: ConsumerId {
+                    session_id: -1,
+                    ..consumer(1)
+                },
+                ..consume("topic://ActiveMQ.Advisory.TempQueue", own_prefetch)
+            };
+            let mut jms = reconnect(world);
+            jms.fill(world, "q", [1, 2]);
+            jms.ok(world, consume("q", 0));
+            jms.ok(world, own);
+            assert_eq!(jms.events(world), "");
+
+            world.pass(5_100);
+            assert_eq!(jms.events(world), expected);
+        });
+    }
+}
