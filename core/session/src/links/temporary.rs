@@ -28,7 +28,8 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct Temporaries {
     by_creator: SortedMap<LinkRef, OwnTemporary>,
-    owners: SortedMap<QueueName, ConnectionId>,
+    /// The links that have each name. Besides its owner, that can be one whose refusal is under way.
+    owners: SortedMap<QueueName, Vec<LinkRef>>,
     pub(crate) index: Index,
     feeds: feeds::Feeds,
     last_question: u64,
@@ -69,15 +70,21 @@ impl Temporaries {
             permit: None,
         };
         self.by_creator.insert(link, own);
-        self.owners.insert(name, link.connection);
+        self.owners.entry(name).or_default().push(link);
     }
 
-    /// Gives a name back to the connection that had it before a refused link, if any did.
-    fn restore_owner(&mut self, name: &QueueName) {
-        match self.by_creator.iter().find(|(_, own)| own.name == *name) {
-            Some((link, _)) => self.owners.insert(name.clone(), link.connection),
-            None => self.owners.remove(name),
-        };
+    fn remove_owner(&mut self, name: &QueueName, link: LinkRef) {
+        if let Some(links) = self.owners.get_mut(name) {
+            links.retain(|other| *other != link);
+            if links.is_empty() {
+                self.owners.remove(name);
+            }
+        }
+    }
+
+    fn belongs_to(&self, name: &QueueName, connection: ConnectionId) -> bool {
+        let links = self.owners.get(name);
+        links.is_some_and(|links| links.iter().any(|link| link.connection == connection))
     }
 
     pub(crate) fn is_owner(&self, link: LinkRef) -> bool {
@@ -222,7 +229,7 @@ impl Broker<'_> {
                 Err(error) => {
                     // The link must not delete the name when it closes, because another link's
                     // destination may have it.
-                    self.links.temporaries.restore_owner(&own.name);
+                    self.links.temporaries.remove_owner(&own.name, link);
                     return Err(error);
                 }
             }
@@ -280,7 +287,7 @@ impl Broker<'_> {
         if let Some(OwnTemporary { name, shard, .. }) =
             self.links.temporaries.by_creator.remove(&link)
         {
-            self.links.temporaries.owners.remove(&name);
+            self.links.temporaries.remove_owner(&name, link);
             if !self.cx.members.others.is_empty() {
                 self.links.temporaries.deleted = Some((link.connection, name.clone()));
             }
@@ -297,8 +304,7 @@ impl Broker<'_> {
         link: LinkRef,
         name: &QueueName,
     ) -> Result<(), Error> {
-        if !name.is_temporary() || self.links.temporaries.owners.get(name) == Some(&link.connection)
-        {
+        if !name.is_temporary() || self.links.temporaries.belongs_to(name, link.connection) {
             return Ok(());
         }
 

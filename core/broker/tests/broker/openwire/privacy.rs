@@ -279,3 +279,25 @@ fn a_populated_user_id_replaces_that_of_a_forwarded_message() {
         );
     });
 }
+
+#[test]
+fn another_user_with_the_same_connection_id_cannot_take_or_end_a_temporary_destination() {
+    const ID: &str = "ID:app-40001-1700000000000-1:1";
+    const NAME: &str = "temp-queue://ID:app-40001-1700000000000-1:1:1";
+
+    each(|world| {
+        world.set_users(users(&[("ann", ""), ("eve", "")]));
+        let mut owner = connect(world, ID, "ann");
+        owner.ok(world, change(NAME, DestinationOperation::Add));
+        owner.fill(world, NAME, [1]);
+
+        let mut intruder = connect(world, ID, "eve");
+        intruder.tell(world, change(NAME, DestinationOperation::Add));
+        assert_eq!(intruder.call(world, consume(NAME, 1)), DENIED);
+        intruder.tell(world, change(NAME, DestinationOperation::Remove));
+        intruder.cut(world);
+
+        owner.ok(world, consume(NAME, 1));
+        assert_eq!(owner.events(world), format!("Add:{NAME} 1"));
+    });
+}
