@@ -92,6 +92,13 @@ impl Declarer {
         })
     }
 
+    /// As [`Declarer::may_send_to`], for a name that only looks like a pattern.
+    pub fn may_send_literally(&self, access: &Access, topology: &Topology, queue: &str) -> bool {
+        let rules = topology.forwarding();
+        let user = self.user.active_in(access, Host::of(queue));
+        user.is_some_and(|user| rules.allows_literally(access, &user, Right::Send, queue))
+    }
+
     /// Returns whether the user may send dead letters to a queue that their routing key names.
     pub fn may_send_to(&self, access: &Access, queue: &str) -> bool {
         let host = Host::of(queue);

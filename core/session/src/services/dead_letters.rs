@@ -249,15 +249,19 @@ fn choose_queues(
                 let address = broker.topology.forwarding().address_of_queue(&queue);
                 declarers.iter().any(|declarer| {
                     let may_send = |name: &str| declarer.may_send_to(&broker.cx.access, name);
-                    may_send(&queue) && address.is_none_or(|address| may_send(address.as_str()))
+                    let has_rights = may_send(&queue)
+                        && address.is_none_or(|address| may_send(address.as_str()));
+                    has_rights
+                        || declarer.may_send_literally(&broker.cx.access, broker.topology, &queue)
                 })
             })
         }
     };
 
     if is_allowed {
+        let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
         if is_at_least_once(broker, &origin.host.qualify(origin.queue))
-            && !has_route(broker, origin.host, to, letter)
+            && !leads_to(broker, origin.host, to, letter, &exists)
         {
             let text = format!(
                 "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
@@ -331,18 +335,45 @@ fn follows_policy(broker: &Broker<'_>, queue: &str) -> bool {
         && in_force.is_some_and(|declared| declared.dead_letter_route().is_some())
 }
 
-/// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
-fn has_route(
+/// Returns whether a letter that overflows `queue` would reach its dead-letter exchange. If the
+/// exchange leads back to where the letter has expired, as in a loop for retries, that is a cycle.
+pub(super) fn has_overflow_route(
+    broker: &Broker<'_>,
+    queue: &str,
+    head: &Head,
+    start: &[u8],
+) -> bool {
+    let route = broker.topology.dead_letter_route(&broker.cx.access, queue);
+    let DeadLetterRoute::Exchange { exchange, key } = &route else {
+        return false;
+    };
+
+    let mut buffers = Buffers::default();
+    let (mut to, letter) = describe(&Outgoing::fields(head, start), "", &mut buffers);
+    to.exchange = exchange;
+    to.key = key.as_deref().unwrap_or(to.key);
+
+    let has_expired_in = |queue: &str| {
+        deaths(letter.headers.unwrap_or_default())
+            .take_while(|(_, reason, _)| *reason != "rejected")
+            .any(|(name, reason, _)| reason == "expired" && name == FullName::parse(queue).local())
+    };
+    !leads_to(broker, Host::of(queue), to, &letter, &has_expired_in)
+}
+
+/// Returns whether a letter's exchange leads it to any queue whose full name `is_wanted`, even one
+/// that would close a cycle.
+fn leads_to(
     broker: &Broker<'_>,
     host: Host<'_>,
     to: Envelope<'_>,
     letter: &Properties<'_>,
+    is_wanted: &dyn Fn(&str) -> bool,
 ) -> bool {
     let headers = letter.headers.unwrap_or_default();
     let keys = Vec::from_iter(routing_keys(headers).chain([to.key]));
-    let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
     if to.exchange.is_empty() {
-        return keys.iter().any(|key| exists(&host.qualify(key)));
+        return keys.iter().any(|key| is_wanted(&host.qualify(key)));
     }
 
     let mut is_routed = false;
@@ -351,7 +382,7 @@ fn has_route(
         &keys,
         Some(letter),
         &mut Search::default(),
-        |queue| is_routed |= exists(queue),
+        |queue| is_routed |= is_wanted(queue),
     );
     is_routed
 }

@@ -13,7 +13,7 @@ use packhorse_engine::error::{Error, ErrorKind, Throttle};
 use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription,
 };
-use packhorse_engine::topology::{DeadLetterRoute, check_current};
+use packhorse_engine::topology::check_current;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId,
@@ -344,13 +344,12 @@ impl Rerouter {
             return false;
         }
 
-        // The message was confirmed, and a queue without a dead-letter exchange would discard it.
-        let would_discard = queues.iter().any(|address| {
-            let route = topology.dead_letter_route(&broker.cx.access, address.name().as_str());
-            matches!(route, DeadLetterRoute::Discard)
+        // The message was confirmed, so it waits unless it has somewhere to go.
+        let has_routes = queues.iter().all(|address| {
+            dead_letters::has_overflow_route(broker, address.name().as_str(), &letter.head, start)
         });
         let overlay = letter.overlay.as_deref();
-        !would_discard && !dead_letters::must_await_capacity(broker, overlay, &letter.head, start)
+        has_routes && !dead_letters::must_await_capacity(broker, overlay, &letter.head, start)
     }
 
     /// Chooses a letter's queues, and returns the start of its new content.

@@ -131,7 +131,7 @@ async fn send_to_queue(
     message: &Draft<MessageFields>,
 ) -> Result<bool, Problem> {
     let access = call.app().node.access();
-    access.authorize(call.caller.principal(), Right::Send, queue)?;
+    access.authorize_literal(call.caller.principal(), Right::Send, queue)?;
 
     // The send alone would create a missing queue.
     let found = match call.get(routes::get_queue(queue)).await {

@@ -214,3 +214,20 @@ fn a_letter_waits_for_a_full_queue_that_would_discard_it() {
         client.expect(world, "", "b");
     });
 }
+
+#[test]
+fn a_retry_waits_for_a_full_queue_whose_overflow_would_close_a_cycle() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        let route = "x-dead-letter-exchange= x-dead-letter-routing-key";
+        let limit = "x-max-length=1 x-overflow=reject-publish-dlx";
+        client.expect(world, &format!("queue q {limit} {route}=wait"), "");
+        client.expect(world, &format!("queue wait x-message-ttl=50 {route}=q"), "");
+        client.expect(world, "send - q a; send - wait b", "");
+        world.pass(5_000);
+
+        client.expect(world, "consume q", "a");
+        world.pass(2_000);
+        client.expect(world, "", "b");
+    });
+}
