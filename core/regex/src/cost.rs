@@ -85,8 +85,17 @@ fn steps_with_backtracking(parts: &[Expr], starts: usize) -> usize {
         };
     }
 
+    // A final `.*` cannot fail, so it runs once.
+    let mut tail = &parts[end..];
+    if let Some((Expr::Repeat { child, lo: 0, .. }, before)) = tail.split_last()
+        && matches!(**child, Expr::Any { .. })
+    {
+        tail = before;
+        walk.add(1, POSITIONS);
+    }
+
     let mut rest = Walk::default();
-    rest.sequence(&parts[end..], 1, POSITIONS);
+    rest.sequence(tail, 1, POSITIONS);
     walk.add(arrivals, rest.steps);
     walk.steps
 }

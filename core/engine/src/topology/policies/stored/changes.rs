@@ -274,6 +274,8 @@ impl PolicyEditor<'_> {
             .map_err(|why| conflict("policy-limit", why))?;
         command.conditions.extend(change.conditions);
         command.operations.extend(change.operations);
+        check_size(&command).map_err(|why| conflict("policy-limit", why))?;
+
         Ok((Some(RouteChange::Command(command)), reply))
     }
 
