@@ -2,6 +2,7 @@
 
 use super::scheduler::Addressed;
 use crate::links::{Broker, Producer};
+use packhorse_catalog::stable_hash;
 use packhorse_content::amqp091::{Buffers, Envelope, describe};
 use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -39,9 +40,15 @@ impl ExchangeRoute {
         })
     }
 
-    /// Returns the address that stands for the exchange in checks of rights and duplicate ids.
-    pub(crate) fn as_topic(&self) -> Option<Address> {
+    /// Returns the address that stands for the exchange in checks of rights.
+    pub(super) fn as_topic(&self) -> Option<Address> {
         QueueName::new(&self.exchange).ok().map(Address::Topic)
+    }
+
+    /// Returns the address that stands for the exchange and key in duplicate ids, whatever is bound.
+    pub(crate) fn id_source(&self) -> Address {
+        let name = format!("schedule.{:016x}", stable_hash(self.label().as_bytes()));
+        Address::Topic(QueueName::new(&name).expect("the name is valid"))
     }
 
     /// Returns the destination that operators see.

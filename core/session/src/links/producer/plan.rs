@@ -233,9 +233,9 @@ impl Planner<'_, '_, '_> {
 
         let user = &self.producer.user;
         let job = Job::new(self.broker, user, &sources, route, schedule, self.message)?;
-        if sources.is_empty() {
+        if let Some(route) = job.route() {
             // The job's duplicate id is derived from its first source.
-            sources.extend(job.route().and_then(ExchangeRoute::as_topic));
+            sources = vec![route.id_source()];
         }
 
         let (head, content) = job.entry(self.broker.cx);
