@@ -62,7 +62,7 @@ const VACUUM_REFS: &str = "VACUUM (SKIP_LOCKED, PROCESS_TOAST false) packhorse.r
 pub(crate) struct UndoVacuum {
     /// The rows that have moved since the last vacuum.
     moved_rows: u64,
-    /// The server's estimate at the last vacuum.
+    /// The server's latest estimate.
     table_rows: u64,
 }
 
@@ -70,23 +70,31 @@ impl UndoVacuum {
     /// Counts the rows that a durable block has moved, and vacuums if that is due.
     pub(crate) async fn after_block(&mut self, lease: &Lease, moved_rows: u64) {
         self.moved_rows += moved_rows;
-        if self.moved_rows < MIN_MOVED_ROWS.max(self.table_rows / VACUUMS_PER_TABLE) {
+        if !self.is_due() {
             return;
         }
-        self.moved_rows = 0;
 
         // A long vacuum must raise the alarm for a slow block.
         lease.set_writing(true);
         if let Err(error) = self.run(lease).await {
+            self.moved_rows = 0;
             tracing::debug!("cannot vacuum during a removal: {error}");
         }
         lease.set_writing(false);
+    }
+
+    fn is_due(&self) -> bool {
+        self.moved_rows >= MIN_MOVED_ROWS.max(self.table_rows / VACUUMS_PER_TABLE)
     }
 
     async fn run(&mut self, lease: &Lease) -> Result<(), Error> {
         let mut connection = Connection::new(lease.database(), "vacuum");
         let table = connection.query_one(DESCRIBE_REFS, &[]).await?;
         self.table_rows = table.get::<_, i64>("rows") as u64;
+        if !self.is_due() {
+            return Ok(());
+        }
+        self.moved_rows = 0;
 
         let may_vacuum: bool = table.get("may_vacuum");
         if may_vacuum {
