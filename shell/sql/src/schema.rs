@@ -90,7 +90,7 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         sql: include_str!("../migrations/0017_catalog_lock.sql"),
-        older_brokers: Unaffected,
+        older_brokers: CannotStart,
     },
 ];
 

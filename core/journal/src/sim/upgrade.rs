@@ -21,7 +21,7 @@ macro_rules! fixture {
     };
 }
 
-pub(super) const FIXTURES: [&[(&str, &[u8])]; 9] = [
+pub(super) const FIXTURES: [&[(&str, &[u8])]; 10] = [
     fixture!(1, "00000002.seg", "00000004.seg"),
     fixture!(2),
     fixture!(3),
@@ -31,6 +31,7 @@ pub(super) const FIXTURES: [&[(&str, &[u8])]; 9] = [
     fixture!(7),
     fixture!(8),
     fixture!(9),
+    fixture!(10),
 ];
 
 /// Crashes the upgrade from every older format at each of its disk operations.

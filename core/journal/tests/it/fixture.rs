@@ -19,6 +19,38 @@ use std::sync::Arc;
 
 /// The files that the current version writes for [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
+    (FileName::Store, include_bytes!("../fixtures/v11/STORE")),
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v11/00000001.seg"),
+    ),
+    (
+        FileName::Segment(3),
+        include_bytes!("../fixtures/v11/00000003.seg"),
+    ),
+    (
+        FileName::Segment(5),
+        include_bytes!("../fixtures/v11/00000005.seg"),
+    ),
+    (
+        FileName::Large(0x1_0000_0001),
+        include_bytes!("../fixtures/v11/0000000100000001"),
+    ),
+];
+
+const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+    (
+        FileName::Checkpoint(Slot::A),
+        include_bytes!("../fixtures/v11/ckpt.A"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v11/ckpt.B"),
+    ),
+];
+
+/// The files that version 10 wrote for [`history`].
+const FILES_10: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v10/STORE")),
     (
         FileName::Segment(1),
@@ -38,7 +70,7 @@ const FILES: [(FileName, &[u8]); 5] = [
     ),
 ];
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_10: [(FileName, &[u8]); 2] = [
     (
         FileName::Checkpoint(Slot::A),
         include_bytes!("../fixtures/v10/ckpt.A"),
@@ -1029,6 +1061,27 @@ const PAGED: [(FileName, &[u8]); 5] = [
     FILES[0],
     (
         FileName::Segment(1),
+        include_bytes!("../fixtures/v11/paged/00000001.seg"),
+    ),
+    (
+        FileName::Segment(2),
+        include_bytes!("../fixtures/v11/paged/00000002.seg"),
+    ),
+    (
+        FileName::Segment(4),
+        include_bytes!("../fixtures/v11/paged/00000004.seg"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v11/paged/ckpt.B"),
+    ),
+];
+
+/// The files that version 10 wrote for [`paged_history`].
+const PAGED_10: [(FileName, &[u8]); 5] = [
+    FILES_10[0],
+    (
+        FileName::Segment(1),
         include_bytes!("../fixtures/v10/paged/00000001.seg"),
     ),
     (
@@ -1161,6 +1214,7 @@ fn paged_history() -> SimDisk {
 fn pages_are_written_and_read() {
     same_bytes(&paged_history(), &PAGED);
     check_pages(&PAGED);
+    check_pages(&PAGED_10);
     check_pages(&PAGED_9);
     check_pages(&PAGED_8);
     check_pages(&PAGED_7);
@@ -1169,6 +1223,15 @@ fn pages_are_written_and_read() {
 /// A store whose only message is retained from a deleted queue.
 const RETAINED: [(FileName, &[u8]); 2] = [
     FILES[0],
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v11/retained/00000001.seg"),
+    ),
+];
+
+/// The same store, as version 10 wrote it.
+const RETAINED_10: [(FileName, &[u8]); 2] = [
+    FILES_10[0],
     (
         FileName::Segment(1),
         include_bytes!("../fixtures/v10/retained/00000001.seg"),
@@ -1208,8 +1271,13 @@ fn retained_copies_are_written_and_read() {
     sim.settle();
     same_bytes(&sim.stop(), &RETAINED);
 
+    check_retained(&RETAINED, to);
+    check_retained(&RETAINED_10, to);
+}
+
+fn check_retained(files: &[(FileName, &[u8])], to: QueueId) {
     let mut found = Vec::new();
-    open(planted(&RETAINED))
+    open(planted(files))
         .handle(ShardId(0))
         .recover(100, &mut found);
     let Some(Recovered::Entry(copy)) = found.pop() else {
@@ -1265,6 +1333,7 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         (FILES_7, CHECKPOINTS_7),
         (FILES_8, CHECKPOINTS_8),
         (FILES_9, CHECKPOINTS_9),
+        (FILES_10, CHECKPOINTS_10),
         (FILES, CHECKPOINTS),
     ];
 
@@ -1275,6 +1344,8 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         PAGED_7.to_vec(),
         PAGED_8.to_vec(),
         PAGED_9.to_vec(),
+        PAGED_10.to_vec(),
+        RETAINED_10.to_vec(),
         RETAINED.to_vec(),
         PAGED.to_vec(),
     ]) {
@@ -1291,10 +1362,22 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
 }
 
 #[test]
-fn version_10_is_read() {
+fn version_11_is_read() {
     check(open(planted(&FILES)), 4, (3, None), LIMITS, 7);
     check(
         open(planted(&[&FILES[..], &CHECKPOINTS].concat())),
+        4,
+        (3, None),
+        LIMITS,
+        7,
+    );
+}
+
+#[test]
+fn version_10_is_read() {
+    check(open(planted(&FILES_10)), 4, (3, None), LIMITS, 7);
+    check(
+        open(planted(&[&FILES_10[..], &CHECKPOINTS_10].concat())),
         4,
         (3, None),
         LIMITS,

@@ -27,7 +27,7 @@ packhorse_lane::wire_struct! {
         pub(super) id: String,
         /// The name of the user who sent the message.
         owner: Option<String>,
-        /// Qualified addresses. If the job has a route, only earlier releases send to them.
+        /// Qualified addresses. If the job has a route, they are the queues that were bound at the send.
         destinations: Vec<String>,
         schedule: Schedule,
         ttl_ms: u64,
@@ -290,5 +290,11 @@ mod tests {
             }
         );
         assert!(job.head.persistent() && job.content.ends_with(b"body"));
+    }
+
+    #[test]
+    fn a_stored_route_through_an_exchange_opens() {
+        let job = Job::read(include_bytes!("../../tests/fixtures/schedule-2.bin")).unwrap();
+        assert_eq!(job.route().unwrap().label(), "/exchanges/shop/order.new");
     }
 }
