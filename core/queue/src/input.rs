@@ -255,6 +255,12 @@ pub enum Input<'a> {
         /// The delivery.
         key: DeliveryKey,
     },
+    /// Requeues a delivery whose transaction had been interrupted before its settlement. It waits
+    /// for the redelivery delay, but uses no attempt.
+    ReturnInterrupted {
+        /// The delivery.
+        key: DeliveryKey,
+    },
     /// Counts a refused operation, so that [`Input::Gather`] does not wait for it.
     StageRefused {
         /// The transaction.

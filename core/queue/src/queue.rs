@@ -471,6 +471,7 @@ impl Queue {
                 return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys));
             }
             Input::ReturnUnstaged { key } => self.parts(turn, out).return_unstaged(key),
+            Input::ReturnInterrupted { key } => self.parts(turn, out).return_interrupted(key),
             Input::StageRefused { txn } => self.parts(turn, out).stage_refused(txn),
             Input::StageDuplicate {
                 txn,

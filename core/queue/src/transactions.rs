@@ -459,6 +459,19 @@ impl<'t> Parts<'_, 't> {
         }
     }
 
+    /// Handles [`crate::Input::ReturnInterrupted`].
+    #[cold]
+    pub(crate) fn return_interrupted(&mut self, key: DeliveryKey) {
+        let Some(place) = self.settlement().delivery(key) else {
+            return;
+        };
+
+        let history = self.cx.entries.slot(key.level, place).packed.history;
+        self.cx.entries.history_mut(history).owes_backoff = true;
+        self.settlement()
+            .settle(key, Outcome::ReturnLost { attempted: false });
+    }
+
     /// Adds a settlement to an open part. Returns false if the key is stale.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {

@@ -265,6 +265,8 @@ impl Parts<'_, '_> {
         // A rollback counts as a failed attempt, unless the broker has caused it.
         let is_prepared = ending.part.prepared;
         if !is_prepared && (ending.is_interrupted || self.transactions.is_stopping) {
+            // Without the redelivery delay, the next transaction would fail at once for the same cause.
+            self.cx.entries.history_mut(history).owes_backoff |= ending.is_interrupted;
             self.cx.transition(level, place, Event::ReturnLost);
             return;
         }

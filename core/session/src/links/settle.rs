@@ -11,7 +11,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Receipt, Request, TxnHandle};
 use packhorse_model::{Outcome, SortedMap, TxnId};
-use packhorse_queue::DeliveryKey;
+use packhorse_queue::{DeliveryKey, Input};
 use packhorse_txn::{Cause, Control, NoWork, Part};
 
 /// The prefix of the rejection detail for a message that cannot be converted to its consumer's
@@ -246,7 +246,7 @@ impl Consumer {
                     Ok(()) => {
                         broker.request(self.queue, Request::StageSettle { txn, key, outcome })
                     }
-                    Err(returned) => _ = self.settle_key(broker, key, returned, None),
+                    Err(why) => self.return_refused(broker, key, &why),
                 }
                 if !wants_confirm {
                     return;
@@ -299,9 +299,9 @@ impl Consumer {
 
         match self.add_removals(broker, txn, control, keys.len()) {
             Ok(()) => broker.queues.stage_accept(broker.cx, self.queue, txn, keys),
-            Err(returned) => {
+            Err(why) => {
                 for key in keys.iter() {
-                    self.settle_key(broker, *key, returned.clone(), None);
+                    self.return_refused(broker, *key, &why);
                 }
             }
         }
@@ -327,15 +327,14 @@ impl Consumer {
         }
     }
 
-    /// Tells the transaction's coordinator of `count` settlements. If it refuses them, logs why,
-    /// and returns the outcome that gives them back to their queue.
+    /// Tells the transaction's coordinator of `count` settlements, and logs a refusal.
     fn add_removals(
         &self,
         broker: &mut Broker<'_>,
         txn: TxnId,
         control: Control,
         count: usize,
-    ) -> Result<(), Outcome> {
+    ) -> Result<(), NoWork> {
         let part = Part {
             removes: count as u64,
             ..Part::default()
@@ -347,7 +346,6 @@ impl Consumer {
         else {
             return Ok(());
         };
-        let attempted = !matches!(why, NoWork::RolledBack(cause) if cause.is_interruption());
 
         let deliveries = if count == 1 {
             "a delivery".to_string()
@@ -356,10 +354,20 @@ impl Consumer {
         };
         let text = format!(
             "the settlement of {deliveries} in transaction {txn} was refused: {}",
-            Error::from(why).text
+            Error::from(why.clone()).text
         );
         broker.log(Level::Info, self.link.connection, text);
-        Err(Outcome::ReturnLost { attempted })
+        Err(why)
+    }
+
+    /// Gives a delivery back to its queue, because the transaction has refused its settlement.
+    #[cold]
+    fn return_refused(&self, broker: &mut Broker<'_>, key: DeliveryKey, why: &NoWork) {
+        if matches!(why, NoWork::RolledBack(cause) if cause.is_interruption()) {
+            broker.request(self.queue, Request::Input(Input::ReturnInterrupted { key }));
+        } else {
+            self.settle_key(broker, key, RETURN_SEEN, None);
+        }
     }
 
     /// Completes a delivery whose transaction has ended.
