@@ -190,9 +190,7 @@ impl Reconciler<'_> {
                 self.state.inquiries.on_rolled_back(self.cx, command)
             }
 
-            DefinitionsMail::PoliciesChanged(changes) => {
-                self.topology.change_policies(self.cx, changes)
-            }
+            DefinitionsMail::PoliciesChanged => self.topology.schedule_sweep(self.cx),
             DefinitionsMail::PoliciesInForce(count) => {
                 self.topology.on_policies_in_force(self.cx, count)
             }

@@ -41,14 +41,7 @@ impl<S: Store> Node<S> {
         let mut shards: Vec<_> = stores
             .into_iter()
             .enumerate()
-            .map(|(index, store)| {
-                let mut shard = Shard::new(config.clone(), ShardId(index as u16), seed, store);
-                if index > 0 {
-                    shard.skip_shared();
-                }
-                while !shard.recover_step(now).done {}
-                shard
-            })
+            .map(|(index, store)| Shard::new(config.clone(), ShardId(index as u16), seed, store))
             .collect();
         assert_eq!(
             shards.len(),
@@ -56,9 +49,10 @@ impl<S: Store> Node<S> {
             "one handle per shard"
         );
 
+        while !shards[0].recover_step(now).done {}
         let shared = shards[0].snapshot_shared();
         for shard in &mut shards[1..] {
-            shard.adopt_shared(shared.clone());
+            while !shard.recover_step_with(now, || shared.clone()).done {}
         }
 
         let waiting = (0..shards.len() * shards.len())

@@ -30,7 +30,7 @@ use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_network::lanes::Host;
 use packhorse_session::cluster::ClusterXa;
 use packhorse_session::frontend::Closing;
-use packhorse_store::Store;
+use packhorse_store::{Recovered, Store};
 use std::sync::Arc;
 use store_events::StoreEvents;
 use xa_clients::XaClients;
@@ -159,29 +159,45 @@ impl<S: Store> Shard<S> {
 
     /// Recovers the next page of the store's content.
     pub fn recover_step(&mut self, now: Now) -> Recovery {
-        self.owners.cx.now = now;
+        let page = self.read_recovery_page();
+        self.restore_page(page, now)
+    }
+
+    /// As [`Shard::recover_step`], but saves a shard other than shard 0 from building its own copy
+    /// of the definitions. `shared` must return shard 0's [`Shard::snapshot_shared`]. It is called in
+    /// only one step, after the messages were read, so that all shards can read theirs in parallel.
+    pub fn recover_step_with(
+        &mut self,
+        now: Now,
+        shared: impl FnOnce() -> SharedDefinitions,
+    ) -> Recovery {
+        assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
+
+        let page = self.read_recovery_page();
+        let has_definitions = page.iter().any(|item| matches!(item, Recovered::Meta(_)));
+        if (has_definitions || self.recovery.done) && !self.owners.topology.follows_registry() {
+            self.owners.topology.adopt_shared(&shared());
+        }
+        self.restore_page(page, now)
+    }
+
+    fn read_recovery_page(&mut self) -> Vec<Recovered> {
         let mut page = Vec::new();
         self.recovery.done = !self.store.recover(RECOVER_PAGE, &mut page);
+        page
+    }
+
+    fn restore_page(&mut self, page: Vec<Recovered>, now: Now) -> Recovery {
+        self.owners.cx.now = now;
         self.recovery
             .restore(&mut self.owners, &mut self.connections, page);
         self.recovery
     }
 
-    /// Saves a shard other than shard 0 from recovering its own copy of the shared definitions. It
-    /// must then get [`Shard::adopt_shared`] after its recovery, and before any input or turn.
-    pub fn skip_shared(&mut self) {
-        assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
-        self.owners.topology.skip_shared();
-    }
-
-    /// Returns the shared definitions that shard 0 has recovered. All other shards must adopt them.
+    /// Returns the definitions that shard 0 has recovered. All other shards must then use
+    /// [`Shard::recover_step_with`].
     pub fn snapshot_shared(&mut self) -> SharedDefinitions {
         self.owners.topology.snapshot_shared()
-    }
-
-    /// Takes the result of shard 0's [`Shard::snapshot_shared`].
-    pub fn adopt_shared(&mut self, shared: SharedDefinitions) {
-        self.owners.topology.adopt_shared(shared);
     }
 
     /// Handles one input.

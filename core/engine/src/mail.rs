@@ -170,12 +170,8 @@ impl QueueDefinition {
 /// Mail for a shard's topology.
 #[derive(Debug)]
 pub enum TopologyMail {
-    /// From the registry: a definition of a [routing](Kind::is_routing) kind has changed.
-    Route {
-        kind: Kind,
-        name: String,
-        value: Option<Bytes>,
-    },
+    /// From the registry: the last snapshot has changed this queue declaration or forwarding rule.
+    Route { kind: Kind, name: String },
     /// From the registry: the shared definitions have changed.
     Shared(crate::shared::SharedDefinitions),
     /// To the registry: shard `from` needs this queue.

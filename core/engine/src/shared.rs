@@ -5,18 +5,25 @@
 
 mod bindings;
 mod host_usage;
+mod map;
 
 pub(crate) use bindings::Bindings;
 pub use host_usage::HostPermit;
 pub(crate) use host_usage::HostUsage;
+pub use map::SharedMap;
 
-use packhorse_model::SortedMap;
+use std::any::Any;
+use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 /// A snapshot of the definitions that the shards of a node share. It is cheap to clone.
-#[derive(Clone, Debug)]
-pub struct SharedDefinitions {
-    pub(crate) bindings: Arc<Bindings>,
-    /// By the prefix of the virtual host.
-    pub(crate) host_usage: Arc<SortedMap<String, HostUsage>>,
+// The content's type is private to the topology, on which mail must not depend.
+#[derive(Clone)]
+pub struct SharedDefinitions(pub(crate) Arc<dyn Any + Send + Sync + RefUnwindSafe>);
+
+impl fmt::Debug for SharedDefinitions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedDefinitions")
+    }
 }

@@ -150,7 +150,8 @@ impl Topology {
             hosts: Default::default(),
             sharing: sharing::Sharing {
                 has_changes: true,
-                skips_bindings: false,
+                follows_registry: false,
+                subscriptions: SortedMap::new(),
             },
             cluster_name: None,
             exchanges: exchanges::Exchanges::new(seed),
@@ -390,8 +391,7 @@ impl Topology {
     /// Handles mail for the topology.
     pub fn on_mail(&mut self, cx: &mut Context, mail: TopologyMail) {
         match mail {
-            TopologyMail::Route { kind, name, value } => {
-                self.apply_route(kind, &name, value.as_deref());
+            TopologyMail::Route { kind, name } => {
                 if kind == packhorse_catalog::Kind::DeclaredQueue {
                     self.on_redeclared(cx, &name);
                 } else if kind == packhorse_catalog::Kind::Forward {
@@ -429,7 +429,7 @@ impl Topology {
                 }
             }
 
-            TopologyMail::Shared(shared) => self.adopt_shared(shared),
+            TopologyMail::Shared(shared) => self.adopt_shared(&shared),
             TopologyMail::Creator { id, user } => self.creators.set(id, user),
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),

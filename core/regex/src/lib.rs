@@ -128,6 +128,12 @@ impl Regex {
         }))
     }
 
+    /// Compiles a [stored](Regex::stored) expression ahead of its first match, for all its clones.
+    /// Unlike a match, this allocates no cache for the calling thread.
+    pub fn compile(&self) {
+        self.program().ok();
+    }
+
     /// Returns the expression as it was given.
     pub fn as_str(&self) -> &str {
         &self.0.text

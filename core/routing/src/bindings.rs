@@ -1,12 +1,11 @@
 //! Finds the patterns that match the name of a queue or topic.
 
+use crate::merge::Merge;
 use crate::path::Path;
 use crate::trie::Search;
 use crate::trie_map::TrieMap;
 use alloc::vec::Vec;
-use core::cmp::Reverse;
 use packhorse_model::{Pattern, QueueName, SortedSet};
-use smallvec::SmallVec;
 
 /// Values that are bound to patterns. A pattern may have several values.
 #[derive(Debug)]
@@ -37,24 +36,9 @@ impl<V: Ord> Bindings<V> {
     /// values they have, it allocates only if more than 8 patterns match the name, or more than 32
     /// match a part of it.
     pub fn iter_matching(&self, name: &QueueName) -> impl Iterator<Item = &V> + use<'_, V> {
-        // The next value and the later ones of each pattern. The lowest next value is last.
-        let mut cursors = SmallVec::<[_; 8]>::new();
-        self.visit_matching(name, |values| {
-            let mut rest = values.iter();
-            if let Some(first) = rest.next() {
-                cursors.push((first, rest));
-            }
-        });
-        cursors.sort_unstable_by_key(|(next, _)| Reverse(*next));
-
-        core::iter::from_fn(move || {
-            let (value, mut rest) = cursors.pop()?;
-            if let Some(next) = rest.next() {
-                let at = cursors.partition_point(|(other, _)| *other > next);
-                cursors.insert(at, (next, rest));
-            }
-            Some(value)
-        })
+        let mut merge = Merge::new();
+        self.visit_matching(name, |values| merge.add(values.iter()));
+        merge.into_sorted()
     }
 
     /// Visits the values of each matching pattern. No wildcard matches a temporary destination.

@@ -3,7 +3,7 @@
 //! One trie serves three indexes:
 //!
 //! * [`Bindings`] finds the patterns that match a name: the subscriptions and virtual-topic queues
-//!   of a new topic, and the forwarding rules of an address.
+//!   of a new topic. [`SharedBindings`] does so for the forwarding rules of an address.
 //! * [`Names`] finds the names that a pattern matches, for a new subscription.
 //! * [`Keys`] serves exchanges, which look up the routing key of every message.
 //!
@@ -17,10 +17,12 @@ extern crate alloc;
 
 mod bindings;
 mod keys;
+mod merge;
 mod names;
 mod path;
 #[cfg(test)]
 mod properties;
+mod shared_bindings;
 mod shared_set;
 mod trie;
 mod trie_map;
@@ -28,6 +30,7 @@ mod trie_map;
 pub use bindings::Bindings;
 pub use keys::{KeySearch, Keys};
 pub use names::Names;
+pub use shared_bindings::SharedBindings;
 pub use shared_set::{SharedIter, SharedSet};
 
 use packhorse_model::{Pattern, QueueName};

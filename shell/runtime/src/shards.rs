@@ -205,23 +205,29 @@ fn recover(
     origin: Instant,
     shared: Arc<OnceLock<SharedDefinitions>>,
 ) {
+    read_store(shard, origin, &shared);
     if shard.id() == ShardId(0) {
-        read_store(shard, origin);
         shared.get_or_init(|| shard.snapshot_shared());
-    } else {
-        shard.skip_shared();
-        read_store(shard, origin);
-        shard.adopt_shared(shared.wait().clone());
     }
 }
 
-fn read_store(shard: &mut Shard<impl Store>, origin: Instant) {
+fn read_store(
+    shard: &mut Shard<impl Store>,
+    origin: Instant,
+    shared: &OnceLock<SharedDefinitions>,
+) {
     let mut logged = Instant::now();
     let mut queues = 0;
     release_all_free_memory();
 
     loop {
-        let progress = shard.recover_step(clock::now(origin));
+        let now = clock::now(origin);
+        let progress = if shard.id() == ShardId(0) {
+            shard.recover_step(now)
+        } else {
+            shard.recover_step_with(now, || shared.wait().clone())
+        };
+
         // A table that grows into freed pages would keep its unused capacity resident.
         if progress.queues != queues || progress.done {
             queues = progress.queues;

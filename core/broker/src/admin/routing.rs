@@ -23,7 +23,6 @@ use packhorse_engine::topology::{
     shapes,
 };
 use packhorse_model::{Host, QueueName, SortedSet, host_prefix, sort_by};
-use std::sync::Arc;
 
 const MAX_HOSTS: usize = 10_000;
 
@@ -220,11 +219,7 @@ fn query(
         }
 
         RoutingCommand::ExchangeList(after, limit) => {
-            // Appending a zero byte gives the first possible name after `after`.
-            let page = exchanges
-                .all()
-                .range(Arc::<str>::from(format!("{after}\0"))..)
-                .take(*limit);
+            let page = exchanges.all().iter_after(Some(after)).take(*limit);
             RoutingReply::Exchanges(
                 page.map(|(name, exchange)| ExchangeDefinition::of(name, exchange))
                     .collect(),

@@ -3,7 +3,6 @@
 
 use super::{AGENT_COMMANDS, Body, Caller, Choosers, Due, Receipt, RemovalIntent};
 use crate::command::By;
-use bytes::Bytes;
 use packhorse_catalog::{Condition, Disposal, Key};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, PolicyPatch, QueueId};
@@ -52,8 +51,8 @@ pub enum DefinitionsMail {
     /// that have messages. The registry records the list, and then leaves the log.
     ListHoldings(Vec<Holding>),
 
-    /// From the registry to each shard: these records of policies have new values, or are deleted.
-    PoliciesChanged(Vec<(String, Option<Bytes>)>),
+    /// From the registry to each shard: the last snapshot has changed policies.
+    PoliciesChanged,
     /// A shard has put this many `PoliciesChanged` in force.
     PoliciesInForce(u32),
     /// Send this reply once all shards have put all changes of policies in force.

@@ -1,17 +1,15 @@
-//! Each shard's view of the exchanges, the bindings and the queue declarations, and the search for
-//! a message's queues.
+//! The exchanges, the bindings and the queue declarations, and the search for a message's queues.
 
 pub(super) mod consistent_hash;
 
 use super::dead_letter_routes::{Declarers, read_declarers};
-use crate::shared::Bindings;
+use crate::shared::{Bindings, SharedMap};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_content::amqp091::Mark;
 use packhorse_content::table::{Properties, Table, Value};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Seed, SortedMap, SortedSet};
-use packhorse_routing::KeySearch;
-use std::ops::Bound;
+use packhorse_model::Seed;
+use packhorse_routing::{KeySearch, SharedSet};
 use std::sync::Arc;
 
 pub(super) const PREDEFINED: [(&str, ExchangeKind); 5] = [
@@ -25,20 +23,19 @@ pub(super) const PREDEFINED: [(&str, ExchangeKind); 5] = [
 /// The exchanges, bindings and queue declarations of AMQP 0-9-1.
 ///
 /// The records of one change apply one at a time, so the source or the destination of a binding may
-/// not exist.
-#[derive(Debug)]
+/// not exist. Clones share their memory.
+#[derive(Clone, Debug)]
 pub struct Exchanges {
-    by_name: SortedMap<Arc<str>, Exchange>,
+    by_name: SharedMap<Arc<str>, Exchange>,
     /// The alternate exchanges that policies give, by the name of the exchange.
-    alternates: SortedMap<String, String>,
-    queues: SortedMap<String, DeclaredQueue>,
+    alternates: SharedMap<String, String>,
+    queues: SharedMap<String, DeclaredQueue>,
     /// The users who have declared each queue that has a dead-letter exchange.
-    declarers: SortedMap<String, Declarers>,
+    declarers: SharedMap<String, Declarers>,
     /// The exclusive queues, as pairs of the owning connection's number and the queue's name. The
     /// connection may be on any node.
-    exclusive: SortedSet<(u64, String)>,
-    /// All shards share these.
-    pub(super) bindings: Arc<Bindings>,
+    exclusive: Arc<SharedSet<(u64, Arc<str>)>>,
+    bindings: Arc<Bindings>,
 }
 
 /// Scratch buffers for routing a message, which are reused to avoid allocations.
@@ -128,11 +125,11 @@ fn matches_headers(binding: &ExchangeBinding, headers: Table<'_>) -> bool {
 impl Exchanges {
     pub(super) fn new(seed: Seed) -> Exchanges {
         let mut exchanges = Exchanges {
-            by_name: SortedMap::new(),
-            alternates: SortedMap::new(),
-            queues: SortedMap::new(),
-            declarers: SortedMap::new(),
-            exclusive: SortedSet::new(),
+            by_name: SharedMap::default(),
+            alternates: SharedMap::default(),
+            queues: SharedMap::default(),
+            declarers: SharedMap::default(),
+            exclusive: Arc::default(),
             bindings: Arc::new(Bindings::new(seed)),
         };
         let default_host = "";
@@ -157,15 +154,25 @@ impl Exchanges {
         }
     }
 
-    pub fn all(&self) -> &SortedMap<Arc<str>, Exchange> {
+    pub fn all(&self) -> &SharedMap<Arc<str>, Exchange> {
         &self.by_name
     }
 
-    pub(super) fn set_alternate_of_policy(&mut self, name: &str, alternate: Option<String>) {
-        match alternate {
-            Some(alternate) => self.alternates.insert(name.into(), alternate),
-            None => self.alternates.remove(name),
-        };
+    /// Returns whether the alternate has changed.
+    pub(super) fn set_alternate_of_policy(
+        &mut self,
+        name: &str,
+        alternate: Option<String>,
+    ) -> bool {
+        if self.alternates.get(name) == alternate.as_ref() {
+            return false;
+        }
+
+        self.alternates.remove(name);
+        if let Some(alternate) = alternate {
+            self.alternates.insert(name.into(), alternate);
+        }
+        true
     }
 
     /// Returns an exchange's own alternate, or else that of its policy.
@@ -179,7 +186,7 @@ impl Exchanges {
             .map(String::as_str)
     }
 
-    pub fn queues(&self) -> &SortedMap<String, DeclaredQueue> {
+    pub fn queues(&self) -> &SharedMap<String, DeclaredQueue> {
         &self.queues
     }
 
@@ -189,14 +196,15 @@ impl Exchanges {
             .is_some_and(|declared| declared.owner.is_some())
     }
 
-    pub(super) fn declarers(&self) -> &SortedMap<String, Declarers> {
+    pub(super) fn declarers(&self) -> &SharedMap<String, Declarers> {
         &self.declarers
     }
 
     pub fn owned_by(&self, connection: u64) -> impl Iterator<Item = &str> {
         self.exclusive
-            .range((connection, String::new())..(connection + 1, String::new()))
-            .map(|(_, name)| name.as_str())
+            .iter_from(|(owner, _)| *owner < connection)
+            .take_while(move |(owner, _)| *owner == connection)
+            .map(|(_, name)| &**name)
     }
 
     pub(super) fn binding_bytes(&self) -> usize {
@@ -243,12 +251,12 @@ impl Exchanges {
         let exclusive_key = |queue: &DeclaredQueue| {
             queue
                 .owner
-                .map(|(_, (_, connection))| (connection, name.to_owned()))
+                .map(|(_, (_, connection))| (connection, Arc::<str>::from(name)))
         };
 
         self.declarers.remove(name);
         if let Some(key) = self.queues.remove(name).as_ref().and_then(exclusive_key) {
-            self.exclusive.remove(&key);
+            Arc::make_mut(&mut self.exclusive).remove_by(|other| other.cmp(&key));
         }
 
         let Ok(queue) = DeclaredQueue::get(&mut record) else {
@@ -259,7 +267,7 @@ impl Exchanges {
                 .insert(name.into(), read_declarers(&queue, record));
         }
         if let Some(key) = exclusive_key(&queue) {
-            self.exclusive.insert(key);
+            Arc::make_mut(&mut self.exclusive).insert(key);
         }
         self.queues.insert(name.into(), queue);
     }
@@ -270,12 +278,6 @@ impl Exchanges {
         if let Some(new) = new {
             bindings.insert(name, new);
         }
-    }
-
-    fn entry(&self, name: &str) -> Option<(&Arc<str>, &Exchange)> {
-        self.by_name
-            .range::<str>((Bound::Included(name), Bound::Included(name)))
-            .next()
     }
 
     /// Routes a message from the exchange `first`, and calls `visit` with the name of each queue
@@ -313,7 +315,7 @@ impl Exchanges {
         } = search;
 
         let headers = message.map(|message| message.headers.unwrap_or_default());
-        let mut next = self.entry(first);
+        let mut next = self.by_name.get_key_value(first);
         let mut done = 0;
 
         // Search breadth-first. `reached` is the work list, and `done` is the position in it.
@@ -321,7 +323,7 @@ impl Exchanges {
             // Adds an exchange to the work list, unless it is missing or was reached before.
             let mut reach = |name: &str| {
                 if name != first
-                    && let Some((name, _)) = self.entry(name)
+                    && let Some((name, _)) = self.by_name.get_key_value(name)
                     && let Err(at) = sorted.binary_search(name)
                 {
                     sorted.insert(at, name.clone());
@@ -377,7 +379,9 @@ impl Exchanges {
                 reach(alternate);
             }
 
-            next = reached.get(done).and_then(|name| self.entry(name));
+            next = reached
+                .get(done)
+                .and_then(|name| self.by_name.get_key_value(name));
             done += 1;
         }
 

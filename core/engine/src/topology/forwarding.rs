@@ -9,11 +9,13 @@ pub use expansion::{Expansion, Forwarded};
 use super::check_new_name;
 use crate::command::ForwardingRule;
 use crate::mail::MAX_MEMBERS;
+use crate::shared::SharedMap;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, Pattern, QueueName, SortedMap, SortedSet, is_system_queue};
-use packhorse_routing::Bindings;
+use packhorse_routing::SharedBindings;
 use packhorse_selector::Selector;
 use std::cell::Cell;
+use std::sync::Arc;
 
 const MAX_RULES: usize = 10_000;
 
@@ -27,8 +29,6 @@ pub struct Rule {
     redirects: bool,
     /// The rule puts its only target on the source, as one of the queues that share its messages.
     is_anycast: bool,
-    /// When this shard last chose the rule's queue among several. See [`Rules::last_turn`].
-    last_turn: Cell<u64>,
 }
 
 fn parse_address(field: &str, text: &str) -> Result<(Address, Option<Pattern>), String> {
@@ -101,7 +101,6 @@ impl Rule {
             selector,
             redirects,
             is_anycast,
-            last_turn: Cell::new(0),
         })
     }
 
@@ -154,11 +153,11 @@ impl Rule {
         if self.is_anycast { &[] } else { &self.to }
     }
 
-    fn key(&self, name: &str) -> RuleKey {
-        RuleKey {
+    fn key(&self, name: &str) -> Arc<RuleKey> {
+        Arc::new(RuleKey {
             has_wildcards: self.wildcards.is_some(),
             name: name.into(),
-        }
+        })
     }
 
     fn applies_to(&self, address: &Address) -> bool {
@@ -230,12 +229,25 @@ fn count_loop_free(all: &[&ForwardingRule]) -> usize {
 
 #[derive(Debug, Default)]
 pub struct Rules {
-    by_name: SortedMap<String, Rule>,
-    from_queues: Bindings<RuleKey>,
-    from_topics: Bindings<RuleKey>,
+    pub(super) table: RuleTable,
+    turns: Turns,
+}
+
+/// The rules and their indexes. Clones share their memory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RuleTable {
+    by_name: SharedMap<String, Rule>,
+    from_queues: Arc<SharedBindings<Arc<RuleKey>>>,
+    from_topics: Arc<SharedBindings<Arc<RuleKey>>>,
     version: u64,
-    /// Counts the messages for which this shard has chosen among several anycast queues.
-    last_turn: Cell<u64>,
+}
+
+/// The choices that this shard has made among several anycast queues.
+#[derive(Debug, Default)]
+struct Turns {
+    count: Cell<u64>,
+    /// The count at which each queue was last chosen.
+    by_queue: SortedMap<QueueName, Cell<u64>>,
 }
 
 /// Names a rule in an index. The rules of an address apply in the order of their keys.
@@ -248,56 +260,66 @@ struct RuleKey {
 impl Rules {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.by_name.is_empty()
+        self.table.by_name.is_empty()
     }
 
     /// Returns a number that changes whenever a rule does.
     #[inline]
     pub fn version(&self) -> u64 {
-        self.version
+        self.table.version
     }
 
     pub fn get(&self, name: &str) -> Option<&Rule> {
-        self.by_name.get(name)
+        self.table.by_name.get(name)
     }
 
     pub fn definitions(&self) -> impl Iterator<Item = ForwardingRule> {
-        self.by_name
+        self.table
+            .by_name
             .iter()
             .map(|(name, rule)| rule.definition(name))
     }
 
     pub(super) fn set(&mut self, name: &str, rule: Option<Rule>) {
-        self.version += 1;
+        self.table.version += 1;
 
-        if let Some(old) = self.by_name.remove(name) {
+        if let Some(old) = self.table.by_name.remove(name) {
             let pattern = Pattern::of_topic(old.from.name());
-            self.index_mut(&old.from).remove(&pattern, old.key(name));
+            self.index_mut(&old.from).remove(&pattern, &old.key(name));
         }
 
         if let Some(rule) = rule {
             let pattern = Pattern::of_topic(rule.from.name());
             self.index_mut(&rule.from).insert(&pattern, rule.key(name));
-            self.by_name.insert(name.into(), rule);
+            self.table.by_name.insert(name.into(), rule);
         }
     }
 
-    fn index_mut(&mut self, source: &Address) -> &mut Bindings<RuleKey> {
+    /// Lets the queue of a changed anycast rule count as never chosen, or forgets a deleted one.
+    pub(super) fn reset_turn(&mut self, name: &str) {
+        self.turns.by_queue.remove(name);
+        if let Some(queue) = self.anycast_queue(name) {
+            let queue = queue.name.clone();
+            self.turns.by_queue.insert(queue, Cell::new(0));
+        }
+    }
+
+    fn index_mut(&mut self, source: &Address) -> &mut SharedBindings<Arc<RuleKey>> {
         match source {
-            Address::Queue(_) => &mut self.from_queues,
-            Address::Topic(_) => &mut self.from_topics,
+            Address::Queue(_) => Arc::make_mut(&mut self.table.from_queues),
+            Address::Topic(_) => Arc::make_mut(&mut self.table.from_topics),
         }
     }
 
     /// Returns the rules for an address, with their names.
     pub fn of<'a>(&'a self, address: &Address) -> impl Iterator<Item = (&'a String, &'a Rule)> {
         let keys = match address {
-            Address::Queue(name) => self.from_queues.iter_matching(name),
-            Address::Topic(name) => self.from_topics.iter_matching(name),
+            Address::Queue(name) => self.table.from_queues.iter_matching(name),
+            Address::Topic(name) => self.table.from_topics.iter_matching(name),
         };
 
         keys.filter(|key| !key.has_wildcards || !is_system_queue(address.name().as_str()))
-            .map(|key| (&key.name, &self.by_name[&key.name]))
+            .map(|key| (&key.name, &self.table.by_name[key.name.as_str()]))
     }
 
     /// Returns the address of the queue `name`, if rules take all messages that are sent there. Such
@@ -322,7 +344,7 @@ impl Rules {
     }
 
     fn check_count(&self, name: &str) -> Result<(), String> {
-        if self.by_name.len() >= MAX_RULES && self.get(name).is_none() {
+        if self.table.by_name.len() >= MAX_RULES && self.get(name).is_none() {
             return Err(format!("there can be at most {MAX_RULES} forwarding rules"));
         }
         Ok(())
@@ -359,7 +381,11 @@ impl Rules {
             Leave(&'a Address),
         }
 
-        let targets = self.by_name.values().flat_map(Rule::onward);
+        let targets = self
+            .table
+            .by_name
+            .iter()
+            .flat_map(|(_, rule)| rule.onward());
         let mut steps = Vec::from_iter(targets.map(Step::Enter));
         let mut entered = SortedSet::new();
         let mut finished = SortedSet::new();
@@ -432,7 +458,7 @@ mod tests {
 
             for text in ADDRESSES.iter().chain(&special) {
                 let address = Address::parse(text).unwrap();
-                let mut scan = Vec::from_iter(&rules.by_name);
+                let mut scan = Vec::from_iter(rules.table.by_name.iter());
                 scan.retain(|(_, rule)| rule.applies_to(&address));
                 scan.sort_by_key(|(_, rule)| rule.wildcards.is_some());
 

@@ -48,7 +48,7 @@ const CHOOSER_SUFFIX: &str = ".by";
 pub(super) const NO_USER: &str = "";
 
 /// The own settings of a queue that an operator has declared.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq)]
 struct Declared {
     own: PolicyPatch,
     choosers: Choosers,
@@ -62,7 +62,9 @@ pub(super) struct Policies {
     stored: StoredPolicies,
     /// The cluster may have changed the stored policies.
     is_provisional: bool,
-    declared: SortedMap<QueueId, Declared>,
+    declared: SortedMap<QueueId, Arc<Declared>>,
+    /// The own settings that were set last. Most declared queues share them.
+    recent_declared: Arc<Declared>,
     in_force: SortedMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
     recent: Arc<Policy>,
@@ -79,6 +81,7 @@ impl Policies {
             stored: StoredPolicies::default(),
             is_provisional: false,
             declared: SortedMap::new(),
+            recent_declared: Arc::default(),
             in_force: SortedMap::new(),
             recent: Arc::default(),
             targets: SortedSet::new(),
@@ -392,6 +395,7 @@ impl Topology {
     /// Updates the queue with the name of a changed forwarding rule, which may have put it on an
     /// address or taken it off.
     pub fn on_forwarding_changed(&mut self, cx: &mut Context, name: &str) {
+        self.forwarding.reset_turn(name);
         self.on_redeclared(cx, name);
         self.update_dead_letter_role(cx, name);
     }
@@ -444,9 +448,15 @@ impl Topology {
         own: PolicyPatch,
         choosers: Choosers,
     ) {
-        self.policies
+        let policies = &mut self.policies;
+        let declared = Declared { own, choosers };
+        if *policies.recent_declared != declared {
+            policies.recent_declared = Arc::new(declared);
+        }
+
+        policies
             .declared
-            .insert(id, Declared { own, choosers });
+            .insert(id, policies.recent_declared.clone());
         self.refresh_policy(cx, id);
     }
 

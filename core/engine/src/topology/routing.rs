@@ -170,18 +170,16 @@ impl Topology {
         }
 
         let value = cx.catalog.value(kind, name).cloned();
-        if kind == Kind::Binding {
-            // The other shards get it with the next snapshot.
-            return self.apply_route(kind, name, value.as_deref());
-        }
 
-        cx.outbox.send_to_others(|| {
-            Body::Topology(TopologyMail::Route {
-                kind,
-                name: name.into(),
-                value: value.clone(),
-            })
-        });
+        // The other shards get the value with the next snapshot, which goes ahead of this mail.
+        if matches!(kind, Kind::DeclaredQueue | Kind::Forward) {
+            cx.outbox.send_to_others(|| {
+                Body::Topology(TopologyMail::Route {
+                    kind,
+                    name: name.into(),
+                })
+            });
+        }
 
         if kind == Kind::VirtualHost {
             return self.apply_host(cx, name, value.as_deref());
@@ -233,8 +231,6 @@ impl Topology {
         let prefix = host_prefix(name);
         let old_generation = self.hosts.find_generation(&prefix);
         self.apply_route(Kind::VirtualHost, name, value);
-        self.hosts.update_usage(&prefix);
-        self.sharing.has_changes = true;
 
         // A node that was disconnected may miss the deletion of a host, and see only a new host of
         // the same name. The other generation reveals that the old one is gone.
@@ -248,8 +244,13 @@ impl Topology {
         }
     }
 
-    /// Applies a routing definition to this shard. `None` deletes it.
+    /// Applies a routing definition to this shard, unless it uses snapshots. `None` deletes it.
     pub fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        if self.sharing.follows_registry {
+            return;
+        }
+        self.sharing.has_changes = true;
+
         if kind == Kind::Forward {
             self.forwarding
                 .set(name, value.and_then(|value| Rule::decode(name, value)));
@@ -267,11 +268,6 @@ impl Topology {
                 self.cluster_name = value
                     .and_then(GlobalParameter::plain_text)
                     .map(String::from);
-            }
-        } else if kind == Kind::Binding {
-            if !self.sharing.skips_bindings {
-                self.exchanges.apply(kind, name, value);
-                self.sharing.has_changes = true;
             }
         } else if kind == Kind::Policy {
             self.set_stored_policy(name, value.map(Bytes::copy_from_slice));

@@ -128,7 +128,12 @@ impl Topology {
         let (Ok(id), Ok(binding)) = (QueueId::decode(&meta.key), binding) else {
             panic!("a stored subscription is valid");
         };
-        self.subscriptions.set(id, Some(binding.into()));
+
+        let binding = match self.sharing.subscriptions.remove(&id) {
+            Some(shared) if *shared == binding => shared,
+            _ => Arc::new(binding),
+        };
+        self.subscriptions.set(id, Some(binding));
         if self.directory.by_id(id).is_none() || self.is_defunct(id) {
             self.define_subscription(cx, id, None);
         }

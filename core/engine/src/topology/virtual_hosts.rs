@@ -1,4 +1,4 @@
-//! Each shard's copy of the virtual hosts and their limits.
+//! The virtual hosts and their limits.
 //!
 //! A host that is deleted and created again has another *generation*. A message that waits outside
 //! the host's queues carries the generation, so that it never reaches the later host.
@@ -8,34 +8,31 @@ use crate::command::HostMetadata;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::HostLimits;
-use crate::shared::{HostPermit, HostUsage};
+use crate::shared::{HostPermit, HostUsage, SharedMap};
 use packhorse_catalog::{Command, Kind};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{FullName, Host, QueueKind, QueueName, SortedMap, host_prefix};
-use std::sync::Arc;
+use packhorse_model::{FullName, Host, QueueKind, QueueName, host_prefix};
 
 /// The limits and the generation of each virtual host, by its prefix.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct VirtualHosts {
-    limits: SortedMap<String, HostLimits>,
-    records: SortedMap<String, HostRecord>,
-    /// All shards share these.
-    pub(super) usage: Arc<SortedMap<String, HostUsage>>,
+    limits: SharedMap<String, HostLimits>,
+    records: SharedMap<String, HostRecord>,
+    usage: SharedMap<String, HostUsage>,
 }
 
 impl Default for VirtualHosts {
     fn default() -> VirtualHosts {
-        VirtualHosts {
-            // The default host always exists. Its prefix is empty.
-            limits: [(String::new(), HostLimits::default())]
-                .into_iter()
-                .collect(),
-            records: SortedMap::new(),
-            usage: Arc::new(SortedMap::from_iter([(
-                String::new(),
-                HostUsage::default(),
-            )])),
-        }
+        let mut hosts = VirtualHosts {
+            limits: SharedMap::default(),
+            records: SharedMap::default(),
+            usage: SharedMap::default(),
+        };
+
+        // The default host always exists. Its prefix is empty.
+        hosts.limits.insert(String::new(), HostLimits::default());
+        hosts.usage.insert(String::new(), HostUsage::default());
+        hosts
     }
 }
 
@@ -171,19 +168,14 @@ impl VirtualHosts {
 
         if let Some(record) = value.and_then(HostRecord::decode) {
             if !self.usage.contains_key(&prefix) {
-                Arc::make_mut(&mut self.usage).insert(prefix.clone(), HostUsage::default());
+                self.usage.insert(prefix.clone(), HostUsage::default());
             }
             self.limits.insert(prefix.clone(), record.limits);
             self.records.insert(prefix, record);
         } else if host == "/" {
             self.limits.insert(prefix, HostLimits::default());
-        }
-    }
-
-    /// Registry only: drops the counters of a host if it was deleted.
-    pub(super) fn update_usage(&mut self, prefix: &str) {
-        if !self.limits.contains_key(prefix) {
-            Arc::make_mut(&mut self.usage).remove(prefix);
+        } else {
+            self.usage.remove(&prefix);
         }
     }
 
@@ -222,12 +214,17 @@ impl VirtualHosts {
         let limit = self.limits_for(cx, prefix)?.queues.unwrap_or(u32::MAX);
         let remaining = limit.saturating_sub(queues as u32);
 
-        self.usage_of(prefix).temporaries.acquire(remaining).ok_or_else(|| {
-let host = Host::of(prefix).name();
-let text = format!(
-"cannot create a temporary destination: queue limit in vhost '{host}' ({limit}) is reached");
-Error::new(ErrorKind::Limit, text)
-})
+        self.usage_of(prefix)
+            .temporaries
+            .acquire(remaining)
+            .ok_or_else(|| {
+                let host = Host::of(prefix).name();
+                let text = format!(
+                    "cannot create a temporary destination: \
+                     queue limit in vhost '{host}' ({limit}) is reached"
+                );
+                Error::new(ErrorKind::Limit, text)
+            })
     }
 
     /// Returns the number of temporary destinations that count in the host with this prefix.
@@ -236,11 +233,10 @@ Error::new(ErrorKind::Limit, text)
     }
 
     fn usage_of(&self, prefix: &str) -> HostUsage {
-        // A shard loses the counters of a deleted host just before it learns of the deletion.
         self.usage.get(prefix).cloned().unwrap_or_default()
     }
 
-    pub fn by_prefix(&self) -> &SortedMap<String, HostLimits> {
+    pub fn by_prefix(&self) -> &SharedMap<String, HostLimits> {
         &self.limits
     }
 

@@ -122,7 +122,7 @@ impl Broker<'_> {
         let counted = match self.links.hosts.get(&connection) {
             Some(ConnectionHosts::Entered(prefix)) => Some(prefix),
             Some(ConnectionHosts::Used(permits)) => {
-                permits.keys().find(|prefix| existing.contains_key(*prefix))
+                permits.keys().find(|prefix| existing.contains_key(prefix))
             }
             None => None,
         };

@@ -3,6 +3,7 @@
 
 use crate::common::Broker;
 use crate::users::call;
+use serde_json::{Value, json};
 
 /// Returns a figure of the broker's memory, such as `VmRSS`, in MiB.
 fn memory_mib(broker: &Broker, figure: &str) -> u64 {
@@ -46,6 +47,81 @@ fn bindings_are_in_memory_once_with_any_number_of_shards() {
 
     let (_, queue) = call(&broker, &[], "GET", "/api/queues/%2F/q", "");
     assert_eq!(queue["messages"], 3);
+}
+
+/// Imports definitions into 16 shards. They must fit in `limit_mib`, also after a restart.
+fn assert_definitions_fit(path: &str, definitions: &str, limit_mib: u64) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut broker = Broker::start(dir.path(), &["--shards", "16"]);
+    let limit = memory_mib(&broker, "RssAnon") + limit_mib;
+
+    let (status, answer) = call(&broker, &[], "POST", path, definitions);
+    assert!(matches!(status, 200 | 204), "{status}: {answer}");
+    let used = memory_mib(&broker, "RssAnon");
+    assert!(used < limit, "{used} MiB, expected under {limit}");
+
+    broker.kill();
+    broker = Broker::start(dir.path(), &["--shards", "16"]);
+    let used = memory_mib(&broker, "RssAnon");
+    assert!(
+        used < limit,
+        "{used} MiB after a restart, expected under {limit}"
+    );
+}
+
+/// As [`assert_definitions_fit`], for copies of `template` in a list of RabbitMQ's definitions.
+fn assert_copies_fit(list: &str, count: usize, mut template: Value, limit_mib: u64) {
+    let mut copies = Vec::new();
+    for number in 0..count {
+        template["name"] = format!("n{number}").into();
+        copies.push(template.clone());
+    }
+
+    let definitions = json!({ list: copies }).to_string();
+    assert_definitions_fit("/api/definitions", &definitions, limit_mib);
+}
+
+#[test]
+fn exchanges_are_in_memory_once() {
+    let arguments = json!({"note": "x".repeat(1_900)});
+    let exchange = json!({"vhost": "/", "type": "direct", "durable": true, "arguments": arguments});
+    assert_copies_fit("exchanges", 2_000, exchange, 65);
+}
+
+#[test]
+fn queue_declarations_are_in_memory_once() {
+    let arguments = json!({"note": "x".repeat(1_900)});
+    let queue = json!({"vhost": "/", "durable": true, "arguments": arguments});
+    assert_copies_fit("queues", 2_000, queue, 90);
+}
+
+#[test]
+fn policies_are_in_memory_once() {
+    let keys = json!({"max-length": 5});
+    let policy = json!({"vhost": "/", "pattern": "^p[a-z]{1,100}x$", "definition": keys});
+    assert_copies_fit("policies", 200, policy, 30);
+}
+
+#[test]
+fn virtual_hosts_are_in_memory_once() {
+    let host = json!({"description": "x".repeat(4_000)});
+    assert_copies_fit("vhosts", 500, host, 45);
+}
+
+#[test]
+fn subscriptions_and_forwarding_rules_are_in_memory_once() {
+    let selector = ["a = 1"; 100].join(" OR ");
+
+    for table in [
+        "[[subscription]]\ntopic = 't'",
+        "[[forward]]\nfrom = 'a'\nto = ['b']",
+    ] {
+        let mut definitions = String::new();
+        for number in 0..500 {
+            definitions += &format!("{table}\nname = 'n{number}'\nselector = '{selector}'\n");
+        }
+        assert_definitions_fit("/api/v1/definitions", &definitions, 80);
+    }
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub(super) fn restore_routes(
             topology.apply_route(*kind, name, Some(value));
             if *kind == Kind::DeclaredQueue {
                 topology.on_redeclared(cx, name);
+            } else if *kind == Kind::Forward {
+                topology.on_forwarding_changed(cx, name);
             }
         }
     }

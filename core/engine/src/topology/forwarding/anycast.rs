@@ -124,7 +124,8 @@ impl Rules {
         &'a self,
         address: &'a QueueName,
     ) -> impl Iterator<Item = AnycastQueue<'a>> {
-        self.from_queues
+        self.table
+            .from_queues
             .iter_matching(address)
             .filter_map(|key| self.anycast_queue(&key.name))
             .filter(move |queue| queue.address == address)

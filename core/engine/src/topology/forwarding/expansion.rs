@@ -3,6 +3,7 @@
 use super::{Rule, Rules};
 use packhorse_model::{Address, Identity};
 use packhorse_selector::Selector;
+use std::cell::Cell;
 
 /// What the rules must know about a message.
 #[derive(Clone, Copy)]
@@ -39,7 +40,6 @@ struct Candidate {
     /// The source of the queue's rule.
     address: Address,
     queue: Address,
-    last_turn: u64,
 }
 
 impl Expansion {
@@ -139,7 +139,6 @@ impl Rules {
                     expansion.candidates.push(Candidate {
                         address: rule.from.clone(),
                         queue: rule.to[0].clone(),
-                        last_turn: rule.last_turn.get(),
                     });
                 }
             }
@@ -178,14 +177,18 @@ impl Rules {
 
     /// Returns the candidate that has waited longest for a message.
     fn take_turn<'a>(&self, rivals: &'a [Candidate]) -> &'a Candidate {
+        let turns = &self.turns;
         let winner = rivals
             .iter()
-            .min_by_key(|candidate| candidate.last_turn)
+            .min_by_key(|candidate| turns.by_queue.get(candidate.queue.name()).map(Cell::get))
             .expect("a chunk is not empty");
 
-        self.last_turn.set(self.last_turn.get() + 1);
-        let rule = &self.by_name[winner.queue.name().as_str()];
-        rule.last_turn.set(self.last_turn.get());
+        turns.count.set(turns.count.get() + 1);
+
+        // A snapshot brings a new rule just before the mail that adds its entry.
+        if let Some(last_turn) = turns.by_queue.get(winner.queue.name()) {
+            last_turn.set(turns.count.get());
+        }
         winner
     }
 }

@@ -1,4 +1,4 @@
-//! Each shard's copy of the *stored policies*: settings in the catalog that apply to the queues,
+//! The *stored policies*: settings in the catalog that apply to the queues,
 //! topics and exchanges whose names match.
 //!
 //! Patterns are matched when a policy changes or a name is created, and never for a message. The
@@ -18,6 +18,7 @@ mod sweep;
 mod table;
 
 pub(in crate::topology) use policy::StoredPolicy;
+pub(in crate::topology) use table::Table;
 
 pub(super) use precedence::Contribution;
 pub(super) use sweep::schedule_slice;
@@ -36,7 +37,6 @@ use packhorse_model::{
 use policy::Subject;
 use restriction::Restriction;
 use sweep::Sweeps;
-use table::Table;
 
 #[derive(Debug, Default)]
 pub(super) struct StoredPolicies {
@@ -44,7 +44,7 @@ pub(super) struct StoredPolicies {
     is_recovered: bool,
     /// The selection for each queue whose virtual host has policies.
     queues: SortedMap<QueueId, Selection>,
-    /// The same for exchanges.
+    /// Registry only: the same for exchanges.
     exchanges: SortedMap<String, Selection>,
     /// The declarations of the queues whose policies have keys of RabbitMQ, with those keys.
     merged: SortedMap<QueueId, DeclaredQueue>,
@@ -220,7 +220,7 @@ impl Topology {
     pub(in crate::topology) fn select_for_exchange(&mut self, name: &str) -> usize {
         let earlier = self.policies.stored.exchanges.remove(name);
         if !self.policies.stored.may_apply(name) || !self.exchanges.all().contains_key(name) {
-            self.exchanges.set_alternate_of_policy(name, None);
+            self.sharing.has_changes |= self.exchanges.set_alternate_of_policy(name, None);
             return 0;
         }
 
@@ -234,7 +234,7 @@ impl Topology {
             .ordinary()
             .and_then(|policy| policy.argument(keys::ALTERNATE_EXCHANGE))
             .map(|alternate| Host::of(name).qualify(alternate));
-        self.exchanges.set_alternate_of_policy(name, alternate);
+        self.sharing.has_changes |= self.exchanges.set_alternate_of_policy(name, alternate);
         self.policies
             .stored
             .exchanges
@@ -285,7 +285,7 @@ impl Topology {
         }
     }
 
-    /// Returns the policies of an exchange.
+    /// Registry only: returns the policies of an exchange.
     pub fn policies_of_exchange(&self, name: &str) -> AppliedPolicies {
         let selection = self.policies.stored.exchanges.get(name);
         selection.map(Selection::report).unwrap_or_default()

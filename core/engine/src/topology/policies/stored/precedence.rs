@@ -164,6 +164,10 @@ impl Selection {
             durable: true,
             ..DeclaredQueue::default()
         });
+
+        // Each shard keeps the result, and the arguments without effect can be large.
+        merged.arguments = merged.applied_arguments().cloned().collect();
+
         for (key, offered) in keys.into_values() {
             if !self.is_in_force(key, offered, declared) {
                 continue;

@@ -1,5 +1,6 @@
-//! Puts changed policies in force. Each shard *sweeps* over all queues and exchanges, in slices,
-//! and then reports to the registry. A change that arrives during a sweep waits for the next one.
+//! Puts changed policies in force. Each shard *sweeps* over all queues, in slices, and then reports
+//! to the registry, which also sweeps over the exchanges. A change that arrives during a sweep waits
+//! for the next one.
 
 use super::cost;
 use super::policy::{Matcher, StoredPolicy};
@@ -36,7 +37,7 @@ struct Changes {
 #[derive(Debug)]
 enum Position {
     Queues(Bound<QueueId>),
-    Exchanges(Bound<Arc<str>>),
+    Exchanges(Option<Arc<str>>),
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +55,22 @@ pub(super) struct Sweeps {
 }
 
 impl Sweeps {
+    /// Leaves added or removed policies to the next sweep.
+    fn note_changed(&mut self, policies: Vec<Arc<StoredPolicy>>) {
+        for policy in policies {
+            let next = self.next.get_or_insert_default();
+            if !policy.targets.is_empty() {
+                next.with_targets.push(policy);
+            }
+        }
+    }
+
+    fn note_uncompiled(&mut self, policy: &StoredPolicy) {
+        if let Matcher::Regex(regex) = &policy.matcher {
+            self.uncompiled.push(regex.clone());
+        }
+    }
+
     fn release_hold(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.holds_catalog) {
             cx.catalog.release();
@@ -103,21 +120,21 @@ impl Topology {
             cx.catalog.hold();
         }
 
-        cx.outbox
-            .send_to_others(|| DefinitionsMail::PoliciesChanged(changes.clone()).into());
-        self.change_policies(cx, changes.clone());
-        for (key, _) in &changes {
-            if let Some(policy) = self.policies.stored.table.get(key) {
+        for (key, value) in changes {
+            self.set_stored_policy(&key, value);
+            if let Some(policy) = self.policies.stored.table.get(&key) {
                 cx.outbox.info(format!("{} set", policy.id));
             }
         }
+
+        self.sharing.has_changes = true;
+        cx.outbox
+            .send_to_others(|| DefinitionsMail::PoliciesChanged.into());
+        self.schedule_sweep(cx);
     }
 
     /// Handles [`DefinitionsMail::PoliciesChanged`].
-    pub fn change_policies(&mut self, cx: &mut Context, changes: Vec<(String, Option<Bytes>)>) {
-        for (key, value) in changes {
-            self.set_stored_policy(&key, value);
-        }
+    pub fn schedule_sweep(&mut self, cx: &mut Context) {
         self.policies
             .stored
             .sweeps
@@ -143,17 +160,31 @@ impl Topology {
 
     /// Changes this shard's table of policies, and schedules a sweep.
     pub(in crate::topology) fn set_stored_policy(&mut self, key: &str, value: Option<Bytes>) {
-        let mut changed = self.policies.stored.table.set(key, value);
-        changed.retain(|policy| !policy.targets.is_empty());
+        let stored = &mut self.policies.stored;
+        let changed = stored.table.set(key, value);
+        stored.sweeps.note_changed(changed);
 
-        let next = self.policies.stored.sweeps.next.get_or_insert_default();
-        next.with_targets.extend(changed);
-
-        if let Some(policy) = self.policies.stored.table.get(key)
-            && let Matcher::Regex(regex) = &policy.matcher
-        {
-            self.policies.stored.sweeps.uncompiled.push(regex.clone());
+        if let Some(policy) = stored.table.get(key) {
+            stored.sweeps.note_uncompiled(policy);
         }
+    }
+
+    pub(in crate::topology) fn policy_table(&self) -> &Table {
+        &self.policies.stored.table
+    }
+
+    /// Replaces this shard's table of policies by that of the registry.
+    pub(in crate::topology) fn adopt_policies(&mut self, table: &Table) {
+        let stored = &mut self.policies.stored;
+        let added = table.missing_from(&stored.table);
+        let removed = stored.table.missing_from(table);
+        stored.table = table.clone();
+
+        for policy in &added {
+            stored.sweeps.note_uncompiled(policy);
+        }
+        stored.sweeps.note_changed(removed);
+        stored.sweeps.note_changed(added);
     }
 
     /// Puts the recovered policies in force. None applies before, because one that is recovered
@@ -200,8 +231,7 @@ impl Topology {
         let mut cost = 0;
         while cost < cost::SLICE {
             if let Some(regex) = self.policies.stored.sweeps.uncompiled.pop() {
-                // The first match compiles an expression.
-                regex.is_match("").ok();
+                regex.compile();
                 cost += cost::COMPILATION;
                 continue;
             }
@@ -213,18 +243,16 @@ impl Topology {
                         cost += self.visit_queue(cx, id, &changes);
                         Position::Queues(Bound::Excluded(id))
                     }
-                    None => Position::Exchanges(Bound::Unbounded),
+                    None if self.follows_registry() => return report(cx, &changes),
+                    None => Position::Exchanges(None),
                 },
                 Position::Exchanges(after) => {
-                    let mut rest = self
-                        .exchanges
-                        .all()
-                        .range::<Arc<str>>((after, Bound::Unbounded));
-                    let Some(name) = rest.next().map(|(name, _)| name.clone()) else {
+                    let next = self.exchanges.all().iter_after(after.as_deref()).next();
+                    let Some(name) = next.map(|(name, _)| name.clone()) else {
                         return report(cx, &changes);
                     };
                     cost += self.select_for_exchange(&name);
-                    Position::Exchanges(Bound::Excluded(name))
+                    Position::Exchanges(Some(name))
                 }
             };
         }

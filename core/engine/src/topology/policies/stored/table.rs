@@ -7,6 +7,7 @@
 use super::cost;
 use super::policy::{StoredPolicy, Subject};
 use super::restriction::Restriction;
+use crate::shared::SharedMap;
 use crate::topology::policies::templates::Template;
 use bytes::Bytes;
 use packhorse_model::{FullName, Host, QueueType, SortedMap};
@@ -84,7 +85,7 @@ impl Selection {
 }
 
 /// The policies of one virtual host.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct HostPolicies {
     by_serial: SortedMap<u64, Arc<StoredPolicy>>,
     /// Those that give each queue its own dead-letter or expiry queue.
@@ -117,12 +118,13 @@ impl HostPolicies {
     }
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Table {
+/// Clones share their memory.
+#[derive(Clone, Debug, Default)]
+pub(in crate::topology) struct Table {
     /// Each policy with its value in the catalog, by the name of its record.
-    by_key: SortedMap<String, (Version, Bytes)>,
+    by_key: SharedMap<String, (Version, Bytes)>,
     /// The policies of each virtual host, by its prefix.
-    by_host: SortedMap<String, HostPolicies>,
+    by_host: SharedMap<String, HostPolicies>,
     last_serial: u64,
 }
 
@@ -155,6 +157,28 @@ impl Table {
             self.by_host.insert(prefix.into(), in_host);
         }
         changed
+    }
+
+    /// Returns the versions of policies that another snapshot of the table lacks.
+    pub(super) fn missing_from(&self, other: &Table) -> Vec<Arc<StoredPolicy>> {
+        let mut missing = Vec::new();
+        if self.by_host.is_same(&other.by_host) {
+            return missing;
+        }
+
+        for (prefix, host) in self.by_host.iter() {
+            let other_host = other.by_host.get(prefix);
+            if other_host.is_some_and(|other| std::ptr::eq(other, host)) {
+                continue;
+            }
+
+            for (serial, policy) in host.by_serial.iter() {
+                if other_host.is_none_or(|other| !other.by_serial.contains_key(serial)) {
+                    missing.push(policy.clone());
+                }
+            }
+        }
+        missing
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&StoredPolicy> {
