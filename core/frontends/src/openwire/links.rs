@@ -122,9 +122,13 @@ impl Connection {
         )?;
 
         let link = self.links.next_link();
-        let address = member.as_ref().map(|member| member.address(broker));
+        let address = member
+            .as_ref()
+            .map(|member| member.address(broker, &self.output.scope));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
-            broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
+            let scope = &self.output.scope;
+            let name = member.temporary_name(broker, scope);
+            broker.adopt_temporary(link, name, scope.alias(alias).into());
         }
         if let Owner::Producer(key) | Owner::Consumer(key) = owner {
             broker.name_link(link, key.into());

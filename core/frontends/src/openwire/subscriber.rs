@@ -619,7 +619,11 @@ impl Dispatcher<'_> {
             && let Some(name) = &temporary
         {
             message.reply_to = Some(destinations::present_reply_to(
-                broker, self.link, reply_to, name,
+                broker,
+                &output.scope,
+                self.link,
+                reply_to,
+                name,
             ));
         }
 
