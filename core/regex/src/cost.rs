@@ -206,6 +206,19 @@ mod tests {
     }
 
     #[test]
+    fn a_final_wildcard_counts_once_unless_something_can_fail_after_it() {
+        let cost = |expression: &str| Regex::stored(expression).cost();
+
+        for start in [r"(?!amq\.)", r"^.*\.(?!dlq)", r"\borders"] {
+            let open = cost(&format!("{start}.*")) - cost(start);
+            assert!(open < 500, "{start}: {open}");
+
+            let followed = cost(&format!("{start}.*x")) - cost(start);
+            assert!(followed > 50_000, "{start}: {followed}");
+        }
+    }
+
+    #[test]
     fn backtracking_size_and_groups_are_costly() {
         for expression in [
             "(?=.*a.{60}b)",
