@@ -8,7 +8,6 @@ mod adoption;
 mod auto_delete;
 mod consumers;
 mod creation;
-mod dismissals;
 mod exchanges;
 mod lock_wait;
 mod owners;
@@ -28,7 +27,6 @@ use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
 use consumers::Admissions;
-use dismissals::Dismissals;
 use exchanges::change_exchange;
 use owners::Owners;
 use packhorse_catalog::{Holder, Kind, Lease, Mode};
@@ -66,7 +64,6 @@ const EXPIRIES_PER_TURN: usize = 256;
 pub(super) struct Declarations {
     leases: Leases,
     consumed: ConsumedQueues,
-    dismissals: Dismissals,
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
@@ -314,9 +311,6 @@ impl Declarations {
         self.leases.renew(broker, name);
         self.consumed.on_redeclared(broker.cx, name);
         self.quorum_warnings.check(broker, name);
-        if !is_shared_auto_delete(broker, name) {
-            self.dismissals.remove(broker.cx, name);
-        }
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
         if is_clustered(broker)
@@ -348,17 +342,16 @@ impl Declarations {
 
     pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            self.dismissals.remove(broker.cx, &name);
             self.leases.renew(broker, &name);
-            self.add_if_unused(broker, name, QueueAction::Collect);
+
+            let mut task = Task::if_unused(broker, name, QueueAction::Collect);
+            task.removal.is_abandoned = true;
+            self.add(broker, task);
         }
     }
 
     pub(super) fn on_dismissed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            if is_shared_auto_delete(broker, &name) {
-                self.dismissals.insert(broker.cx, &name);
-            }
             self.leases.renew(broker, &name);
             self.add_if_unused(broker, name, QueueAction::Collect);
         }
@@ -370,14 +363,8 @@ impl Declarations {
         }
     }
 
-    /// Adds a task that deletes an unused queue, unless a client of any node uses it from now on.
     fn add_if_unused(&mut self, broker: &mut Broker<'_>, name: QueueName, action: QueueAction) {
-        let untouched = broker
-            .cx
-            .catalog
-            .unchanged(Kind::DeclaredQueue, name.as_str());
-        let mut task = Task::of_broker(name, action);
-        task.removal.untouched = Some(untouched);
+        let task = Task::if_unused(broker, name, action);
         self.add(broker, task);
     }
 
@@ -577,11 +564,7 @@ impl Declarations {
         let command = match call {
             Call::Count | Call::CountUsers | Call::CountRivals => {
                 let expects_consumer = match call {
-                    // Only this node knows that it waits for a dismissed consumer.
-                    Call::CountUsers => {
-                        self.is_being_touched(&name)
-                            || (caller.node != broker.env().id && self.dismissals.contains(&name))
-                    }
+                    Call::CountUsers => self.is_being_touched(&name),
                     Call::CountRivals => self.admissions.has_admitted(queue),
                     _ => false,
                 };
@@ -663,11 +646,6 @@ impl Declarations {
                     self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
-            ServiceEvent::Timer(dismissals::TIMER) => {
-                while let Some(name) = self.dismissals.pop_due(broker.cx) {
-                    self.add_if_unused(broker, name, QueueAction::Collect);
-                }
-            }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
             ServiceEvent::Timer(_) => {
                 for name in self.leases.take_due(broker, EXPIRIES_PER_TURN) {
@@ -684,7 +662,6 @@ impl Declarations {
             } if let Some(task) = self.tasks.get_mut(&token) => {
                 let is_last = task.round.on_response(from, result.ok().as_deref());
                 if is_last {
-                    task.removal.keeps_backlog = self.dismissals.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }

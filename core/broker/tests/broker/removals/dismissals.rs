@@ -41,7 +41,7 @@ fn a_dismissed_consumer_finds_its_backlog_again() {
 }
 
 #[test]
-fn an_auto_delete_queue_ends_if_it_is_empty_or_its_consumer_stays_away() {
+fn an_auto_delete_queue_ends_with_a_dismissed_consumer_only_if_it_is_empty() {
     for backlog in ["", "x"] {
         each(|world| {
             set_up(world);
@@ -53,6 +53,13 @@ fn an_auto_delete_queue_ends_if_it_is_empty_or_its_consumer_stays_away() {
             assert_eq!(world.exists("a"), !backlog.is_empty());
 
             world.pass(31 * 60_000);
+            world.restart();
+            world.pass(60_000);
+            if !backlog.is_empty() {
+                let mut successor = Rabbit::connect(world);
+                successor.expect(world, "consume a", "*x");
+                successor.expect(world, "cancel a", "");
+            }
             assert!(!world.exists("a"));
         });
     }

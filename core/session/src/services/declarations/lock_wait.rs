@@ -7,7 +7,7 @@ use super::request::Request;
 use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use crate::links::Broker;
-use packhorse_catalog::{Condition, Lease, Mode, REQUEST_TIMEOUT_MS};
+use packhorse_catalog::{Condition, Disposal, Lease, Mode, REQUEST_TIMEOUT_MS};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::QueueAction;
 use packhorse_engine::topology::check_current;
@@ -44,7 +44,7 @@ impl LockWait {
             if owners.contains(connection) {
                 return Err(locked);
             }
-            let command = records::deletion(broker.cx, request.name.as_str());
+            let command = records::deletion(broker.cx, request.name.as_str(), Disposal::Discard);
             return Ok(propose(Purpose::Unlock, command));
         }
 
@@ -53,7 +53,7 @@ impl LockWait {
             && broker.cx.mode() == Mode::Log
             && broker.cx.catalog.state().lease(node) == Lease::None
         {
-            let command = records::deletion(broker.cx, request.name.as_str());
+            let command = records::deletion(broker.cx, request.name.as_str(), Disposal::Discard);
             return Ok(propose(
                 Purpose::Unlock,
                 command.require(Condition::NoLease(node)),

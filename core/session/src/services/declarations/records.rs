@@ -82,10 +82,10 @@ pub(super) fn touch(name: &str, old: &Record, value: Option<Vec<u8>>) -> Command
 }
 
 /// Returns the command that deletes a queue, unless its declaration changes first.
-pub(super) fn deletion(cx: &Context, name: &str) -> Command {
+pub(super) fn deletion(cx: &Context, name: &str, disposal: Disposal) -> Command {
     Command::new()
         .require(cx.catalog.unchanged(Kind::DeclaredQueue, name))
-        .delete(Kind::Queue, name, Disposal::Discard)
+        .delete(Kind::Queue, name, disposal)
 }
 
 /// Checks the rights for a queue's dead-letter exchange, if it has one.

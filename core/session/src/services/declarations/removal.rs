@@ -7,7 +7,7 @@ use super::step::{Purpose, Step, Wait, call, propose};
 use super::{editor, is_clustered, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
-use packhorse_catalog::{Condition, Lease, Unavailable};
+use packhorse_catalog::{Condition, Disposal, Lease, Unavailable};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{QueueAction, QueueCounts};
 use packhorse_engine::topology::check_current;
@@ -20,8 +20,9 @@ pub(super) struct QueueRemoval {
     pub(super) closed_on: Option<ShardId>,
     /// When deleting an unused queue, the condition that no client has touched it since.
     pub(super) untouched: Option<Condition>,
-    /// An auto-delete queue stays if it has messages, because its consumer may return.
-    pub(super) keeps_backlog: bool,
+    /// The last consumer of an auto-delete queue has left by itself, and so given up the messages.
+    /// Any other consumer may return, so its queue is deleted only if it is empty.
+    pub(super) is_abandoned: bool,
 }
 
 impl QueueRemoval {
@@ -81,7 +82,7 @@ impl QueueRemoval {
 
         match self.closed_on.take() {
             Some(shard) => Ok(Step::Wait(Wait::Mail(shard))),
-            None => self.discard_queue(request, broker, &[]),
+            None => self.delete_queue(request, broker, &[], Disposal::Discard),
         }
     }
 
@@ -117,13 +118,16 @@ impl QueueRemoval {
             QueueAction::Delete { if_empty, .. } => {
                 !if_empty || consumers > 0 || unacknowledged > 0
             }
-            // A node that has not answered may have messages too.
-            QueueAction::Collect
-                if self.keeps_backlog && (depth > 0 || !round.silent.is_empty()) =>
-            {
+            QueueAction::Collect if consumers == 0 && self.is_abandoned => true,
+            QueueAction::Collect if consumers == 0 && depth > 0 => {
+                broker.cx.outbox.info(format!(
+                    "auto-delete queue \"{}\" keeps {depth} messages for its next consumer",
+                    request.name
+                ));
                 return Ok(Step::Done);
             }
-            QueueAction::Collect if consumers == 0 => true,
+            // A node that has not answered may have messages.
+            QueueAction::Collect if consumers == 0 && round.silent.is_empty() => false,
             QueueAction::Expire
                 if leases.review(broker, &request.name, is_in_use) && !is_recent =>
             {
@@ -136,18 +140,22 @@ impl QueueRemoval {
             return refuse("in use by a prepared transaction");
         }
         if force {
-            self.discard_queue(request, broker, &round.silent)
+            self.delete_queue(request, broker, &round.silent, Disposal::Discard)
+        } else if is_clustered(broker) && request.is_cleanup() {
+            // A message may have arrived since the count.
+            self.delete_queue(request, broker, &[], Disposal::DeadLetter)
         } else {
             Ok(call(Call::Delete { force }))
         }
     }
 
-    /// Returns the step that deletes the queue with its messages. The `silent` nodes were not counted.
-    fn discard_queue(
+    /// Returns the step that deletes the queue. The `silent` nodes were not counted.
+    fn delete_queue(
         &self,
         request: &Request,
         broker: &mut Broker<'_>,
         silent: &[BrokerId],
+        disposal: Disposal,
     ) -> Result<Step, Error> {
         let name = request.name.as_str();
         if !is_clustered(broker) {
@@ -166,7 +174,7 @@ impl QueueRemoval {
         // An exclusive queue has its consumers on one node.
         let is_owned_here = local_owner(broker, name).is_some();
         let silent = if is_owned_here { &[] } else { silent };
-        let mut command = records::deletion(broker.cx, name);
+        let mut command = records::deletion(broker.cx, name, disposal);
         if let Some(untouched) = &self.untouched
             && !command.conditions.contains(untouched)
         {

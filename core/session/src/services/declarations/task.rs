@@ -52,6 +52,18 @@ impl Task {
         Task::new(Request::of_broker(name, action))
     }
 
+    /// Returns a task that deletes an unused queue, unless a client of any node uses it from now on.
+    pub(super) fn if_unused(broker: &Broker<'_>, name: QueueName, action: QueueAction) -> Task {
+        let untouched = broker
+            .cx
+            .catalog
+            .unchanged(Kind::DeclaredQueue, name.as_str());
+
+        let mut task = Task::of_broker(name, action);
+        task.removal.untouched = Some(untouched);
+        task
+    }
+
     pub(super) fn has_proposed_use(&self) -> bool {
         matches!(
             self.proposed,

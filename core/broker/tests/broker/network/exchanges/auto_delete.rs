@@ -11,13 +11,13 @@ fn restart(mesh: &mut Mesh, node: usize) {
     mesh.pass(3_000);
 }
 
-#[test]
-fn a_queue_ends_with_the_node_of_its_last_consumer() {
-    let shut_down: fn(&mut Mesh, usize) = |mesh, node| {
-        mesh[node].stop();
-        mesh.run();
-    };
+fn shut_down(mesh: &mut Mesh, node: usize) {
+    mesh[node].stop();
+    mesh.run();
+}
 
+#[test]
+fn an_empty_queue_ends_when_the_node_of_its_last_consumer_is_back() {
     for end in [shut_down, restart, isolate] {
         cluster(|mesh| {
             run(mesh, C, SUBSCRIBE, "");
@@ -29,6 +29,9 @@ fn a_queue_ends_with_the_node_of_its_last_consumer() {
 
             end(mesh, C);
             mesh.pass(14_000);
+            restart(mesh, C);
+            heal(mesh);
+
             run(mesh, A, PUBLISH, "returned:x");
             run(
                 mesh,
@@ -36,8 +39,6 @@ fn a_queue_ends_with_the_node_of_its_last_consumer() {
                 "count unread; count shared; count q",
                 "0/0 0/1 404",
             );
-
-            restart(mesh, C);
         });
     }
 }
@@ -113,4 +114,26 @@ fn a_dismissed_consumer_finds_its_backlog_at_another_node() {
 
         run(mesh, A, &format!("{DECLARE}; consume q +no-ack"), "*x");
     });
+}
+
+#[test]
+fn a_backlog_outlasts_the_node_of_its_last_consumer() {
+    for end in [shut_down, restart, isolate] {
+        for arguments in ["", "x-consumer-timeout=1000"] {
+            cluster(|mesh| {
+                let declare = format!("queue q +auto-delete {arguments}");
+                run(mesh, C, &format!("{declare}; send - q x; consume q"), "x");
+                mesh.pass(6_000);
+
+                end(mesh, C);
+                mesh.pass(20_000);
+                restart(mesh, C);
+                heal(mesh);
+
+                let mut successor = Client::connect(mesh, A);
+                successor.expect(mesh, &format!("{declare}; consume q +no-ack"), "*x");
+                successor.expect(mesh, "cancel q; count q", "404");
+            });
+        }
+    }
 }
