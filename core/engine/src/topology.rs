@@ -37,6 +37,7 @@ pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub use exchanges::{DelayedRoute, Search, exchange_address};
 pub use forwarding::{AnycastQueue, Expansion, Forwarded, Rule};
 pub use hazards::find_hazard;
+pub use literal_names::Scope;
 pub use names::{ServiceName, check_new_name, check_not_service};
 pub use records::Record;
 pub use route_changes::{Outcomes, RouteChange, check_current};
@@ -394,6 +395,7 @@ impl Topology {
             TopologyMail::Route { kind, name } => {
                 if kind == packhorse_catalog::Kind::DeclaredQueue {
                     self.on_redeclared(cx, &name);
+                    self.reauthorize_queue(cx, &name);
                 } else if kind == packhorse_catalog::Kind::Forward {
                     self.on_forwarding_changed(cx, &name);
                     self.reauthorize_queue(cx, &name);

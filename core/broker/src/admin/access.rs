@@ -6,6 +6,7 @@ use packhorse_access::{Right, Role};
 use packhorse_engine::command::{Command, MessageCommand, NetworkCommand, Refusal};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Closure, Principal};
+use packhorse_engine::topology::Scope;
 use packhorse_model::{Host, QueueName, Temporary};
 
 impl Executor<'_> {
@@ -84,29 +85,18 @@ impl Executor<'_> {
     /// Checks that a user has a right on the queue at `address`.
     pub(super) fn need(&self, user: &Principal, right: Right, address: &str) -> Result<(), Error> {
         let name = self.topology.queue_name(address)?;
-        if self
-            .topology
-            .allows_declared(&self.cx.access, user, right, name.as_str())
-            && self
-                .topology
-                .check_exclusive_user(self.cx, user, name.as_str())
-                .is_ok()
-        {
-            return Ok(());
-        }
-
-        // The rights on a subscription are those on its topic.
-        let subject = self
-            .topology
-            .directory()
-            .by_name(name.as_str())
-            .map_or(name.as_str(), |queue| queue.address());
-        self.need_on(user, right, subject)
+        self.need_on(user, right, self.topology.scope_by_name(name.as_str()))
     }
 
     /// Checks a right on a resolved name. Other users may only send to a temporary or exclusive
     /// queue.
-    pub(super) fn need_on(&self, user: &Principal, right: Right, name: &str) -> Result<(), Error> {
+    pub(super) fn need_on(
+        &self,
+        user: &Principal,
+        right: Right,
+        scope: Scope<'_>,
+    ) -> Result<(), Error> {
+        let name = scope.name;
         if right != Right::Send && self.may_see_temporary(user, name) == Some(false) {
             let text = format!(
                 "\"{name}\" is a temporary destination; only its creator and administrators can see or manage it"
@@ -118,8 +108,9 @@ impl Executor<'_> {
             self.topology.check_exclusive_user(self.cx, user, name)?;
         }
 
-        let rules = self.topology.forwarding();
-        Ok(rules.authorize(&self.cx.access, user, right, name)?)
+        Ok(self
+            .topology
+            .authorize(&self.cx.access, user, right, scope)?)
     }
 
     /// Returns whether a user may see a temporary destination, or a subscription to one. Returns
@@ -159,15 +150,20 @@ impl Executor<'_> {
 
     /// Returns whether a user may see a queue's statistics, which any right or a tag allows.
     pub(super) fn is_visible(&self, user: &Principal, queue: &str) -> bool {
+        self.may_see(user, self.topology.queue_scope(queue))
+    }
+
+    /// As [`Executor::is_visible`], for any destination.
+    pub(super) fn may_see(&self, user: &Principal, scope: Scope<'_>) -> bool {
         // This includes the hosts from which the administrator is excluded.
         if self.cx.access.role(user) == Some(Role::Admin) {
             return true;
         }
 
-        self.may_see_temporary(user, queue).unwrap_or_else(|| {
+        self.may_see_temporary(user, scope.name).unwrap_or_else(|| {
             let access = &self.cx.access;
-            !access.rights(user, queue).is_empty()
-                || access.may_inspect_host(user, Host::of(queue).prefix())
+            self.topology.allows_any(access, user, scope)
+                || access.may_inspect_host(user, Host::of(scope.name).prefix())
         })
     }
 }

@@ -195,7 +195,8 @@ impl Executor<'_> {
         // The message claims to be a dead letter. If an operator retries it, it goes to the queue
         // that it names as its origin, so its author must be allowed to send there.
         if let Some(letter) = &message.dead_letter {
-            self.need_on(user, Right::Send, letter.address.as_str())?;
+            let origin = self.topology.queue_scope(letter.address.as_str());
+            self.need_on(user, Right::Send, origin)?;
         }
         Ok(self.cx.access.check_user_id(user, message.user_id())?)
     }

@@ -12,7 +12,7 @@ use packhorse_engine::mail::{
     REGISTRY, ReplayMail, ServiceEvent,
 };
 use packhorse_engine::retained::ListReport;
-use packhorse_engine::topology::check_not_service;
+use packhorse_engine::topology::{Scope, check_not_service};
 use packhorse_model::{QueueId, QueueName, ShardId};
 use packhorse_queue::DiscardReason;
 use packhorse_selector::Selector;
@@ -176,8 +176,10 @@ impl Executor<'_> {
 
         is_owner
             || self.cx.access.role(user) == Some(Role::Admin)
-            || target
-                .is_some_and(|queue| self.need_on(user, Right::Manage, queue.address()).is_ok())
+            || target.is_some_and(|queue| {
+                self.need_on(user, Right::Manage, self.topology.scope_of(queue))
+                    .is_ok()
+            })
     }
 
     fn run_with_lists(
@@ -227,10 +229,11 @@ impl Executor<'_> {
         else {
             return self.replay_deleted(order);
         };
-        self.need_on(order.user, Right::Manage, queue.address())?;
+        let scope = self.topology.scope_of(&queue);
+        self.need_on(order.user, Right::Manage, scope)?;
 
         let lists = self.admin.deleted.lists_of_queue(order.lists, queue.id);
-        let mut record = self.new_job(&order, JobKind::Replay, queue.address(), &lists)?;
+        let mut record = self.new_job(&order, JobKind::Replay, scope, &lists)?;
         if let Some(subject) = subject_of(self.topology, queue.id) {
             self.include_other_nodes(&mut record, &subject);
         }
@@ -268,9 +271,13 @@ impl Executor<'_> {
         latest.take_if(|undo| Some(undo.deleted_ms) < ended_ms);
 
         let removal = latest.map_or(0, |undo| undo.id);
-        let address = latest.map_or(name.to_string(), |undo| undo.address.clone());
+        let undo = latest.cloned();
+        let scope = match &undo {
+            Some(undo) => undo.scope(),
+            None => Scope::pattern(name.as_str()),
+        };
         let anycast_address = latest.and_then(|undo| undo.anycast_address());
-        self.need_on(user, Right::Manage, &address)?;
+        self.need_on(user, Right::Manage, scope)?;
 
         let lists = deleted.lists_of_removal(order.lists, name, removal);
         let is_known = latest.is_some()
@@ -289,7 +296,7 @@ impl Executor<'_> {
             return Err(missing("queue-not-found", detail));
         }
 
-        let mut record = self.new_job(&order, JobKind::Replay, &address, &lists)?;
+        let mut record = self.new_job(&order, JobKind::Replay, scope, &lists)?;
         if let Some(address) = anycast_address {
             self.require_former_address(user, &mut record, address)?;
         }
@@ -308,13 +315,13 @@ impl Executor<'_> {
         record.unopened = nodes.map(|node| (node, subject.clone())).collect();
     }
 
-    /// Checks an order for the queue with the permissions of `address`, and returns its job, which
+    /// Checks an order for the queue with the permissions of `scope`, and returns its job, which
     /// has no target yet.
     pub(super) fn new_job(
         &mut self,
         order: &Order<'_>,
         kind: JobKind,
-        address: &str,
+        scope: Scope<'_>,
         lists: &[&ListReport],
     ) -> Result<JobRecord, Refusal> {
         let mut record = new_record(self.cx, kind, &order.name);
@@ -340,11 +347,11 @@ impl Executor<'_> {
         }
         record.owner = Account::of(order.user).map(|account| JobOwner {
             account,
-            manages: address.into(),
+            manages: scope.name.into(),
             anycast_address: self
                 .topology
                 .forwarding()
-                .address_of_queue(address)
+                .address_of_queue(scope.name)
                 .cloned(),
             sends_to,
         });
@@ -353,8 +360,7 @@ impl Executor<'_> {
         if record.filter.selector.is_some() {
             // The number of matches would reveal the properties.
             self.topology
-                .forwarding()
-                .authorize(&self.cx.access, order.user, Right::Browse, address)
+                .authorize(&self.cx.access, order.user, Right::Browse, scope)
                 .map_err(Error::from)?;
         }
 
@@ -431,7 +437,9 @@ impl Executor<'_> {
         list: &ListReport,
     ) -> Result<(), Error> {
         match self.topology.directory().by_name(list.name.as_str()) {
-            Some(queue) if queue.id == list.queue => self.need_on(user, right, queue.address()),
+            Some(queue) if queue.id == list.queue => {
+                self.need_on(user, right, self.topology.scope_of(queue))
+            }
             _ => self.need_on_deleted(user, right, list.queue),
         }
     }
@@ -443,12 +451,8 @@ impl Executor<'_> {
         id: QueueId,
     ) -> Result<(), Error> {
         if let Some(queue) = self.admin.deleted.get(id) {
-            self.topology.forwarding().authorize(
-                &self.cx.access,
-                user,
-                right,
-                &queue.undo.address,
-            )?;
+            self.topology
+                .authorize(&self.cx.access, user, right, queue.undo.scope())?;
             if let Some(address) = queue.undo.anycast_address() {
                 self.cx.access.authorize(user, right, address.as_str())?;
             }

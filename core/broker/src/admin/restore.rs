@@ -17,7 +17,7 @@ use packhorse_engine::mail::{
     ReplayMail, TargetMail, UndoRecord,
 };
 use packhorse_engine::retained::ListReport;
-use packhorse_engine::topology::{Record, check_current, command_in_host};
+use packhorse_engine::topology::{Record, Scope, check_current, command_in_host};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, sort_by,
@@ -120,11 +120,10 @@ impl Executor<'_> {
             None => removals.next(),
         };
         let Some(removal) = listed.or_else(|| self.deletion_with_remote_part(&order)) else {
-            let queue = self.topology.directory().by_name(name.as_str());
             self.need_on(
                 order.user,
                 Right::Manage,
-                queue.map_or(name.as_str(), |queue| queue.address()),
+                self.topology.scope_by_name(name.as_str()),
             )?;
             return Err(self.nothing_to_restore(&order));
         };
@@ -190,7 +189,8 @@ impl Executor<'_> {
             return self.restore_purged_of_ended(order, Some(queue.id));
         };
 
-        let job = self.new_job(&order, JobKind::Restore, queue.address(), &[list])?;
+        let scope = self.topology.scope_of(&queue);
+        let job = self.new_job(&order, JobKind::Restore, scope, &[list])?;
         self.begin_job(order, job)
     }
 
@@ -200,7 +200,12 @@ impl Executor<'_> {
         let name = &order.name;
         let mut lists = self.admin.deleted.lists_of_removal(order.lists, name, 0);
         lists.retain(|list| self.need_on_list(order.user, Right::Manage, list).is_ok());
-        let mut job = self.new_job(&order, JobKind::Restore, name.as_str(), &lists)?;
+        let mut job = self.new_job(
+            &order,
+            JobKind::Restore,
+            Scope::pattern(name.as_str()),
+            &lists,
+        )?;
 
         if !job.is_target_explicit {
             if let Some(successor) = successor {
@@ -224,7 +229,7 @@ impl Executor<'_> {
             .admin
             .deleted
             .lists_of_removal(order.lists, &order.name, undo.id);
-        let mut job = self.new_job(&order, JobKind::Restore, &undo.address, &lists)?;
+        let mut job = self.new_job(&order, JobKind::Restore, undo.scope(), &lists)?;
         if let Some(address) = undo.anycast_address() {
             self.check_return_to_address(&mut job, &address)?;
             self.require_former_address(order.user, &mut job, address)?;
@@ -315,7 +320,7 @@ impl Executor<'_> {
         };
         self.check_first_creation(id, kind)?;
         if kind == QueueKind::Queue {
-            self.need_on(user, Right::Create, &undo.address)?;
+            self.need_on(user, Right::Create, undo.scope())?;
         }
         self.topology
             .check_creation(self.cx, user.user(), kind, &undo.name)?;
@@ -480,6 +485,11 @@ impl Executor<'_> {
             return Err(conflict("name-taken", detail));
         }
 
+        // A right on a declared queue's name may not extend to an undeclared successor.
+        if let Some(queue) = queue {
+            self.need_on(user, Right::Manage, self.topology.scope_of(queue))?;
+        }
+
         let Some(owner) = self.new_owner(user, former.creator, successor) else {
             return Ok(());
         };
@@ -543,7 +553,7 @@ impl Executor<'_> {
                     continue;
                 }
 
-                let may = |right| self.cx.access.authorize(user, right, source);
+                let may = |right| self.cx.access.authorize_literal(user, right, source);
                 may(Right::Manage).or(may(Right::Receive))?;
                 command = command.require(catalog.unchanged(Kind::Exchange, source));
             }

@@ -15,7 +15,7 @@ use packhorse_engine::mail::{
     SubscriptionKey, TargetMail,
 };
 use packhorse_engine::storage::Due;
-use packhorse_engine::topology::{Record, Waiter, check_new_name, check_publishable};
+use packhorse_engine::topology::{Record, Scope, Waiter, check_new_name, check_publishable};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_queue::DiscardReason;
@@ -48,7 +48,8 @@ impl Executor<'_> {
         match command {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
-                let visible = all.filter(|topic| self.is_visible(user, topic.name.as_str()));
+                let visible =
+                    all.filter(|topic| self.may_see(user, Scope::pattern(topic.name.as_str())));
                 page(
                     visible.filter_map(|topic| self.queues.topics().topic_report(topic.id)),
                     limit,
@@ -57,8 +58,8 @@ impl Executor<'_> {
             }
             TopicCommand::Get(name) => {
                 let name = self.topic_name(&name)?;
-                if !self.is_visible(user, name.as_str()) {
-                    self.need_on(user, Right::Browse, name.as_str())?;
+                if !self.may_see(user, Scope::pattern(name.as_str())) {
+                    self.need_on(user, Right::Browse, Scope::pattern(name.as_str()))?;
                 }
                 self.report_existing_topic(&name)
             }
@@ -137,7 +138,7 @@ impl Executor<'_> {
 
     fn put_topic(&mut self, id: u64, user: &Principal, text: String) -> Step {
         let name = self.topic_name(&text)?;
-        self.need_on(user, Right::Create, name.as_str())?;
+        self.need_on(user, Right::Create, Scope::pattern(name.as_str()))?;
 
         if let Some(topic) = self.topic_id(&name) {
             let new = self.admin.creators.remove(&id);
@@ -174,7 +175,7 @@ impl Executor<'_> {
         name: QueueName,
         then: AwaitingQueue,
     ) -> Step {
-        self.need_on(user, Right::Create, name.as_str())?;
+        self.need_on(user, Right::Create, Scope::pattern(name.as_str()))?;
         let address = Address::Topic(name);
         check_publishable(&address)?;
         self.admin.awaiting_queue.insert(id, then);
@@ -184,7 +185,7 @@ impl Executor<'_> {
     }
 
     fn delete_topic(&mut self, id: u64, user: &Principal, name: &QueueName, force: bool) -> Step {
-        self.need_on(user, Right::Delete, name.as_str())?;
+        self.need_on(user, Right::Delete, Scope::pattern(name.as_str()))?;
         let queue = self
             .topic_id(name)
             .and_then(|topic| self.queues.get(topic))
@@ -246,7 +247,7 @@ impl Executor<'_> {
         let queues = self.queues.topics().subscriptions_by_name(after);
         let all =
             queues.filter_map(|(_, id)| Some((*id, &**self.topology.subscriptions().by_id(*id)?)));
-        all.filter(move |(_, binding)| self.is_visible(user, binding.topic.as_str()))
+        all.filter(move |(_, binding)| self.may_see(user, Scope::pattern(binding.topic.as_str())))
     }
 
     /// Finds the one subscription that `text` names: by its queue, by its own name, or as
@@ -300,7 +301,7 @@ impl Executor<'_> {
         definition: SubscriptionDefinition,
     ) -> Step {
         let topic = Pattern::of_topic(&self.topic_name(&definition.topic)?);
-        self.need_on(user, Right::Receive, topic.as_str())?;
+        self.need_on(user, Right::Receive, Scope::pattern(topic.as_str()))?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
 
         let existing = self.queues.topics().find_subscription(self.topology, &key);
@@ -366,7 +367,7 @@ impl Executor<'_> {
         let (queue, binding) = self
             .named_subscription(user, name)
             .map_err(|refusal| self.qualify_absence(refusal))?;
-        self.need_on(user, Right::Delete, binding.topic.as_str())?;
+        self.need_on(user, Right::Delete, Scope::pattern(binding.topic.as_str()))?;
         if self.is_shared(queue) {
             return self.delete_everywhere(queue, Deleter::TopicCommand(id), force, None);
         }

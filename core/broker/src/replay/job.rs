@@ -21,7 +21,7 @@ use packhorse_engine::mail::{
     Principal, ReplayMail, Service, SourceList, StoreResult,
 };
 use packhorse_engine::storage::Client;
-use packhorse_engine::topology::Topology;
+use packhorse_engine::topology::{Scope, Topology};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, LargeId, Sequence, SortedSet};
 use packhorse_network::lanes::node_name;
@@ -709,14 +709,23 @@ fn check_rights(cx: &Context, topology: &Topology, record: &JobRecord) -> Result
     {
         let name = owner.account.name.as_str().into();
         let user = Principal::User { name, id };
-        let rules = topology.forwarding();
-        rules.authorize(&cx.access, &user, Right::Manage, &owner.manages)?;
+        let need = |right, address: &str, queue: &str| {
+            // Only a subscription has another address than its name. A source may have been deleted.
+            let scope = if address == queue {
+                topology.declarable_scope(address)
+            } else {
+                Scope::pattern(address)
+            };
+            topology.authorize(&cx.access, &user, right, scope)
+        };
+
+        need(Right::Manage, &owner.manages, record.queue.as_str())?;
         if let Some(address) = &owner.anycast_address {
             cx.access
                 .authorize(&user, Right::Manage, address.as_str())?;
         }
         if let Some(target) = &owner.sends_to {
-            rules.authorize(&cx.access, &user, Right::Send, target)?;
+            need(Right::Send, target, record.to.as_str())?;
         }
     }
     Ok(())

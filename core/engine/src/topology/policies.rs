@@ -643,9 +643,7 @@ impl Topology {
             && self.policies.targets.contains(&(named.clone(), source))
             && let Some(chooser) = self.chooser(source, setting)
             && let Some(user) = cx.access.principal(chooser)
-            && !self
-                .forwarding
-                .allows(&cx.access, &user, Right::Send, &target)
+            && !self.allows(&cx.access, &user, Right::Send, self.queue_scope(&target))
         {
             return within_host(host, default);
         }

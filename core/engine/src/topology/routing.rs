@@ -71,8 +71,8 @@ impl Topology {
         }
     }
 
-    /// Has the rights of a queue's links and lanes checked again, because its address may have
-    /// changed.
+    /// Has the rights of a queue's links and lanes checked again, because its address or its
+    /// declaration may have changed.
     pub(super) fn reauthorize_queue(&self, cx: &mut Context, queue: &str) {
         if cx.access.is_open() {
             return;
@@ -204,6 +204,7 @@ impl Topology {
             && let Ok(name) = QueueName::new(name)
         {
             self.on_redeclared(cx, name.as_str());
+            self.reauthorize_queue(cx, name.as_str());
             cx.outbox.post(AgentMail::Redeclared(name).into());
         }
     }

@@ -1,7 +1,7 @@
 //! Makes the undo record of a queue that an operator deletes. Registry only.
 
 use super::exchange_changes::record_name;
-use super::{FIRST_RESERVE, Rule, Topology, default_settings};
+use super::{FIRST_RESERVE, Rule, Scope, Topology, default_settings};
 use crate::context::Context;
 use crate::mail::{Account, Principal, RemovalIntent, UndoRecord};
 use bytes::Bytes;
@@ -67,7 +67,7 @@ impl Topology {
         undo.record = self.record(cx, queue).encode().into();
         if !undo.is_exclusive {
             undo.routes = self.routes_to(cx, name);
-            undo.readers = readers(cx, self, queue.address(), &intent.user);
+            undo.readers = readers(cx, self, self.scope_of(queue), &intent.user);
         }
         Some(undo)
     }
@@ -128,13 +128,18 @@ impl Topology {
     }
 }
 
-/// Returns the users who can get at the messages of `address`. The `deleter` may be a user of an
+/// Returns the users who can get at the messages of `scope`. The `deleter` may be a user of an
 /// identity provider, which has no list of its users.
-fn readers(cx: &Context, topology: &Topology, address: &str, deleter: &Principal) -> Vec<Account> {
+fn readers(
+    cx: &Context,
+    topology: &Topology,
+    scope: Scope<'_>,
+    deleter: &Principal,
+) -> Vec<Account> {
     let accounts = cx.access.users().into_iter().flat_map(|users| users.iter());
     let others = accounts.filter_map(|(name, _)| cx.access.principal(name));
     let can_read = |user: &Principal| {
-        let has = |right| topology.forwarding.allows(&cx.access, user, right, address);
+        let has = |right| topology.allows(&cx.access, user, right, scope);
         has(Right::Browse) || has(Right::Manage)
     };
 

@@ -153,8 +153,9 @@ impl Pairing {
         let Session {
             terms, principal, ..
         } = &*self.session;
-        let rules = env.topology.forwarding();
-        let has = |right| rules.allows(&env.cx.access, principal, right, name.as_str());
+        let is_topic = env.id.kind() != QueueKind::Queue;
+        let scope = env.topology.scope(name.as_str(), is_topic);
+        let has = |right| env.topology.allows(&env.cx.access, principal, right, scope);
 
         self.may_send = terms.sends && has(Right::Receive);
         self.may_receive = terms.receives && has(Right::Send);

@@ -112,9 +112,12 @@ impl Addresses<'_> {
         let result = self.check_known_right(user, right, address.name());
         if result.is_err()
             && let Address::Queue(name) = address
-            && self
-                .topology
-                .allows_declared(&self.cx.access, user, right, name.as_str())
+            && self.topology.allows_declared(
+                &self.cx.access,
+                user,
+                right,
+                self.topology.queue_scope(name.as_str()),
+            )
         {
             return Ok(());
         }

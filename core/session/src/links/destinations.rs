@@ -141,9 +141,10 @@ impl Broker<'_> {
         address: &str,
     ) -> Result<(), Error> {
         let address = self.addresses().parse_address(address, BARE_IS_QUEUE)?;
-        self.cx
-            .access
-            .authorize(user, Right::Delete, address.name().as_str())?;
+        let is_topic = address.kind() != QueueKind::Queue;
+        let scope = self.topology.scope(address.name().as_str(), is_topic);
+        self.topology
+            .authorize(&self.cx.access, user, Right::Delete, scope)?;
         self.addresses()
             .check_temporary_creator(user, address.name())?;
         if address.kind() == QueueKind::Queue {

@@ -242,8 +242,9 @@ impl Broker<'_> {
     /// a temporary one is shown only to its creator and to administrators.
     fn may_see(&self, user: &Principal, event: &DirectoryEvent) -> bool {
         match event {
-            DirectoryEvent::Ordinary { name, .. } => {
-                !self.cx.access.rights(user, name.as_str()).is_empty()
+            DirectoryEvent::Ordinary { name, is_topic, .. } => {
+                let scope = self.topology.scope(name.as_str(), *is_topic);
+                self.topology.allows_any(&self.cx.access, user, scope)
             }
             DirectoryEvent::Temporary { about, .. } => self.may_see_temporary(user, about),
         }

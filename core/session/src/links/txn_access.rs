@@ -127,8 +127,8 @@ impl Branches<'_> {
 
     fn has_right(&self, user: &Principal, right: Right, queue: QueueId) -> bool {
         let queue = self.topology.directory().by_id(queue);
-        let rules = self.topology.forwarding();
-        queue.is_some_and(|queue| rules.allows(&self.cx.access, user, right, queue.address()))
+        let scope = queue.map(|queue| self.topology.scope_of(queue));
+        scope.is_some_and(|scope| self.topology.allows(&self.cx.access, user, right, scope))
     }
 
     /// Returns the names on which work in a queue needs rights. The loss of one counts even if the

@@ -176,6 +176,15 @@ impl Broker<'_> {
     }
 
     fn may_send_to_source(&self, user: &Principal, name: &QueueName) -> bool {
+        let is_topic = self.topology.directory().topic(name.as_str()).is_some();
+        let scope = self.topology.scope(name.as_str(), is_topic);
+        if self
+            .topology
+            .allows_declared(&self.cx.access, user, Right::Send, scope)
+        {
+            return true;
+        }
+
         self.addresses()
             .check_known_right(user, Right::Send, name)
             .is_ok()

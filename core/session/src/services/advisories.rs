@@ -97,7 +97,8 @@ fn visible_part(
     }
 
     let destination = &about.destination;
-    if !is_visible(broker, user, destination) {
+    let scope = broker.topology.scope(destination, about.is_topic);
+    if !is_visible(broker, user, scope) {
         return None;
     }
 
@@ -109,8 +110,11 @@ fn visible_part(
             let exclusivity = broker
                 .topology
                 .check_exclusive_user(broker.cx, user, destination);
-            let rules = broker.topology.forwarding();
-            let may = |right| rules.allows(&broker.cx.access, user, right, destination);
+            let may = |right| {
+                broker
+                    .topology
+                    .allows(&broker.cx.access, user, right, scope)
+            };
             let may_read = exclusivity.is_ok() && (may(Right::Browse) || may(Right::Receive));
             may_read.then(|| about.clone())
         }

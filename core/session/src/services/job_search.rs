@@ -330,9 +330,14 @@ fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes:
         return false;
     }
 
-    let rules = broker.topology.forwarding();
-    let has = |right| rules.allows(&broker.cx.access, user, right, address.name().as_str());
-    if !super::statistics::is_visible(broker, user, address.name().as_str()) {
+    let is_topic = address.kind() != QueueKind::Queue;
+    let scope = broker.topology.scope(address.name().as_str(), is_topic);
+    let has = |right| {
+        broker
+            .topology
+            .allows(&broker.cx.access, user, right, scope)
+    };
+    if !super::statistics::is_visible(broker, user, scope) {
         return false;
     }
 

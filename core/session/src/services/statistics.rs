@@ -6,6 +6,7 @@ use crate::links::Broker;
 use packhorse_access::Role;
 use packhorse_content::classic::{Primitive, map_message};
 use packhorse_engine::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest, hex};
+use packhorse_engine::topology::Scope;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
 use packhorse_queue::Queue;
 
@@ -25,7 +26,8 @@ const SUMS: [&str; 9] = [
 const DESTINATION: &str = "destinationName";
 
 /// Returns whether a user may know of a destination. A temporary one is private to its creator.
-pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, name: &str) -> bool {
+pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, scope: Scope<'_>) -> bool {
+    let name = scope.name;
     let access = &broker.cx.access;
     if name.starts_with('$')
         && let Ok(name) = QueueName::new(name)
@@ -39,7 +41,7 @@ pub(super) fn is_visible(broker: &Broker<'_>, user: &Principal, name: &str) -> b
             .is_some_and(|temporary| temporary.creator.as_ref() == user.user());
         return is_own || access.role(user) == Some(Role::Admin);
     }
-    !access.rights(user, name).is_empty()
+    broker.topology.allows_any(access, user, scope)
 }
 
 /// Returns whether a user may know the details of another one's connection.
@@ -112,7 +114,7 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
             let scheme = if is_topic { "topic" } else { "queue" };
             texts.push((DESTINATION.into(), format!("{scheme}://{name}")));
         }
-        is_visible(broker, user, name).then_some(texts)
+        is_visible(broker, user, broker.topology.scope(name, is_topic)).then_some(texts)
     };
 
     for queue in broker.queues.iter() {
@@ -182,7 +184,11 @@ fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = 
     consumers
         .filter(|link| {
             may_inspect(broker, user, link.user.as_deref())
-                && is_visible(broker, user, &link.destination)
+                && is_visible(
+                    broker,
+                    user,
+                    broker.topology.scope(&link.destination, link.is_topic),
+                )
         })
         .map(|link| {
             let connection = link

@@ -198,7 +198,7 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
         .app
         .node
         .access()
-        .authorize(&queue.user, Right::Send, &queue.name)?;
+        .authorize_literal(&queue.user, Right::Send, &queue.name)?;
 
     let (bytes, permit) = upload::read(&queue.app, body, MAX_IMPORT_BYTES).await?;
     let parsing = blocking(move || {

@@ -282,11 +282,7 @@ impl Topology {
             return false;
         };
 
-        let may_receive = |name: &str| access.rights(author, name).contains(Right::Receive);
-        // An anycast queue holds the messages of its address.
-        let anycast = self.forwarding().anycast_queue(queue.name.as_str());
-        may_receive(queue.address())
-            && anycast.is_none_or(|queue| may_receive(queue.address.as_str()))
+        self.allows(access, author, Right::Receive, self.scope_of(queue))
     }
 
     /// Returns whether the policymaker behind a queue's dead-letter route still has the rights for
@@ -310,7 +306,11 @@ impl Topology {
             return true;
         };
 
-        let may_send = if exchange.is_empty() {
+        let may_send = if exchange.is_empty() && key.is_none() {
+            // This `#` stands for all queues, even if one has that name.
+            self.forwarding
+                .allows(access, &author, Right::Send, &target)
+        } else if exchange.is_empty() {
             self.may_send_to_queue(access, &author, &target)
         } else {
             access.authorize_route(&author, &target).is_ok()
@@ -320,9 +320,7 @@ impl Topology {
 
     /// Returns whether a user may send to a queue, and to its address if it is an anycast queue.
     fn may_send_to_queue(&self, access: &Access, user: &Principal, queue: &str) -> bool {
-        let may_send = |name: &str| access.rights(user, name).contains(Right::Send);
-        let address = self.forwarding.address_of_queue(queue);
-        may_send(queue) && address.is_none_or(|address| may_send(address.as_str()))
+        self.allows(access, user, Right::Send, self.queue_scope(queue))
     }
 
     /// As [`Topology::may_policy_route`], for the queue that the setting `dead_letter` or `expiry`
