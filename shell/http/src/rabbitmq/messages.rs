@@ -102,11 +102,14 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     }
 
     let message = compose(&call.body, exchange, key)?;
+    let has_further_keys = call.body["properties"]["headers"]["CC"].is_array();
     let routed = if exchange.is_empty() && Temporary::parse(queue_of(key)).is_some() {
         // The name of a reply queue is the same in all hosts, so this only checks the host.
         call.qualify(host, "").await?;
         let reply = routes::publish(queue_of(key)).draft(&message);
         is_found(call.client.execute(reply).await)?
+    } else if exchange.is_empty() && has_further_keys {
+        route(call, &call.qualify(host, "").await?, key, &message).await?
     } else if exchange.is_empty() {
         send_to_queue(call, &call.qualify(host, key).await?, &message).await?
     } else {
@@ -170,6 +173,16 @@ async fn send_to_exchange(
         return Err(invalid("exchange", &local.into(), "is internal"));
     }
 
+    route(call, exchange, key, message).await
+}
+
+/// Passes a message to an exchange, and returns whether it has a route. The broker checks the rights.
+async fn route(
+    call: &Call,
+    exchange: &str,
+    key: &str,
+    message: &Draft<MessageFields>,
+) -> Result<bool, Problem> {
     let address = format!("/exchanges/{}/{}", encode(exchange), encode(key));
     is_found(
         call.client

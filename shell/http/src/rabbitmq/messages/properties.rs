@@ -130,10 +130,14 @@ fn encode_headers(headers: &Json) -> Result<Vec<u8>, Problem> {
     let Some(object) = headers.as_object() else {
         return Err(invalid("headers", headers, "must be an object"));
     };
-    for name in ["CC", "BCC", "x-delay"] {
-        if let Some(value) = object.get(name) {
-            return Err(invalid(name, value, UNSUPPORTED));
-        }
+    // The broker drops the annotation that would hide these keys from consumers.
+    if let Some(keys) = object.get("BCC") {
+        return Err(invalid("BCC", keys, UNSUPPORTED));
+    }
+    if let Some(keys) = object.get("CC")
+        && !keys.is_array()
+    {
+        return Err(invalid("CC", keys, "must be an array of routing keys"));
     }
     encode_table(object)
 }

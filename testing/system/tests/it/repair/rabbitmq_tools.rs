@@ -1,6 +1,7 @@
 //! What provisioning and monitoring tools call in RabbitMQ's HTTP API.
 
 mod imports;
+mod publishing;
 mod routines;
 mod sequences;
 
