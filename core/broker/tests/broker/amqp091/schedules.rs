@@ -79,3 +79,26 @@ fn a_schedule_for_a_mapped_topic_runs_without_subscribers() {
         assert_eq!(world.counts(SCHEDULER_QUEUE).0, 0);
     });
 }
+
+#[test]
+fn a_duplicate_id_belongs_to_the_routing_key_whatever_is_bound() {
+    let send = |world: &mut World, key: &str| {
+        let frame =
+            format!("SEND destination:/exchange/e/{key} {FIVE_TIMES} _AMQ_DUPL_ID:1 receipt:1|x");
+        world.stomp("").expect(world, &frame, "RECEIPT 1");
+    };
+
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "exchange e direct; queue q1; queue q2", "");
+        client.expect(world, "bind e q1 k; bind e q1 other", "");
+        send(world, "k");
+        send(world, "other");
+
+        client.expect(world, "unbind e q1 k; bind e q2 k", "");
+        send(world, "k");
+
+        world.pass(10_000);
+        client.expect(world, "count q1; count q2", "5/0 5/0");
+    });
+}
