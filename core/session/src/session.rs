@@ -314,7 +314,9 @@ impl Session {
     }
 
     /// Returns the timeout that has expired, if any.
-    pub fn poll_timeout(&mut self, broker: &Broker<'_>) -> Option<Notice> {
+    pub fn poll_timeout(&mut self, broker: &mut Broker<'_>) -> Option<Notice> {
+        self.retry_renewal(broker);
+
         let now_ms = broker.mono_ms();
         self.admission
             .poll_timeout(now_ms)
@@ -379,7 +381,7 @@ impl Session {
         }
 
         let own_ms = earliest(
-            self.admission.deadline_ms(),
+            earliest(self.admission.deadline_ms(), self.renewal_due_ms()),
             self.heartbeats.deadline_ms(&self.peer),
         );
         Status::Open {

@@ -126,8 +126,14 @@ impl Oidc {
 
         // An unknown key causes a download, because the issuer may have rotated its keys.
         let has_key = |published: &Published| published.keys_for(&header).next().is_some();
+        let mut no_signer = denied("no key of the issuer has signed the token");
         let published = match self.issuer.published(arrived, has_key) {
             Err(error) if on_outage == OnOutage::UseKnownKeys => {
+                // Without a key id, a wrong signature may be that of a new key.
+                if header.kid.is_none() {
+                    no_signer = error.clone();
+                }
+
                 let known = self.issuer.last_published();
                 known.filter(|known| has_key(known)).ok_or(error)?
             }
@@ -153,7 +159,7 @@ impl Oidc {
                 Err(error) => return Err(denied(describe_token_error(error))),
             }
         }
-        Err(denied("no key of the issuer has signed the token"))
+        Err(no_signer)
     }
 
     fn check_token(

@@ -18,7 +18,7 @@ use packhorse_model::SortedMap;
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use packhorse_session::links::{Broker, Event};
 use packhorse_session::session::{
-    Link, Notice, Output, Part, Pause, Session, SessionOptions, Status, Turn,
+    Link, LoginStep, Notice, Output, Part, Pause, Session, SessionOptions, Status, Turn,
 };
 
 /// The limit for a frame before the login. The longest token fits.
@@ -180,11 +180,6 @@ impl Connection {
 
             (Phase::Open, 0, Frame::Method(Method::UpdateSecret { secret, .. })) => {
                 self.login.update_secret(broker, shared, secret)?;
-                for channel in self.channels.values_mut() {
-                    if let Some(relay) = &mut channel.publisher.relay {
-                        relay.set_user(&shared.session.peer.user);
-                    }
-                }
             }
 
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
@@ -322,6 +317,20 @@ impl Connection {
             self.shared.release_queues(broker);
         }
         self.shared.session.log_out(broker);
+    }
+
+    fn on_secret_checked(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) {
+        let result = self.login.advance_renewal(broker, &mut self.shared, step);
+        if let Err(Stop::Failed(code, text)) = result {
+            self.fail(broker, code, &text, UPDATE_SECRET);
+        }
+
+        for channel in self.channels.values_mut() {
+            if let Some(relay) = &mut channel.publisher.relay {
+                relay.set_user(&self.shared.session.peer.user);
+            }
+        }
+        self.receive(broker, &[]);
     }
 
     /// Continues the large message that is being sent, if any. Then lets the waiting links write,
@@ -532,6 +541,9 @@ impl Frontend for Connection {
         let text = match notice {
             _ if self.is_closing() => return,
 
+            Notice::Login(step) if self.phase == Phase::Open => {
+                return self.on_secret_checked(broker, step);
+            }
             Notice::Login(step) => {
                 let result = self.login.advance(broker, &mut self.shared, step);
                 if !matches!(result, Err(Stop::Again)) {

@@ -36,7 +36,7 @@ enum Stage {
     Tuned,
     /// The connection is open.
     Open,
-    /// The secret of the running `connection.update-secret` is valid.
+    /// The running `connection.update-secret` can be confirmed.
     Renewed,
 }
 
@@ -181,8 +181,11 @@ impl Login {
     ) -> Result<(), Stop> {
         if self.stage == Stage::Open {
             let token = str::from_utf8(secret).unwrap_or_default();
-            let step = shared.session.renew_login(broker, token);
-            self.advance_renewal(broker, shared, step)?;
+            match shared.session.renew_login(broker, token) {
+                Ok(LoginStep::Pending) => return shared.retry_after(Wait::Login),
+                Ok(_) => {}
+                Err(error) => return refuse_secret(broker, shared, &error),
+            }
         }
 
         self.stage = Stage::Open;
@@ -190,28 +193,27 @@ impl Login {
         Ok(())
     }
 
-    fn advance_renewal(
+    /// Acts on the check of a new secret, which may have been confirmed already.
+    pub(super) fn advance_renewal(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
         step: Result<LoginStep, Error>,
     ) -> Result<(), Stop> {
-        match step {
-            Ok(LoginStep::Accepted(..)) => {
-                self.stage = Stage::Renewed;
-                Ok(())
-            }
-            Ok(_) => shared.retry_after(Wait::Login),
-            Err(error) => {
-                let peer = &shared.session.peer;
-                let text = format!("new secret from {} refused: {}", peer.address, error.text);
-                broker.log(Level::Warn, peer.origin.connection, text);
-                refuse(
-                    NOT_ALLOWED,
-                    "New secret was refused; the broker's log has the reason",
-                )
-            }
+        if shared.wait == Some(Wait::Login) {
+            shared.wait = None;
+            self.stage = Stage::Renewed;
         }
+
+        let result = match step {
+            // A link that is opening would keep the old rights. The session reports the token again.
+            Ok(LoginStep::Accepted(user, _)) if shared.opened.is_none() => {
+                shared.session.replace_login(broker, &user)
+            }
+            Ok(_) => Ok(()),
+            Err(error) => Err(error),
+        };
+        result.or_else(|error| refuse_secret(broker, shared, &error))
     }
 
     fn read_client_properties(&mut self, shared: &mut Shared, properties: Table<'_>) {
@@ -239,10 +241,6 @@ impl Login {
         shared: &mut Shared,
         step: Result<LoginStep, Error>,
     ) -> Result<(), Stop> {
-        if self.stage == Stage::Open {
-            return self.advance_renewal(broker, shared, step);
-        }
-
         match step {
             Ok(LoginStep::Accepted(..)) => self.stage = Stage::Accepted,
             Ok(_) => return shared.retry_after(Wait::Login),
@@ -293,4 +291,15 @@ fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a
             return refuse(COMMAND_INVALID, text);
         }
     })
+}
+
+fn refuse_secret(broker: &mut Broker<'_>, shared: &Shared, error: &Error) -> Result<(), Stop> {
+    let peer = &shared.session.peer;
+    let text = format!("new secret from {} refused: {}", peer.address, error.text);
+    broker.log(Level::Warn, peer.origin.connection, text);
+
+    refuse(
+        NOT_ALLOWED,
+        "New secret was refused; the broker's log has the reason",
+    )
 }

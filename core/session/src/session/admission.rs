@@ -1,15 +1,18 @@
 //! From an accepted socket to an admitted client: the login, the user's connection limit and client
 //! ids.
 
+mod renewal;
+
 use super::login::refusal;
 use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
 use crate::cluster::client_ids::{claim_name, claimed_id};
 use crate::links::{Broker, XaMode};
-use packhorse_access::{Permit, Provider, Resource, Verdict};
+use packhorse_access::{Permit, Resource, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientIdEvent, Declaration, Exclusivity, Principal};
 use packhorse_model::{ClientSession, host_prefix};
-use packhorse_sasl::{Mechanism, TOKEN_LIMIT_BYTES};
+use packhorse_sasl::Mechanism;
+use renewal::Renewal;
 use std::sync::Arc;
 
 /// How long a connection waits for a client id in use, whose holder may have just closed or lost
@@ -59,8 +62,6 @@ enum Wait {
     Handshake,
     /// The shell is checking a password, so the handshake's deadline is suspended.
     Verdict,
-    /// The shell is checking the token that is to replace that of the login.
-    Renewal,
     ClientId,
 }
 
@@ -70,6 +71,7 @@ pub(super) struct Admission {
     deadline_ms: Option<u64>,
     /// The monotonic time at which the token of the login expires.
     expires_ms: Option<u64>,
+    renewal: Option<Box<Renewal>>,
     /// The ids that the connection holds or waits for, oldest first.
     claims: Vec<Arc<str>>,
     /// The connection has asked to enter its virtual host, and so must leave it.
@@ -83,6 +85,7 @@ impl Admission {
             wait: Wait::Handshake,
             deadline_ms,
             expires_ms: None,
+            renewal: None,
             claims: Vec::new(),
             has_entered_host: false,
             is_logged_out: false,
@@ -163,6 +166,7 @@ impl Session {
         !self.peer.is_lost
             && !self.admission.is_logged_out
             && matches!(self.admission.wait, Wait::Nothing | Wait::Handshake)
+            && self.admission.renewal.is_none()
             && self.txns.is_unused()
     }
 
@@ -217,75 +221,15 @@ impl Session {
         broker: &mut Broker<'_>,
         verdict: Verdict,
     ) -> Option<Notice> {
-        if !matches!(self.admission.wait, Wait::Verdict | Wait::Renewal) {
+        if self.admission.renewal.is_some() {
+            return self.on_renewal_verdict(broker, verdict).map(Notice::Login);
+        }
+        if self.admission.wait != Wait::Verdict {
             return None;
         }
 
         let step = self.login.finish_login(broker, verdict);
-        Some(Notice::Login(if self.admission.wait == Wait::Renewal {
-            self.advance_renewal(broker, step)
-        } else {
-            self.advance_login(step)
-        }))
-    }
-
-    /// Replaces the token of an admitted connection by another one of the same user, whose expiry
-    /// and rights then apply. If that is pending, [`Notice::Login`] follows.
-    ///
-    /// A login that never expires stays as it is, as in RabbitMQ. After `Accepted`, the front end
-    /// must call [`crate::links::Producer::set_user`] for its producers.
-    pub fn renew_login(
-        &mut self,
-        broker: &mut Broker<'_>,
-        token: &str,
-    ) -> Result<LoginStep, Error> {
-        if self.peer.user.expires_ms().is_none() {
-            return Ok(LoginStep::Accepted(self.peer.user.clone(), None));
-        }
-        if broker.access().provider_for("", token) != Some(Provider::Oidc) {
-            return Err(refusal("the new secret is not a token"));
-        }
-        if token.len() > TOKEN_LIMIT_BYTES {
-            let text = format!(
-                "a token must have at most {TOKEN_LIMIT_BYTES} bytes, got {}",
-                token.len()
-            );
-            return Err(refusal(text));
-        }
-
-        let step = self.login.renew(broker, token);
-        self.advance_renewal(broker, Ok(step))
-    }
-
-    fn advance_renewal(
-        &mut self,
-        broker: &mut Broker<'_>,
-        step: Result<LoginStep, Error>,
-    ) -> Result<LoginStep, Error> {
-        self.admission.wait = Wait::Nothing;
-        let step = step?;
-        let LoginStep::Accepted(user, _) = &step else {
-            self.admission.wait = Wait::Renewal;
-            return Ok(step);
-        };
-
-        if *user != self.peer.user {
-            let text = format!(
-                "the new token is for {:?}, but the connection belongs to {:?}",
-                user.name(),
-                self.peer.user.name()
-            );
-            return Err(refusal(text));
-        }
-        broker
-            .access()
-            .authorize_host(user, &self.peer.host_prefix)?;
-
-        self.txns.reauthorize(broker, user);
-        self.peer.user = user.clone();
-        self.admit(broker, XaMode::Explicit)?;
-        broker.reauthorize_links(self.peer.origin, user);
-        Ok(step)
+        Some(Notice::Login(self.advance_login(step)))
     }
 
     fn advance_login(&mut self, step: Result<LoginStep, Error>) -> Result<LoginStep, Error> {
@@ -424,6 +368,7 @@ impl Session {
         }
 
         self.admission.expires_ms = None;
+        self.admission.renewal = None;
         if !self.admission.is_logged_out {
             self.admission.is_logged_out = true;
             self.txns

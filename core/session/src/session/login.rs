@@ -216,11 +216,11 @@ impl Login {
     }
 
     /// Begins to check the token that is to replace that of the login.
-    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, token: &str) -> LoginStep {
+    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, token: &str) {
         let proof = Proof::Password(token.into());
         let mut attempt = broker.access().attempt(&self.channel, "", proof);
         attempt.is_renewal = true;
-        self.submit_attempt(broker, attempt, None)
+        self.submit_attempt(broker, attempt, None);
     }
 
     /// Takes the client's response to a challenge.

@@ -73,7 +73,10 @@ fn only_a_renewal_uses_the_known_keys_during_an_outage() {
 
     *published.lock().unwrap() = None;
     renew(1).unwrap();
-    assert!(renew(2).is_err());
+    assert_eq!(
+        renew(2).unwrap_err().kind,
+        packhorse_access::ErrorKind::Unavailable
+    );
     assert!(log_in(1).is_err());
 
     // A withdrawn key stays withdrawn in the next outage.

@@ -124,3 +124,85 @@ fn a_transaction_needs_the_right_on_its_exchange_in_the_new_token() {
         });
     }
 }
+
+/// Returns a client with a token for 10 s and an exclusive queue, whose next token is unchecked.
+fn renew_during_outage(world: &mut World, unchecked: &str) -> Rabbit {
+    set_up(world);
+    let first = token(world, "app", "a", 10_000);
+    let mut client = Rabbit::log_in(world, "", &first, "/", "");
+    client.expect(world, "queue a +exclusive; send - a x", "");
+
+    world.held_logins = Some(Vec::new());
+    client.expect(world, &format!("update-secret {unchecked}"), "");
+    world.leave_logins_unchecked();
+    client.expect(world, "", "updated");
+    client
+}
+
+fn end_outage(world: &mut World) {
+    for (shard, check) in world.held_logins.take().unwrap() {
+        world.check_login(shard, check);
+    }
+}
+
+#[test]
+fn an_unchecked_token_changes_neither_rights_nor_expiry() {
+    each(|world| {
+        let unchecked = token(world, "app", "b", 60_000);
+        let mut client = renew_during_outage(world, &unchecked);
+
+        world.pass(5_000);
+        client.expect(world, "count a; queue b", "1/0 403");
+
+        world.leave_logins_unchecked();
+        world.pass(5_500);
+        client.expect(world, "", "320");
+    });
+}
+
+#[test]
+fn an_unchecked_token_applies_when_the_provider_is_back() {
+    for (group, answer) in [("a", "2/0"), ("b", "403")] {
+        each(|world| {
+            let unchecked = token(world, "app", group, 60_000);
+            let mut client = renew_during_outage(world, &unchecked);
+            world.pass(3_000);
+            world.leave_logins_unchecked();
+
+            end_outage(world);
+            world.pass(20_000);
+            client.expect(world, "send - a y; count a", answer);
+            assert_eq!(world.queue("a").counters.depth == 2, group == "a");
+        });
+    }
+}
+
+#[test]
+fn an_unchecked_token_that_proves_invalid_closes_the_connection() {
+    for (user, signature) in [("app", "forged"), ("other", "valid")] {
+        each(|world| {
+            let unchecked = token(world, user, "a", 60_000).replace("valid", signature);
+            let mut client = renew_during_outage(world, &unchecked);
+
+            end_outage(world);
+            world.pass(3_000);
+            client.expect(world, "", "530");
+        });
+    }
+}
+
+#[test]
+fn a_token_does_not_get_the_verdict_on_an_earlier_one() {
+    for (earlier, later, answer) in [("valid", "forged", "530"), ("forged", "valid", "updated")] {
+        each(|world| {
+            let valid = token(world, "app", "a", 60_000);
+            let mut client = renew_during_outage(world, &valid.replace("valid", earlier));
+            world.pass(3_000);
+
+            let command = format!("update-secret {}", valid.replace("valid", later));
+            client.expect(world, &command, "");
+            end_outage(world);
+            client.expect(world, "", answer);
+        });
+    }
+}

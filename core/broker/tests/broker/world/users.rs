@@ -54,6 +54,14 @@ impl World {
         self.feeds[shard].push_back(Feed::Mail(Some(check.answer(verdict))));
     }
 
+    /// Answers the held logins as the shell does while their identity provider is down.
+    pub(crate) fn leave_logins_unchecked(&mut self) {
+        for (shard, check) in self.held_logins.replace(Vec::new()).unwrap() {
+            self.feeds[shard].push_back(Feed::Mail(Some(check.answer(Verdict::Busy))));
+        }
+        self.run();
+    }
+
     pub(crate) fn remote_peer(&mut self, security: Security) -> P {
         let shard = self.next_shard();
         let p = self.peer_at(shard, false);
