@@ -402,14 +402,13 @@ impl Entries {
             return Past::default();
         };
 
-        let has_failed = history.attempts > 0;
-        let delay_ms = if has_failed {
+        let delay_ms = if history.attempts > 0 {
             self.policy.backoff_ms(history.attempts)
         } else {
             0
         };
         Past {
-            has_failed,
+            attempts: history.attempts,
             delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
         }
     }

@@ -188,8 +188,8 @@ impl Consumers {
     /// can run in another order, and so the next message of each other consumer is flagged as
     /// redelivered.
     ///
-    /// The oldest delivery may also belong to a consumer that nobody reads. So after
-    /// [`MAX_GUESSES`], it uses further attempts only if it fails in an [`Isolation`].
+    /// The oldest delivery may also belong to a consumer that nobody reads. So it uses its last
+    /// attempt, or any after [`MAX_GUESSES`], only if it fails in an [`Isolation`].
     pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         let candidates = Vec::from_iter(
             self.all
@@ -208,12 +208,15 @@ impl Consumers {
             }
 
             let is_guess = candidates.len() > 1;
-            let guesses = if is_guess {
+            let would_dead_letter = is_guess && subscriber.is_at_last_attempt(broker);
+            let guesses = if would_dead_letter {
+                subscriber.guesses.saturating_add(1).max(MAX_GUESSES)
+            } else if is_guess {
                 subscriber.guesses.saturating_add(1)
             } else {
                 0
             };
-            if guesses <= MAX_GUESSES {
+            if guesses <= MAX_GUESSES && !would_dead_letter {
                 // The rollback counts an attempt for each acknowledged delivery.
                 let is_cumulative = false;
                 subscriber.acknowledge(oldest, is_cumulative);

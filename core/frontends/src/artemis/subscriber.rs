@@ -21,6 +21,7 @@ struct Sent {
     number: i64,
     delivery: DeliveryId,
     is_first: bool,
+    attempts: u32,
 }
 
 /// A consumer's place while the consumers of a session resume one after the other.
@@ -399,6 +400,12 @@ impl Subscriber {
         self.flow.sent.front().map(|sent| sent.number)
     }
 
+    /// Returns whether a failure would dead-letter the oldest unacknowledged delivery.
+    pub(super) fn is_at_last_attempt(&self, broker: &Broker<'_>) -> bool {
+        let oldest = self.flow.sent.front();
+        oldest.is_some_and(|sent| self.pump.consumer.is_last_attempt(broker, sent.attempts))
+    }
+
     /// Gives the oldest unacknowledged delivery back to its queue, flagged as redelivered, unless
     /// it is a redelivery already. This uses no delivery attempt.
     pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
@@ -521,6 +528,7 @@ impl Writer<'_> {
                 number: outgoing.id,
                 delivery: id,
                 is_first: *deliveries == 0,
+                attempts: delivery.message.past.attempts,
             });
         }
     }

@@ -13,8 +13,8 @@ use packhorse_model::Outcome;
 /// their front end must tell failures from interruptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Past {
-    /// An attempt was charged. Otherwise the earlier deliveries were only interrupted.
-    pub has_failed: bool,
+    /// The attempts that were charged. With none, the earlier deliveries were only interrupted.
+    pub attempts: u32,
     /// The redelivery delay that follows its latest failure.
     pub delay_ms: u32,
 }

@@ -257,6 +257,13 @@ impl Consumer {
         u32::MAX
     }
 
+    /// Returns whether one more failure dead-letters a message that has used `attempts`.
+    pub fn is_last_attempt(&self, broker: &Broker<'_>, attempts: u32) -> bool {
+        let policy = broker.topology.policy(self.queue);
+        let limit = policy.map_or(0, |policy| policy.queue.delivery_limit);
+        limit > 0 && attempts >= limit - 1
+    }
+
     /// Returns whether the consumer has settled a delivery in a transaction that is still open.
     pub fn has_uncommitted_settlement(&self, txns: &TxnWork) -> bool {
         let state = self.last_txn.and_then(|handle| txns.txn_state(handle));

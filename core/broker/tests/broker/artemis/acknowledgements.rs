@@ -79,7 +79,8 @@ fn two_listeners_that_throw_in_one_session_dead_letter_both_messages() {
 
 #[test]
 fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
-    for limit in [1, 3] {
+    // The first failure may be either listener's, so it cannot use the last attempt.
+    for (limit, calls) in [(1, 2), (3, 3)] {
         each_with(
             |config| config.delivery_limit = limit,
             |world| {
@@ -89,7 +90,7 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
                 let seen = run_listeners(world, &[1]);
                 assert_eq!(
                     [1, 2, 3].map(|number| count(&seen, number)),
-                    [limit as usize, 1, 1]
+                    [calls, 1, 1]
                 );
                 assert_eq!(peek(world, "DLQ"), "1");
             },
@@ -99,9 +100,9 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
 
 #[test]
 fn a_listener_that_throws_dead_letters_no_message_of_an_idle_consumer() {
-    for work_ms in [100, 5_000] {
+    for (work_ms, limit) in [(100, 3), (5_000, 3), (100, 2), (100, 1)] {
         each_with(
-            |config| config.delivery_limit = 3,
+            |config| config.delivery_limit = limit,
             |world| {
                 world.declare("empty");
                 world.fill("idle", 1..=5);
