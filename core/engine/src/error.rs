@@ -101,6 +101,14 @@ impl Error {
         }
     }
 
+    /// Returns the cause of the rollback, if this error refuses a send in a transaction.
+    pub fn rollback_cause(&self) -> Cause {
+        match self.kind {
+            ErrorKind::DiskFull | ErrorKind::NotJoined => Cause::Unavailable,
+            _ => Cause::OperationFailed,
+        }
+    }
+
     /// Returns the error for a message that the store has no space for.
     pub fn disk_full() -> Error {
         Error::new(

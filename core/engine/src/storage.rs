@@ -243,6 +243,7 @@ impl Storage {
             batch: &mut self.batch,
             oldest_resident: self.cache.oldest(),
             short: self.cache.has_pin_pressure(),
+            is_disk_full: self.pressure.low_space,
         };
         (turn, &self.cache)
     }

@@ -255,11 +255,15 @@ impl Transactions {
                 .or_default()
                 .push((control, handle));
         } else {
+            let by = match self.home.rollback_of(txn) {
+                Resolution::Interrupted => DecidedBy::Interruption,
+                _ => DecidedBy::Earlier,
+            };
             cx.outbox.answer_txn(TxnAnswer::Decided {
                 control,
                 handle,
                 committed: false,
-                by: DecidedBy::Earlier,
+                by,
             });
         }
     }
@@ -373,9 +377,12 @@ impl Transactions {
     /// Tells the connections that watch a branch about its outcome.
     #[inline]
     fn notify_watchers(&mut self, cx: &mut Context) {
-        for (txn, committed) in self.home.take_outcomes() {
+        for (txn, resolution) in self.home.take_outcomes() {
+            let committed = resolution == Resolution::Commit;
             let by = if self.home.was_overruled(txn) {
                 DecidedBy::Broker
+            } else if resolution == Resolution::Interrupted {
+                DecidedBy::Interruption
             } else {
                 DecidedBy::Client
             };

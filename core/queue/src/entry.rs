@@ -113,6 +113,8 @@ pub enum Event {
     Retain,
     /// As `Retain`, after the rollback of a prepared branch.
     DecideRetain,
+    /// As `Retain`, after a rollback that was no fault of the entry.
+    RetainInterrupted,
 }
 
 /// The record that a transition of a stored entry writes.
@@ -226,6 +228,7 @@ impl Event {
         Event::Discard,
         Event::Retain,
         Event::DecideRetain,
+        Event::RetainInterrupted,
     ];
 }
 
@@ -287,6 +290,10 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Acquired | S::Removing, E::Retain) => Transition {
             to: S::Acquired,
             ..back(state, 1, 1)
+        },
+        (S::Removing, E::RetainInterrupted) => Transition {
+            to: S::Acquired,
+            ..back(state, 1, 0)
         },
         (S::Removing, E::DecideRetain) => Transition {
             to: S::Acquired,

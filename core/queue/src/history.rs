@@ -4,7 +4,7 @@
 //! Histories are kept in chunks and reused, so that a steady flow allocates nothing. Their indexes
 //! start at 1. The deliveries of each consumer form a linked list, oldest first.
 
-use crate::entry::Transition;
+use crate::entry::{Record, Transition};
 use crate::footprint::Empty;
 use crate::suspects::Doubt;
 use alloc::boxed::Box;
@@ -57,14 +57,18 @@ pub(crate) struct History {
 impl History {
     /// Counts the end of a delivery. The broker has survived it, so the entry is no longer a
     /// suspect.
-    pub(crate) fn count(&mut self, transition: &Transition) {
-        let is_interruption = transition.deliveries == 1 && transition.attempts == 0;
+    pub(crate) fn count(&mut self, transition: &Transition, is_disk_full: bool) {
+        // A transaction's record implies its counts, so those cannot be waived.
+        let is_waived = is_disk_full && transition.record == Record::Redeliver;
+        let attempts = if is_waived { 0 } else { transition.attempts };
+
+        let is_interruption = transition.deliveries == 1 && attempts == 0;
         self.deliveries = if is_interruption {
             after_interruption(self.deliveries, self.attempts)
         } else {
             self.deliveries.saturating_add(transition.deliveries)
         };
-        self.attempts = self.attempts.saturating_add(transition.attempts);
+        self.attempts = self.attempts.saturating_add(attempts);
 
         self.doubt = Doubt::No;
         self.crashes = 0;

@@ -30,6 +30,9 @@ pub struct Turn<'a> {
     pub oldest_resident: u64,
     /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
+    /// The disk is full, so the broker refuses sends. That makes consumers fail on healthy
+    /// messages, and so a failure uses no delivery attempt.
+    pub is_disk_full: bool,
 }
 
 /// A message for a queue.
@@ -248,9 +251,8 @@ pub enum Input<'a> {
         /// The deliveries.
         keys: &'a [DeliveryKey],
     },
-    /// Returns a delivery whose settlement was dropped because its transaction had ended, as the
-    /// rollback would have returned it. Has no effect if the key is stale, or if the consumer
-    /// retains its deliveries.
+    /// Returns a delivery whose settlement was dropped because its transaction had ended, flagged.
+    /// Has no effect if the key is stale, or if the consumer retains its deliveries.
     ReturnUnstaged {
         /// The delivery.
         key: DeliveryKey,

@@ -140,6 +140,9 @@ impl Settlement<'_, '_> {
                 }
             }
 
+            // The client has used up its own retries, which a full disk may have caused.
+            Outcome::Fail { .. } if self.cx.turn.is_disk_full => Return::plain(Event::ReturnSeen),
+
             // A queue with a redelivery delay retries a failed message instead of rejecting it.
             Outcome::Fail { detail, is_charged }
                 if self.cx.entries.policy().redelivery_delay_ms > 0
@@ -370,6 +373,7 @@ impl Settlement<'_, '_> {
         let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
             && self.cx.entries.history(history).attempts.saturating_add(1) >= limit
+            && !self.cx.turn.is_disk_full
             && !self.cx.entries.base.dead_letters()
     }
 

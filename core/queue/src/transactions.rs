@@ -441,8 +441,8 @@ impl<'t> Parts<'_, 't> {
         are_all_held
     }
 
-    /// Requeues a delivery whose settlement came after its transaction had ended, as the rollback
-    /// would have done.
+    /// Requeues a delivery whose settlement came after its transaction had ended. The queue no
+    /// longer knows why it ended, so this uses no attempt.
     #[cold]
     pub(crate) fn return_unstaged(&mut self, key: DeliveryKey) {
         let Some(place) = self.settlement().delivery(key) else {
@@ -452,10 +452,7 @@ impl<'t> Parts<'_, 't> {
         let slot = self.cx.entries.slot(key.level, place);
         let history = self.cx.entries.history(slot.packed.history);
         if !self.cx.entries.consumers().get(history.consumer).retains {
-            let outcome = Outcome::ReturnLost {
-                attempted: !self.transactions.is_stopping,
-            };
-            self.settlement().settle(key, outcome);
+            self.return_interrupted(key);
         }
     }
 
@@ -760,7 +757,7 @@ impl<'t> Parts<'_, 't> {
         if is_commit {
             self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {
-            self.restore_retained(&mut part);
+            self.restore_retained(&mut part, resolution);
         }
 
         for identity in core::mem::take(&mut part.identities) {

@@ -36,13 +36,14 @@ pub use pump::{Delivery, Pump, Sink, Stored, Unsent};
 pub use split_frame::{MAX_FIELDS_BYTES, SplitFrame};
 pub use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 
-use crate::links::{Broker, Destination, Event, LinkSpec, Producer, TxnWork};
+use crate::links::{Broker, Destination, Event, LinkSpec, Producer, TxnMark, TxnWork};
 use admission::Admission;
 use heartbeats::Heartbeats;
 use login::Login;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Endpoint, Security};
-use packhorse_engine::mail::{CloseReason, LinkRef, Principal};
+use packhorse_engine::mail::{ClientIdEvent, CloseReason, LinkRef, Principal};
+use packhorse_txn::Cause;
 use reading::Reading;
 use std::sync::Arc;
 
@@ -63,6 +64,8 @@ pub struct Peer {
     pub host_prefix: Box<str>,
     /// The login has succeeded.
     pub is_authenticated: bool,
+    /// The client's generated id shows that it has outlived an earlier connection.
+    pub has_reconnected: bool,
     /// The socket is gone. Commands that had arrived may still run.
     pub is_lost: bool,
     /// Why the socket is not being read, if it is paused.
@@ -254,6 +257,7 @@ impl Session {
                 client_id: Arc::default(),
                 host_prefix: Box::default(),
                 is_authenticated: false,
+                has_reconnected: false,
                 is_lost: false,
                 pause: None,
             },
@@ -300,7 +304,10 @@ impl Session {
                 .check_login(&self.peer.user)
                 .err()
                 .map(Notice::Revoked),
-            Event::ClientId(event) => self.admission.on_client_id(*event, broker.mono_ms()),
+            Event::ClientId(event) => {
+                self.peer.has_reconnected |= matches!(event, ClientIdEvent::Reconnected);
+                self.admission.on_client_id(*event, broker.mono_ms())
+            }
             Event::ProducerOpened { producer, .. } => {
                 if self.uses_credit {
                     self.reading.add_credited_producer();
@@ -327,6 +334,13 @@ impl Session {
     pub fn start_heartbeats(&mut self, broker: &Broker<'_>, intervals: Intervals) {
         self.admission.end_handshake();
         self.heartbeats.start(intervals, broker.mono_ms());
+    }
+
+    /// Keeps the rollback of the open transactions from using delivery attempts. Call it before
+    /// closing a connection for a cause that is no message's fault.
+    pub fn interrupt_transactions(&self, broker: &mut Broker<'_>) {
+        self.txns
+            .mark_txn(broker, TxnMark::AllFailed(Cause::Disconnected));
     }
 
     /// Closes a link. Messages that arrived complete are still published.

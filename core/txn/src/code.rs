@@ -140,12 +140,16 @@ pub enum Cause {
     WorkFailed,
     /// A participating connection or session was lost.
     Lost,
+    /// As `Lost`, but no message can have caused it. For example, a token has expired.
+    Disconnected,
     /// The transaction timed out.
     Timeout,
     /// The transaction acknowledged a delivery that the consumer no longer held.
     Stale,
-    /// A queue or the disk was full.
+    /// A queue was full.
     Full,
+    /// The disk was full, or a destination could take no messages for the moment.
+    Unavailable,
     /// Message bodies staged in open transactions exceed their memory budget.
     Memory,
     /// A queue that the transaction used was deleted.
@@ -171,7 +175,15 @@ impl Cause {
     /// Returns whether the cause is no fault of the messages that the transaction has received.
     #[must_use]
     pub fn is_interruption(self) -> bool {
-        matches!(self, Cause::Full | Cause::Memory | Cause::QueueGone)
+        matches!(
+            self,
+            Cause::Full
+                | Cause::Memory
+                | Cause::QueueGone
+                | Cause::Disconnected
+                | Cause::Stale
+                | Cause::Unavailable
+        )
     }
 
     /// Returns the XA code for this cause.
@@ -179,11 +191,12 @@ impl Cause {
     pub fn code(self) -> Code {
         match self {
             Cause::Asked | Cause::WorkFailed => Code::RolledBack,
-            Cause::Lost => Code::RolledBackCommunication,
+            Cause::Lost | Cause::Disconnected => Code::RolledBackCommunication,
             Cause::Timeout => Code::RolledBackTimeout,
             Cause::Stale => Code::RolledBackIntegrity,
             Cause::Full | Cause::Memory | Cause::NumberUndecided => Code::RolledBackTransient,
             Cause::QueueGone
+            | Cause::Unavailable
             | Cause::OperationFailed
             | Cause::Limit(_)
             | Cause::Fenced
@@ -198,7 +211,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Cause::Asked => "a rollback was requested",
             Cause::WorkFailed => "the application marked its work as failed",
-            Cause::Lost => "a participating connection or session was lost",
+            Cause::Lost | Cause::Disconnected => "a participating connection or session was lost",
             Cause::Timeout => "it timed out",
             Cause::Stale => "it acknowledged a delivery that the consumer no longer held",
             Cause::Full => {
@@ -216,6 +229,7 @@ impl fmt::Display for Cause {
                 "one of its messages may be a duplicate, because the queue no longer remembers its \
                                   number; check the queue before resending it with a new number"
             }
+            Cause::Unavailable => "the data disk was full, or a destination was unavailable; try again later",
             Cause::DuplicateId => "one of its messages has a duplicate id (_AMQ_DUPL_ID) that was sent before",
             Cause::NumberUndecided => {
                 "one of its messages is part of another undecided transaction; resend it after that transaction ends"

@@ -541,7 +541,7 @@ impl<P> Home<P> {
         txn.state = State::RollbackOnly;
         txn.cause = Some(cause);
         undo(id, txn, out);
-        self.watches.on_rolled_back(id);
+        self.report_rollback(id);
         self.cancel_timeout(id);
     }
 
@@ -555,7 +555,7 @@ impl<P> Home<P> {
     fn remove_txn(&mut self, id: TxnId) -> Option<Txn<P>> {
         // A commit has reported its outcome by now, so a branch that is still watched was rolled
         // back.
-        self.watches.on_rolled_back(id);
+        self.report_rollback(id);
         self.cancel_timeout(id);
         self.detach_participants(id);
 
@@ -781,16 +781,19 @@ impl<P> Txn<P> {
     }
 }
 
-/// Tells every queue to roll back its part, and leaves the transaction without parts.
-fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
-    let resolution = match txn.cause {
+/// Returns how a transaction ends if it is rolled back for this cause.
+fn rollback_for(cause: Option<Cause>) -> Resolution {
+    match cause {
         Some(cause) if cause.is_interruption() => Resolution::Interrupted,
         _ => Resolution::Rollback,
-    };
+    }
+}
 
+/// Tells every queue to roll back its part, and leaves the transaction without parts.
+fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
     txn.staged_bytes = 0;
     let parts = core::mem::take(&mut txn.parts);
-    apply(id, parts, resolution, out);
+    apply(id, parts, rollback_for(txn.cause), out);
 }
 
 /// Tells every queue how its part is resolved.

@@ -65,6 +65,12 @@ impl AnyFrontend {
     }
 
     fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        if matches!(
+            notice,
+            Notice::Revoked(_) | Notice::Evicted | Notice::ClientIdUnavailable(_)
+        ) {
+            self.session().interrupt_transactions(broker);
+        }
         dispatch!(self, connection => connection.on_notice(broker, notice));
     }
 
@@ -131,6 +137,9 @@ impl AnyFrontend {
         number: u32,
         reason: &str,
     ) {
+        if matches!(kind, ClientKind::Connection) {
+            self.session().interrupt_transactions(broker);
+        }
         dispatch!(self, connection => connection.dismiss(broker, kind, number, reason));
     }
 

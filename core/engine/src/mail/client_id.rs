@@ -31,6 +31,8 @@ pub enum ClientIdMail {
 #[derive(Clone, Copy, Debug)]
 pub enum ClientIdEvent {
     Granted,
+    /// The id shows that the same client process had an earlier connection.
+    Reconnected,
     /// Another connection has the id. The claim stays pending, and is granted if that connection
     /// ends before the claim is released.
     InUse,

@@ -247,6 +247,8 @@ pub enum DecidedBy {
     Client,
     /// A timeout or an operator has rolled the transaction back.
     Broker,
+    /// The transaction has failed for no fault of its messages, which use no attempt.
+    Interruption,
     /// The transaction was rolled back before the watch began.
     Earlier,
 }

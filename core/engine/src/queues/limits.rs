@@ -50,7 +50,7 @@ impl Rejection {
         );
         Rejection {
             error: Error::new(ErrorKind::NotJoined, text),
-            cause: Cause::OperationFailed,
+            cause: Cause::Unavailable,
         }
     }
 
@@ -185,7 +185,7 @@ pub(super) fn check_limits(
     {
         return Err(Rejection {
             error: Error::disk_full(),
-            cause: Cause::OperationFailed,
+            cause: Cause::Unavailable,
         });
     }
 

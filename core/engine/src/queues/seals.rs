@@ -122,7 +122,7 @@ pub(super) fn being_deleted(queue: &Queue) -> Rejection {
     );
     Rejection {
         error: Error::new(ErrorKind::NotJoined, text),
-        cause: Cause::OperationFailed,
+        cause: Cause::Unavailable,
     }
 }
 

@@ -443,24 +443,31 @@ impl Connection {
         session: Option<SessionId>,
         reason: CloseReason,
     ) {
+        // A client that has reconnected was evidently not crashed by its messages.
+        let ends_connection = session.is_none();
+        let is_network_fault =
+            ends_connection && reason == CloseReason::Lost && self.session.peer.has_reconnected;
+        if is_network_fault {
+            self.session.interrupt_transactions(broker);
+        }
+
         // The rollback charges what a lost consumer was processing, so its other deliveries were
         // only prefetched. Find those consumers first, because a transaction ends with its link.
         let tokens = self.links.tokens(session);
-        let mut transacted = SortedSet::new();
+        let mut uncharged = SortedSet::new();
         for &token in &tokens {
             if matches!(reason, CloseReason::Lost | CloseReason::PeerError)
                 && let Some((_, outbound)) = self.links.outbound(token)
-                && outbound
-                    .pump
-                    .consumer
-                    .has_uncommitted_settlement(&self.session.txns)
             {
-                transacted.insert(token);
+                let consumer = &outbound.pump.consumer;
+                if is_network_fault || consumer.has_uncommitted_settlement(&self.session.txns) {
+                    uncharged.insert(token);
+                }
             }
         }
 
         for token in tokens {
-            let reason = if transacted.contains(&token) {
+            let reason = if uncharged.contains(&token) {
                 CloseReason::Stolen
             } else {
                 reason
@@ -468,7 +475,6 @@ impl Connection {
             self.close_link(broker, token, reason);
         }
 
-        let ends_connection = session.is_none();
         if ends_connection {
             self.session.release_client_ids(broker);
             self.unread

@@ -392,6 +392,7 @@ impl Connection {
         // A client that has reconnected was evidently not crashed by its messages. If it is lost
         // again, close as `Stolen`, so that they use no delivery attempt.
         if reason == CloseReason::Lost && self.shared.has_reconnected {
+            self.shared.session.interrupt_transactions(broker);
             reason = CloseReason::Stolen;
         }
 

@@ -74,6 +74,11 @@ impl Connection {
         ack: &MessageAck<'_>,
     ) -> Result<(), Error> {
         let key = ack.consumer_id.into();
+        if ack.kind == AckKind::Poison && self.gives_up_old_copy(key, ack) {
+            self.revoke_copies(broker);
+            return Ok(());
+        }
+
         let mut txn = if consumes(ack.kind) {
             ack.transaction_id
         } else {
@@ -116,6 +121,17 @@ impl Connection {
         Ok(())
     }
 
+    /// Returns whether a poison ack follows a stale one. The client then drops a batch of healthy
+    /// messages, which the ack does not identify.
+    #[cold]
+    fn gives_up_old_copy(&self, key: Key, ack: &MessageAck<'_>) -> bool {
+        let follows_stale_ack = self
+            .consumers
+            .get(key)
+            .is_some_and(|subscriber| subscriber.stale_transactions.includes_latest());
+        self.client.has_reconnected && follows_stale_ack && !reports_duplicate(ack)
+    }
+
     /// Adds an ack to its transaction. `span` is `None` if the ack is stale, which fails the
     /// transaction.
     fn ack_in_transaction(
@@ -156,16 +172,24 @@ impl Connection {
     /// redelivered. That happens if another process rolls back, or after a suspend and a resume.
     #[inline]
     fn has_missed_rollback(&self, key: Key, span: &Span, id: &TransactionId<'_>) -> bool {
-        if !self.client.reports_redeliveries || matches!(id, TransactionId::Local(_)) {
+        if matches!(id, TransactionId::Local(_)) {
             return false;
         }
+        let Some(Subscriber { deliveries, .. }) = self.consumers.get(key) else {
+            return false;
+        };
 
-        self.consumers.get(key).is_some_and(|subscriber| {
-            let mut included = subscriber.deliveries.iter(span.range());
-            included.any(|delivery| {
-                delivery.state == State::RolledBack && delivery.position() != span.last
-            })
-        })
+        let has_rolled_back = deliveries
+            .iter(span.range())
+            .any(|delivery| delivery.state.is_rolled_back() && delivery.position() != span.last);
+        if !has_rolled_back || self.client.reports_redeliveries {
+            return has_rolled_back;
+        }
+
+        // An older client redelivers without a report. Only an ack that ends with a rolled-back
+        // message proves that it has done so.
+        let last = deliveries.get(span.last.sequence);
+        !last.is_some_and(|delivery| delivery.state.is_rolled_back())
     }
 
     #[cold]
@@ -201,8 +225,9 @@ impl Connection {
         }
 
         // A copy from the old socket fails its whole batch, which is no fault of the other messages.
-        let has_old_copy =
-            span.first.is_none() && ack.first_message_id.is_some() && self.client.has_reconnected;
+        let begins_with_old_copy = span.first.is_none() && ack.first_message_id.is_some();
+        let has_old_copy = self.client.has_reconnected
+            && (begins_with_old_copy || subscriber.stale_transactions.includes_latest());
         let covered = match kind {
             AckKind::Redelivered | AckKind::Poison if has_old_copy && subscriber.is_transacted => {
                 Covered::Range(span.range())
@@ -220,6 +245,7 @@ impl Connection {
             let pump = &mut sources.get_mut(&delivery.link)?.pump;
             let outcome = match (kind, delivery.state) {
                 (_, State::Enlisted(_)) | (AckKind::Delivered, _) => return Some(delivery.state),
+                (AckKind::Redelivered, State::Interrupted) => return Some(State::PossiblySeen),
                 (AckKind::Redelivered, state) if has_old_copy => {
                     return Some(state.possibly_seen());
                 }
@@ -235,6 +261,7 @@ impl Connection {
                 }
                 (AckKind::Poison, _) if reports_duplicate(ack) => RENUMBER,
                 (AckKind::Poison, _) if has_old_copy => RETURN_FLAGGED,
+                (AckKind::Poison, State::Interrupted) => RETURN_FLAGGED,
                 (AckKind::Poison, state) => Outcome::Fail {
                     detail: poison_cause(ack),
                     is_charged: state == State::RolledBack,
@@ -339,9 +366,7 @@ impl Connection {
             else {
                 continue;
             };
-            if committed {
-                stale_transactions.reset();
-            }
+            stale_transactions.on_decided(handle);
 
             client_has_copies = true;
             deliveries.update(range, |delivery| {
@@ -357,6 +382,7 @@ impl Connection {
                 match by {
                     // The rollback came before the ack, so it has not counted this attempt.
                     DecidedBy::Earlier => Some(State::Seen),
+                    DecidedBy::Interruption => Some(State::Interrupted),
                     DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
                 }
             });

@@ -213,6 +213,10 @@ impl Connection {
         };
         let text = format!("connection from {} lost: {why}", self.session.peer.address);
         broker.log(level, self.id, text);
+
+        if self.client.has_reconnected {
+            self.session.interrupt_transactions(broker);
+        }
         self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
         self.enter(Phase::Closed, None);
     }
@@ -338,6 +342,7 @@ impl Frontend for Connection {
             self.output.send_deferred();
         }
 
+        self.run_due_commits(broker);
         self.consumers.wake_due(now_ms);
         self.serve_consumers(broker);
     }
@@ -370,6 +375,7 @@ impl Frontend for Connection {
         let deadlines = [
             self.phase_deadline_ms.or(self.offer_at_ms),
             self.consumers.deadline_ms(),
+            self.transactions.delayed_commits.deadline_ms(),
             self.output.deferred.deadline_ms(),
         ];
         let turn = Turn {

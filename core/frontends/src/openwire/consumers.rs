@@ -5,7 +5,7 @@ use super::deliveries::{self, State};
 use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
 use super::output::Output;
-use super::progress::Progress;
+use super::progress::{Progress, RETURN_FLAGGED};
 use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -98,6 +98,28 @@ impl Consumers {
 
     pub(super) fn keys(&self, range: RangeInclusive<Key>) -> impl Iterator<Item = Key> {
         self.slots.range(range).map(|(key, _)| *key)
+    }
+
+    /// Notes how a local transaction of these consumers ends. Returns one of them whose previous
+    /// transaction was rolled back while it held deliveries.
+    pub(super) fn on_transaction_end(
+        &mut self,
+        keys: RangeInclusive<Key>,
+        is_rollback: bool,
+    ) -> Option<Key> {
+        let mut rolled_back = None;
+        for (key, Slot { subscriber, .. }) in self.slots.iter_mut_from(*keys.start()) {
+            if key > keys.end() {
+                break;
+            }
+            if subscriber.has_rolled_back {
+                rolled_back = Some(*key);
+            }
+
+            let held = subscriber.deliveries.iter(deliveries::ALL).len();
+            subscriber.has_rolled_back = is_rollback && held > 0;
+        }
+        rolled_back
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
@@ -237,7 +259,8 @@ impl Connection {
             self.consumers.restore_at_ms = Some(broker.env().mono_ms + RESTORE_WAIT_MS);
         }
 
-        let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
+        let mut subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
+        subscriber.coverage.may_count_old_copies = self.client.has_reconnected;
         let slot = Slot {
             subscriber,
             is_due: false,
@@ -543,6 +566,7 @@ impl Connection {
         };
 
         self.output.send_deferred();
+        self.fail_delayed_commits(broker, key);
         self.cancel_openings(broker, key);
         self.stop_advising(broker, key);
 
@@ -577,6 +601,7 @@ impl Connection {
             // A delivery without an outcome is left to the link's close or to its transaction.
             let outcome = match delivery.state {
                 State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
+                State::Interrupted => RETURN_FLAGGED,
                 State::Seen if is_clients_doing && !delivery.may_be_acked => RETURN_SEEN,
                 State::Prefetched | State::PossiblySeen | State::Seen => {
                     progress.outcome(&delivery)?

@@ -147,6 +147,9 @@ pub(super) struct Coverage {
     unidentified: usize,
     /// The client does not redeliver rolled-back messages in dispatch order.
     reorders_redeliveries: bool,
+    /// The client may still have copies from its old socket, which inflate its counts. This lasts
+    /// until it has acknowledged everything that it holds.
+    pub(super) may_count_old_copies: bool,
 }
 
 impl Coverage {
@@ -164,6 +167,9 @@ impl Coverage {
         let decides_earlier_acks = span.kind == AckKind::Standard && self.unidentified > 0;
         let is_exact = span.is_single() || self.is_whole_range(deliveries, span);
         if is_exact && !decides_earlier_acks {
+            if self.may_count_old_copies && span.kind == AckKind::Standard {
+                self.may_count_old_copies = deliveries.iter(deliveries::ALL).len() > span.count;
+            }
             return Covered::Range(span.range());
         }
         self.resolve_reordered(deliveries, span)
@@ -199,7 +205,7 @@ impl Coverage {
     fn resolve_reordered(&mut self, deliveries: &mut Deliveries, span: &Span) -> Covered {
         // A transaction that has just rolled back has named its deliveries.
         let is_standard = span.kind == AckKind::Standard;
-        let is_rolled_back = |delivery: &Delivery| delivery.state == State::RolledBack;
+        let is_rolled_back = |delivery: &Delivery| delivery.state.is_rolled_back();
         if !is_standard && deliveries.count_that(is_rolled_back) == span.count {
             return Covered::all_that(deliveries, is_rolled_back);
         }
@@ -231,7 +237,7 @@ impl Coverage {
 
         // Otherwise the count includes messages that the consumer does not hold.
         let trusts_count = span.first.is_some() && missing <= candidates;
-        if trusts_count && missing == candidates {
+        if trusts_count && missing == candidates && !self.may_count_old_copies {
             return Covered::all_that(deliveries, |delivery| {
                 membership(delivery) != Membership::Excluded
             });

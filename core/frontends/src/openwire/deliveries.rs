@@ -24,11 +24,19 @@ pub(super) enum State {
     /// A rollback has counted a delivery attempt. If the client reports its local redelivery next,
     /// that must not be counted again.
     RolledBack,
+    /// A transaction has failed for no fault of the message, so the client's reaction to that
+    /// neither charges nor rejects it.
+    Interrupted,
     /// The client has reported a redelivery, and that is counted.
     Redelivered,
 }
 
 impl State {
+    /// Returns whether the delivery's transaction has failed, and the client has yet to react.
+    pub(super) fn is_rolled_back(self) -> bool {
+        matches!(self, State::RolledBack | State::Interrupted)
+    }
+
     /// Returns the state after an ack that may have included the delivery.
     pub(super) fn possibly_seen(self) -> State {
         match self {

@@ -3,8 +3,8 @@
 use packhorse_engine::mail::TxnHandle;
 use packhorse_openwire::{Command, Frame, TransactionOperation};
 
-/// One more than the attempts that the client's default redelivery policy makes.
-const MAX_STALE_TRANSACTIONS: u32 = 8;
+/// One such failure is normal for the transaction that a reconnect has interrupted.
+const MAX_STALE_TRANSACTIONS: u32 = 2;
 
 /// Detects commands that are missing from a replay.
 ///
@@ -22,15 +22,9 @@ pub(super) struct Replay {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplayedTransaction {
     gaps_at_begin: u64,
-    /// The session of a local transaction, if a send has revealed it.
-    pub(super) session: Option<i64>,
 }
 
 impl Replay {
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended
-    }
-
     pub(super) fn observe(&mut self, frame: &Frame<'_>) {
         // The client never replays these commands.
         self.has_ended |= match &frame.command {
@@ -58,7 +52,6 @@ impl Replay {
         }
         Some(ReplayedTransaction {
             gaps_at_begin: self.gaps,
-            session: None,
         })
     }
 
@@ -70,8 +63,8 @@ impl Replay {
 /// Counts a consumer's consecutive transactions that have failed for a stale ack.
 ///
 /// A client that reconnects during its redelivery delay keeps the rolled-back copies from its old
-/// socket. No transaction with such a copy can commit, and the client retries until its redelivery
-/// limit. If it has no limit, only another reconnect makes it drop the copy.
+/// socket. No transaction with such a copy can commit, and the client would retry until it gives
+/// up the whole batch. Another reconnect makes it drop the copy.
 #[derive(Debug, Default)]
 pub(super) struct StaleTransactions {
     latest: Option<TxnHandle>,
@@ -87,7 +80,14 @@ impl StaleTransactions {
         self.count >= MAX_STALE_TRANSACTIONS
     }
 
-    pub(super) fn reset(&mut self) {
-        self.count = 0;
+    /// Returns whether the consumer's latest transaction had a stale ack.
+    pub(super) fn includes_latest(&self) -> bool {
+        self.count > 0
+    }
+
+    pub(super) fn on_decided(&mut self, handle: TxnHandle) {
+        if self.latest < Some(handle) {
+            self.count = 0;
+        }
     }
 }

@@ -11,6 +11,7 @@ mod connection;
 mod consumers;
 mod coverage;
 mod deferred;
+mod delayed_commits;
 mod deliveries;
 mod destinations;
 mod failover;

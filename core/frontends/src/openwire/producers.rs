@@ -198,10 +198,10 @@ impl Connection {
         };
 
         let routed = self.route(broker, message, Some(handle));
-        if routed.is_err() {
+        if let Err(error) = &routed {
             self.session
                 .txns
-                .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
+                .mark_txn(broker, TxnMark::Failed(handle, error.rollback_cause()));
         }
         routed
     }

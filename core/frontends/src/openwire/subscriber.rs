@@ -105,9 +105,11 @@ pub(super) struct Subscriber {
     pub(super) has_backlog: bool,
     /// The consumer has acknowledged a message in a transaction.
     pub(super) is_transacted: bool,
+    /// The latest transaction of the consumer's session was rolled back, after a reconnect.
+    pub(super) has_rolled_back: bool,
     /// What the consumer leaves can be delivered again, unlike in a non-durable subscription.
     can_return: bool,
-    coverage: Coverage,
+    pub(super) coverage: Coverage,
     pub(super) last_ack: Option<LastAck>,
     pub(super) stale_transactions: StaleTransactions,
     groups: Groups,

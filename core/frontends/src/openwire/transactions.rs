@@ -1,5 +1,6 @@
 //! Maps the client's transaction ids to the link layer's handles, and its commands to requests.
 
+use super::delayed_commits::DelayedCommits;
 use super::failover::{Replay, ReplayedTransaction};
 use super::links::check_count;
 use super::replies::Expects;
@@ -16,6 +17,7 @@ use packhorse_session::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, NoWork, Reply};
 use std::fmt::Arguments;
+use std::ops::RangeInclusive;
 
 /// The most xids that one response can carry.
 const RECOVER_MAX: u32 = i16::MAX as u32;
@@ -76,6 +78,15 @@ struct Association {
     sessions: u32,
     has_acks: bool,
     replayed: Option<ReplayedTransaction>,
+    /// The session of a local transaction, if a send or an ack has revealed it after a reconnect.
+    session: Option<i64>,
+}
+
+impl Association {
+    /// Returns the keys of the consumers that may take part in the transaction.
+    fn consumer_keys(&self) -> RangeInclusive<Key> {
+        self.session.map_or(Key::MIN..=Key::MAX, Key::all_in)
+    }
 }
 
 /// The transaction around a send to a composite destination.
@@ -128,6 +139,7 @@ pub(super) struct Transactions {
     dropped: Option<Xid>,
     atomic_send: Option<AtomicSend>,
     replay: Replay,
+    pub(super) delayed_commits: DelayedCommits,
 }
 
 impl Transactions {
@@ -151,13 +163,15 @@ impl Transactions {
     pub(super) fn observe_replay(&mut self, frame: &Frame<'_>) {
         self.replay.observe(frame);
 
-        if !self.replay.has_ended()
-            && let Command::Message(message) = &frame.command
-            && let Some(TransactionId::Local(id)) = message.transaction_id
+        let (id, session) = match &frame.command {
+            Command::Message(message) => (message.transaction_id, message.producer_id.session_id),
+            Command::MessageAck(ack) => (ack.transaction_id, ack.consumer_id.session_id),
+            _ => return,
+        };
+        if let Some(TransactionId::Local(id)) = id
             && let Some(association) = self.open.get_mut(&Name::Local(id.value))
-            && let Some(replayed) = &mut association.replayed
         {
-            replayed.session = Some(message.producer_id.session_id);
+            association.session = Some(session);
         }
     }
 
@@ -373,15 +387,14 @@ impl Connection {
             && let Some(replayed) = &association.replayed
             && self.transactions.replay.has_gap_in(replayed)
         {
-            let keys = replayed.session.map_or(Key::MIN..=Key::MAX, Key::all_in);
             let has_consumer = self
                 .consumers
-                .keys(keys)
+                .keys(association.consumer_keys())
                 .any(|key| !self.listeners.contains(key));
             if has_consumer {
                 self.session
                     .txns
-                    .mark_txn(broker, TxnMark::Failed(handle, Cause::Lost));
+                    .mark_txn(broker, TxnMark::Failed(handle, Cause::Disconnected));
             }
         }
     }
@@ -393,15 +406,29 @@ impl Connection {
         }
 
         let association = self.transactions.open.remove(name);
+        let mut delays_for = None;
+        if self.client.has_reconnected
+            && let Some(association) = &association
+        {
+            let rolled_back = self
+                .consumers
+                .on_transaction_end(association.consumer_keys(), fail);
+            if !fail && !association.has_acks {
+                delays_for = rolled_back;
+            }
+        }
+
         match association.map(|association| association.state) {
             Some(State::Active(handle)) => {
-                let pending = PendingRequest::Discharge(self.replies.tag());
-                let request = TxnRequest::Discharge {
-                    handle,
-                    fail,
-                    token: None,
-                };
-                self.ask(broker, self.session.peer.origin, pending, request);
+                let tag = self.replies.tag();
+                if let Some(consumer) = delays_for {
+                    let now_ms = broker.env().mono_ms;
+                    self.transactions
+                        .delayed_commits
+                        .add(handle, tag, consumer, now_ms);
+                } else {
+                    self.request_discharge(broker, handle, tag, fail);
+                }
                 Ok(())
             }
             _ if fail => Ok(()),
@@ -410,6 +437,43 @@ impl Connection {
                 Err(Error::new(ErrorKind::RolledBack, text))
             }
             _ => Err(NoWork::Unknown.into()),
+        }
+    }
+
+    fn request_discharge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        tag: u64,
+        fail: bool,
+    ) {
+        let pending = PendingRequest::Discharge(tag);
+        let request = TxnRequest::Discharge {
+            handle,
+            fail,
+            token: None,
+        };
+        self.ask(broker, self.session.peer.origin, pending, request);
+    }
+
+    pub(super) fn run_due_commits(&mut self, broker: &mut Broker<'_>) {
+        let now_ms = broker.env().mono_ms;
+        while let Some(commit) = self.transactions.delayed_commits.pop_due(now_ms) {
+            let fail = false;
+            self.request_discharge(broker, commit.handle, commit.tag, fail);
+        }
+    }
+
+    /// Answers the commits that have waited for this consumer's close with a rollback.
+    pub(super) fn fail_delayed_commits(&mut self, broker: &mut Broker<'_>, consumer: Key) {
+        while let Some(commit) = self.transactions.delayed_commits.pop_of(consumer) {
+            self.session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(commit.handle, Cause::Lost));
+
+            // The client must get the error of a failed commit, and not the success of a rollback.
+            let fail = false;
+            self.request_discharge(broker, commit.handle, commit.tag, fail);
         }
     }
 
@@ -678,6 +742,7 @@ impl Connection {
             sessions: 1,
             has_acks: false,
             replayed: self.transactions.replay.on_begin(),
+            session: None,
         };
         self.transactions.open.insert(name, association);
         self.replies

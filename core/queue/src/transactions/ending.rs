@@ -294,9 +294,12 @@ impl Parts<'_, '_> {
     /// This is not sliced, because the client may settle the entries again as soon as the rollback
     /// is answered.
     #[cold]
-    pub(super) fn restore_retained(&mut self, part: &mut Part) {
+    pub(super) fn restore_retained(&mut self, part: &mut Part, resolution: Resolution) {
+        let is_interrupted = resolution == Resolution::Interrupted;
         let event = if part.prepared {
             Event::DecideRetain
+        } else if is_interrupted {
+            Event::RetainInterrupted
         } else {
             Event::Retain
         };
@@ -317,6 +320,7 @@ impl Parts<'_, '_> {
                 .find(level, sequence)
                 .expect("an entry that is being removed is in its list");
             let history = self.cx.entries.slot(level, place).packed.history;
+            self.cx.entries.history_mut(history).owes_backoff |= is_interrupted;
             self.cx.transition(level, place, event);
             let (consumers, histories) = self.cx.entries.split_consumers();
             consumers.attach(histories, consumer, history);

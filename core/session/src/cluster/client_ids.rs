@@ -4,6 +4,7 @@
 //! In a cluster, the winner on this node then claims the id in the log.
 
 mod claims;
+mod departed;
 mod rivals;
 mod tenure;
 mod wire;
@@ -12,9 +13,11 @@ pub(crate) use tenure::{claim_name, claimed_id};
 
 use crate::links::{Broker, Links};
 use claims::Claims;
+use departed::DepartedIds;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent,
+    Body, ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY,
+    ServiceEvent,
 };
 use packhorse_model::{ConnectionId, SortedMap};
 use packhorse_sasl::scram;
@@ -30,6 +33,7 @@ type Table = SortedMap<Arc<str>, Rivals>;
 pub(crate) struct ClientIds {
     table: Table,
     claims: Claims,
+    departed: DepartedIds,
 }
 
 impl ClientIds {
@@ -47,6 +51,8 @@ impl ClientIds {
         match mail {
             ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
             ClientIdMail::Release(connection) => {
+                self.departed.add(&id);
+
                 let Some(waiting) = self
                     .table
                     .get_mut(&id)
@@ -66,6 +72,10 @@ impl ClientIds {
     }
 
     fn claim(&mut self, cx: &mut Context, id: &Arc<str>, claim: ClientIdClaim) {
+        if self.departed.contains(id) {
+            rivals::tell(&mut cx.outbox, &claim, ClientIdEvent::Reconnected);
+        }
+
         if let Some(rivals) = self.table.get_mut(id) {
             return rivals.add(&mut cx.outbox, claim);
         }

@@ -162,8 +162,10 @@ impl Broker<'_> {
             self.links.starved.insert(from);
             return Ok(());
         }
-        self.discard(txns, message);
-        Err(Error::disk_full())
+
+        let error = Error::disk_full();
+        self.discard(txns, message, error.rollback_cause());
+        Err(error)
     }
 
     /// Returns whether a message must stay in its producer's backlog, because the disk cannot take

@@ -504,7 +504,7 @@ impl Broker<'_> {
         match plan {
             Plan::Served(Ok(())) => self.complete(from.link, txns, &message),
             Plan::Served(Err(error)) => {
-                self.discard(txns, &message);
+                self.discard(txns, &message, error.rollback_cause());
                 Published::Refused(error)
             }
             Plan::Direct(Recipient::Found(route)) if is_due => {
@@ -665,7 +665,7 @@ impl Broker<'_> {
             to if let Err(error) =
                 progress.and_then(|()| self.check_space_after_close(from.link, &message)) =>
             {
-                self.discard_planned(txns, &message, to);
+                self.discard_planned(txns, &message, to, error.rollback_cause());
                 Published::Refused(error)
             }
             Plan::Copies(copies) => copies.publish(self, from, txns, &message),
@@ -722,7 +722,7 @@ impl Broker<'_> {
         Published::Pending
     }
 
-    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan) {
+    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan, cause: Cause) {
         match to {
             Plan::Copies(copies) => {
                 for file in copies.files.iter() {
@@ -737,14 +737,14 @@ impl Broker<'_> {
             }
             Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
         }
-        self.discard(txns, message);
+        self.discard(txns, message, cause);
     }
 
     /// Drops a message that will not reach its queue, which fails its transaction.
-    pub(super) fn discard(&mut self, txns: &TxnWork, message: &Publish<'_>) {
+    pub(super) fn discard(&mut self, txns: &TxnWork, message: &Publish<'_>, cause: Cause) {
         self.cx.storage.discard(&message.payload);
         if let Some(handle) = message.txn {
-            txns.fail_txn(self, handle, Cause::OperationFailed);
+            txns.fail_txn(self, handle, cause);
         }
     }
 
@@ -834,7 +834,7 @@ impl Broker<'_> {
             .storage
             .has_space_for(&head.for_queue(queue), payload)
         {
-            txns.fail_txn(self, handle, Cause::OperationFailed);
+            txns.fail_txn(self, handle, Cause::Unavailable);
             return Err(Error::disk_full());
         }
 
@@ -985,7 +985,7 @@ impl Broker<'_> {
             }
             if waiting.message.txn.is_some() {
                 self.release_position(producer.link, waiting.position);
-                self.discard_planned(txns, &waiting.message, waiting.to);
+                self.discard_planned(txns, &waiting.message, waiting.to, Cause::OperationFailed);
             } else {
                 producer.backlog.push_back(waiting);
             }

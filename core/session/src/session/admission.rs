@@ -131,6 +131,7 @@ impl Admission {
         match event {
             // Another connection wants the id. A write shows whether this one's socket is dead.
             ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
+            ClientIdEvent::Reconnected => None,
             ClientIdEvent::Evicted => Some(Notice::Evicted),
             ClientIdEvent::Unavailable => {
                 let text = format!(

@@ -375,7 +375,7 @@ impl<P> Home<P> {
     #[inline]
     fn finish_without_record(&mut self, xid: Xid, id: TxnId, verb: Verb, step: Step, turn: &Turn) {
         if step.to == State::RollbackOnly {
-            self.watches.on_rolled_back(id);
+            self.report_rollback(id);
             self.cancel_timeout(id);
         }
 
@@ -383,7 +383,7 @@ impl<P> Home<P> {
             // Only a branch without work can succeed here. Any other was rolled back.
             let read_only = step.code == Some(Code::ReadOnly);
             let committed = verb == Verb::CommitOnePhase && step.code == Some(Code::Ok);
-            self.watches.resolve(id, read_only || committed);
+            self.report_outcome(id, read_only || committed);
             self.remove_txn(id);
             if let Some(outcome) = step.remember {
                 self.outcomes

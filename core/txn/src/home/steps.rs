@@ -308,14 +308,15 @@ impl<P> Home<P> {
             txn.decided = Some(audit);
         }
 
-        let is_decided = txn.state != State::Prepared;
+        let state = txn.state;
+        let is_decided = state != State::Prepared;
         if is_decided {
             let committed = matches!(goal, Goal::Commit | Goal::DecideCommit);
-            self.watches.resolve(id, committed);
+            self.report_outcome(id, committed);
         }
 
         // A branch stays while it is prepared, or until its heuristic outcome is forgotten.
-        if txn.state != State::None {
+        if state != State::None {
             send_reply(to, Reply::Code(code), out);
             self.resume_waiting(id, turn, out);
             return;

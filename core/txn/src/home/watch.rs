@@ -1,36 +1,45 @@
 //! Reports the outcome of a branch to a party other than the one that decides it.
 
-use super::Home;
+use super::{Home, rollback_for};
 use crate::Cause;
 use crate::state::State;
 use alloc::vec::Vec;
-use packhorse_model::{SortedSet, TxnId};
+use packhorse_model::{Resolution, SortedSet, TxnId};
 
 /// The watched branches.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     undecided: SortedSet<TxnId>,
-    /// The branches that have ended, each with whether it committed.
-    outcomes: Vec<(TxnId, bool)>,
+    outcomes: Vec<(TxnId, Resolution)>,
 }
 
-impl Watches {
+impl<P> Home<P> {
     /// Records the outcome of a watched branch. Only the first call for a branch counts.
-    pub(super) fn resolve(&mut self, id: TxnId, committed: bool) {
-        if self.undecided.remove(&id) {
-            self.outcomes.push((id, committed));
+    pub(super) fn report_outcome(&mut self, id: TxnId, committed: bool) {
+        if !self.watches.undecided.remove(&id) {
+            return;
         }
+
+        let resolution = if committed {
+            Resolution::Commit
+        } else {
+            self.rollback_of(id)
+        };
+        self.watches.outcomes.push((id, resolution));
     }
 
     /// Records that a watched branch was rolled back, unless its outcome is recorded already.
     #[inline]
-    pub(super) fn on_rolled_back(&mut self, id: TxnId) {
+    pub(super) fn report_rollback(&mut self, id: TxnId) {
         let committed = false;
-        self.resolve(id, committed);
+        self.report_outcome(id, committed);
     }
-}
 
-impl<P> Home<P> {
+    /// Returns how a transaction ends if it does not commit.
+    pub fn rollback_of(&self, id: TxnId) -> Resolution {
+        rollback_for(self.txns.get(&id).and_then(|txn| txn.cause))
+    }
+
     /// Asks for the outcome of an unprepared branch to appear in [`Home::take_outcomes`].
     ///
     /// Returns false if the branch has already been rolled back.
@@ -57,8 +66,8 @@ impl<P> Home<P> {
         })
     }
 
-    /// Takes the watched branches that have ended, each with whether it committed.
-    pub fn take_outcomes(&mut self) -> Vec<(TxnId, bool)> {
+    /// Takes the watched branches that have ended, each with its outcome.
+    pub fn take_outcomes(&mut self) -> Vec<(TxnId, Resolution)> {
         core::mem::take(&mut self.watches.outcomes)
     }
 }

@@ -71,7 +71,11 @@ pub(crate) fn gaps(
         if count == 0
             && !matches!(
                 event,
-                Event::ReclaimInDoubt | Event::Discard | Event::Retain | Event::DecideRetain
+                Event::ReclaimInDoubt
+                    | Event::Discard
+                    | Event::Retain
+                    | Event::DecideRetain
+                    | Event::RetainInterrupted
             )
         {
             gaps.push(format!(

@@ -1,5 +1,6 @@
 //! What a `failover:` client replays on a new socket.
 
+mod interruptions;
 mod lost_acks;
 mod partitions;
 mod restarts;

@@ -128,3 +128,28 @@ fn in_any_order_by_priority_acks_remove_only_received_messages_and_finally_all()
         });
     }
 }
+
+#[test]
+fn a_count_that_may_include_a_copy_from_the_old_socket_removes_no_candidate() {
+    each(|world| {
+        prefetching(world, &[]).cut(world);
+        let mut jms = super::failover::reconnect(world);
+        jms.ok(world, consume("q", 9));
+        for (number, priority) in [(1, 9), (2, 4), (3, 9)] {
+            let message = Message {
+                priority,
+                ..message("q", number)
+            };
+            jms.ok(world, message);
+        }
+
+        let ack = MessageAck {
+            message_count: 3,
+            ..jms.ack(Standard, 1, 3)
+        };
+        jms.ok(world, ack);
+        jms.close(world);
+
+        assert_eq!(peek(world, "q"), "2*");
+    });
+}

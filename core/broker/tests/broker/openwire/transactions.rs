@@ -443,10 +443,15 @@ fn a_dead_letter_with_a_duplicate_id_can_be_sent_back() {
 
 #[test]
 fn a_branch_cannot_acknowledge_a_rolled_back_message_that_the_client_has_skipped() {
+    check_skipped_redelivery("5.18.7");
+    check_skipped_redelivery("5.16.7");
+}
+
+fn check_skipped_redelivery(version: &'static str) {
     let format = WireFormatInfo {
         version: 12,
         provider_name: Some("ActiveMQ".into()),
-        provider_version: Some("5.18.7".into()),
+        provider_version: Some(version.into()),
         ..WireFormatInfo::default()
     };
     let both = MessageAck {

@@ -76,3 +76,58 @@ fn a_message_that_was_never_sent_is_not_charged() {
         assert_eq!(world.queue("q").counters.depth, 1);
     });
 }
+
+#[test]
+fn a_client_that_reconnects_by_itself_is_charged_for_one_loss_only() {
+    let qpid = "ID:0b7e6c1e-52f4-4a0c-9d55-1f0c3c7a9e21:1";
+    let rust = "packhorse-client-0123456789abcdef";
+
+    // A new process can have the id that an application has chosen.
+    for (id, dead) in [(qpid, ""), (rust, ""), ("app", "1")] {
+        for is_transacted in [false, true] {
+            each_with(
+                |config| config.delivery_limit = 2,
+                |world| {
+                    world.declare("DLQ");
+                    world.fill("q", [1]);
+
+                    lose_consumer(world, id, is_transacted);
+                    lose_consumer(world, id, is_transacted);
+
+                    assert_eq!(peek(world, "DLQ"), dead, "{id}");
+                },
+            );
+        }
+    }
+}
+
+#[test]
+fn a_failure_uses_no_attempt_until_the_disk_has_space_again() {
+    for is_transacted in [false, true] {
+        with_one_attempt(|world| {
+            world.declare("DLQ");
+            world.fill("q", [1]);
+
+            for (is_full, dead) in [(true, ""), (true, ""), (false, "1")] {
+                world.memory.set_low_space(is_full);
+                world.run();
+
+                lose_consumer(world, "app", is_transacted);
+                assert_eq!(peek(world, "DLQ"), dead);
+            }
+        });
+    }
+}
+
+fn lose_consumer(world: &mut World, id: &str, is_transacted: bool) {
+    let (client, control) = controlled(world, id);
+    let link = world[client].receiver("q", 10);
+    let txn = declare(world, client, control);
+    if is_transacted {
+        world[client].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
+        world.run();
+    }
+
+    world.kill(client);
+    world.run();
+}

@@ -109,7 +109,7 @@ impl Topics {
         if may_refuse && (routing != Routing::Deferred || would_overtake) {
             return Err(Rejection {
                 error: describe(routing, topic),
-                cause: Cause::OperationFailed,
+                cause: Cause::Unavailable,
             });
         }
         Ok(())
@@ -233,7 +233,7 @@ impl Publisher<'_> {
             }
         } else if may_refuse {
             let error = describe(deferred.routing(), self.driver.slots[slot].name());
-            let cause = Cause::OperationFailed;
+            let cause = Cause::Unavailable;
             Rejection { error, cause }.send(cx, self.driver, id, &message);
         } else {
             self.publish_to(cx, slot, &mut message);

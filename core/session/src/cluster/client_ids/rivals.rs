@@ -127,7 +127,7 @@ impl Rivals {
     }
 }
 
-fn tell(outbox: &mut Outbox, to: &ClientIdClaim, event: ClientIdEvent) {
+pub(super) fn tell(outbox: &mut Outbox, to: &ClientIdClaim, event: ClientIdEvent) {
     outbox.send(
         to.shard,
         Body::Links(LinksMail::ClientId {

@@ -317,7 +317,7 @@ pub(crate) fn claimed_id(name: &str) -> &str {
 
 /// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's
 /// clients generate.
-fn is_generated(id: &str) -> bool {
+pub(super) fn is_generated(id: &str) -> bool {
     // An OpenWire connection id has a NUL in front of it, as does the claim of any generated id.
     if id.starts_with('\0') {
         return true;

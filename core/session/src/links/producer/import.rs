@@ -164,7 +164,7 @@ impl Broker<'_> {
         txns.count_backlog(txn, -1);
         if let Err(error) = converted {
             import.abort(self);
-            self.discard(txns, &message);
+            self.discard(txns, &message, error.rollback_cause());
             return Some(Resumed {
                 confirm,
                 txn,

@@ -4,7 +4,7 @@
 use super::reconnect;
 use crate::openwire::client::*;
 use crate::openwire::consuming::consuming;
-use crate::world::{World, each};
+use crate::world::{World, each, each_with};
 use packhorse_openwire::TransactionOperation::*;
 use packhorse_openwire::*;
 
@@ -85,11 +85,11 @@ fn an_old_copy_takes_no_message_of_its_batch_to_the_dead_letter_queue() {
 }
 
 #[test]
-fn a_client_that_never_gives_up_an_old_copy_is_made_to_reconnect() {
+fn a_client_that_retries_an_old_copy_is_made_to_reconnect() {
     each(|world| {
         let mut jms = consuming_again(world);
 
-        for number in 1..=8 {
+        for number in 1..=2 {
             assert!(!jms.is_closed(world));
             let ack = MessageAck {
                 transaction_id: local(number),
@@ -102,4 +102,34 @@ fn a_client_that_never_gives_up_an_old_copy_is_made_to_reconnect() {
 
         assert!(jms.is_closed(world));
     });
+}
+
+#[test]
+fn an_old_copy_inside_a_batch_charges_and_rejects_none_of_its_neighbours() {
+    for report in [AckKind::Redelivered, AckKind::Poison] {
+        each_with(
+            // The first lost connection uses one attempt.
+            |config| config.delivery_limit = 2,
+            |world| {
+                let mut jms = consuming_again(world);
+                let old_copy = ack(AckKind::Individual, 1, 1);
+                let [first, second] =
+                    [1, 2].map(|number| jms.ack(AckKind::Individual, number, number));
+
+                jms.tell(world, txn(Begin, local(1)));
+                for mut ack in [first, old_copy, second] {
+                    ack.transaction_id = local(1);
+                    jms.tell(world, ack);
+                }
+                assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
+
+                let mut batch = jms.ack(report, 1, 2);
+                batch.message_count = 3;
+                jms.call(world, batch);
+                jms.cut(world);
+
+                assert_eq!(peek(world, "q").replace('*', ""), "1 2");
+            },
+        );
+    }
 }
