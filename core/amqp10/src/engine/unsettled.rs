@@ -72,6 +72,28 @@ impl Unsettled {
         self.outgoing.remove(id).map(|delivery| delivery.link)
     }
 
+    /// Removes a delivery that we sent, and returns its token.
+    pub(crate) fn forget_outgoing(&mut self, id: Serial) -> Option<u64> {
+        self.outgoing.remove(id).map(|delivery| delivery.token)
+    }
+
+    /// Returns the ids of the deliveries that we sent on a link, oldest first.
+    pub(crate) fn outgoing_ids(&mut self, link: LinkId) -> Vec<u32> {
+        let mut ids = Vec::new();
+        self.outgoing.retain(|id, delivery| {
+            if delivery.link == link {
+                ids.push(id.0);
+            }
+            true
+        });
+
+        // Ids wrap, so they are ordered by their signed distance from any one of them.
+        if let Some(&origin) = ids.first() {
+            ids.sort_unstable_by_key(|id| id.wrapping_sub(origin).cast_signed());
+        }
+        ids
+    }
+
     /// Checks that no unsettled delivery has this id, or this tag on the same link. `highest`
     /// belongs to the link. Returns the hash of the tag if the tags are indexed.
     #[inline(always)]

@@ -6,6 +6,7 @@
 //! broker to.
 
 mod amqp091;
+mod dropped_prefetch;
 mod forwarding;
 mod schedules;
 mod world;

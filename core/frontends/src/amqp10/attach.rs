@@ -248,7 +248,7 @@ impl Connection {
         // `event.role` is the broker's role, so `Receiver` means that the peer is a producer.
         let opening = match (event.role, attach.target) {
             (Role::Receiver, Some(AttachTarget::Coordinator(_))) => {
-                return self.accept_coordinator(token, &attach);
+                return self.accept_coordinator(broker, token, &attach);
             }
             (Role::Receiver, _) => request.open_as_producer(broker),
             (Role::Sender, _) => request.open_as_consumer(broker),

@@ -283,6 +283,12 @@ impl Connection {
 
     #[inline]
     fn on_answer(&mut self, broker: &mut Broker<'_>, token: u64, answer: Answer) {
+        if let Some(stale) = &mut self.stale_prefetch
+            && let Answer::Deliver(message) = &answer
+        {
+            stale.dropped.has_redelivery |= message.deliveries > 0;
+        }
+
         match answer {
             Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
             Answer::Rejected {
@@ -419,6 +425,7 @@ impl Frontend for Connection {
         {
             self.on_fault(broker, &fault);
         }
+        self.check_suspects_on_tick(broker);
     }
 
     fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
@@ -453,12 +460,14 @@ impl Frontend for Connection {
             .set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
         // While the session layer waits to admit the client or to grant its container id, its
         // deadline replaces the engine's. The engine's timeout for `open` could end the wait early.
-        Status::Open {
-            deadline_ms: earliest(
-                admission_ms.or(self.engine.next_deadline()),
-                remote_deadline_ms,
-            ),
+        let mut deadline_ms = earliest(
+            admission_ms.or(self.engine.next_deadline()),
+            remote_deadline_ms,
+        );
+        if let Some(stale) = &self.stale_prefetch {
+            deadline_ms = earliest(deadline_ms, stale.dropped.deadline_ms);
         }
+        Status::Open { deadline_ms }
     }
 
     #[inline]

@@ -412,7 +412,10 @@ impl Connection {
         properties: Option<Map<'_>>,
         opened: Option<SessionId>,
     ) {
-        self.check_prefetch_on_flow(token);
+        if self.stale_prefetch.is_some() {
+            self.check_prefetch_on_flow(broker, token);
+            self.check_suspects_on_flow(broker, token);
+        }
 
         //= amqp10 4.4.3
         let id = properties

@@ -1,6 +1,7 @@
 //! Links to the transaction coordinator: passes their requests on in order, and answers them.
 
 use super::consumer::window;
+use super::dropped_prefetch::Trigger;
 use super::errors::Refused;
 use super::link::{Kind, Link, LinkTable, token_of};
 use super::requests::{self, BadRequest};
@@ -140,7 +141,12 @@ impl Link {
 impl Connection {
     /// Accepts a link to the coordinator at once. Transactions belong to their connection, so there
     /// is no address to resolve and no link name to take over.
-    pub(super) fn accept_coordinator(&mut self, token: u64, attach: &Attach<'_>) {
+    pub(super) fn accept_coordinator(
+        &mut self,
+        broker: &Broker<'_>,
+        token: u64,
+        attach: &Attach<'_>,
+    ) {
         let Some(link) = self.links.get(token) else {
             return;
         };
@@ -163,6 +169,9 @@ impl Connection {
         };
         let _ = self.engine.accept_link(link.wire.id, &reply);
         link.renew_request_credit(&mut self.engine);
+
+        let session = link.wire.session;
+        self.suspect_prefetch(broker, session, Trigger::LateCoordinator);
     }
 
     /// Collects the frames of a request to the coordinator, and submits it when it is complete.
@@ -256,8 +265,12 @@ impl Connection {
             broker.env().id,
             max_frame,
         )?;
-        if let TxnRequest::Discharge { handle, fail, .. } = request {
-            self.check_prefetch_on_discharge(broker, token, handle, fail);
+        match request {
+            TxnRequest::Declare { .. } => self.check_prefetch_on_declare(token),
+            TxnRequest::Discharge { handle, fail, .. } => {
+                self.check_prefetch_on_discharge(broker, token, handle, fail)
+            }
+            _ => {}
         }
 
         let asker = Asker {

@@ -398,6 +398,7 @@ impl Connection {
 
     /// Closes a link in the broker. It stays in the table until both sides have detached.
     pub(super) fn close_link(&mut self, broker: &mut Broker<'_>, token: u64, reason: CloseReason) {
+        self.check_prefetch_on_close(broker, token, reason);
         let Some(link) = self.links.get(token) else {
             return;
         };
@@ -415,9 +416,6 @@ impl Connection {
             Kind::Consumer(outbound) => {
                 let state = outbound.pump.consumer.state();
                 self.teardown.has_consumed |= state.has_consumed;
-                if let Some(stale) = &mut self.stale_prefetch {
-                    stale.forget(link.wire.session, token);
-                }
                 if matches!(reason, CloseReason::Failed | CloseReason::Stolen)
                     && state.has_unsettled
                 {

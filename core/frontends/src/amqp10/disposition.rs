@@ -28,12 +28,8 @@ impl Connection {
 
         let mut outcomes = std::mem::take(&mut self.outcomes);
         self.engine.take_outcomes(&mut outcomes);
-        if let Some(stale) = &mut self.stale_prefetch
-            && matches!(state, Some(DeliveryState::Released))
-        {
-            for outcome in &outcomes {
-                stale.on_released(session, outcome.link_token);
-            }
+        if self.stale_prefetch.is_some() && matches!(state, Some(DeliveryState::Released)) {
+            outcomes.retain(|outcome| !self.intercept_release(broker, session, outcome));
         }
 
         let mut rest = &outcomes[..];
@@ -71,7 +67,10 @@ impl Connection {
         let Ok(handle) = txn_id::resolve(&self.session.txns, id) else {
             return 0;
         };
-        self.check_prefetch_on_ack(broker, token, handle);
+        if self.stale_prefetch.is_some() {
+            self.check_prefetch_on_ack(broker, token, handle);
+            self.check_suspects_on_ack(broker, &outcomes[0]);
+        }
         let Some((_, outbound)) = self.links.outbound(token) else {
             return 0;
         };
@@ -173,9 +172,13 @@ impl Connection {
         if let Some(DeliveryState::Transactional(state)) = state
             && let Ok(handle) = txn_id::resolve(&self.session.txns, state.txn_id)
         {
+            let cause = match &self.stale_prefetch {
+                Some(stale) if stale.has_taken_back => Cause::Disconnected,
+                _ => Cause::Stale,
+            };
             self.session
                 .txns
-                .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
+                .mark_txn(broker, TxnMark::Failed(handle, cause));
         }
     }
 }

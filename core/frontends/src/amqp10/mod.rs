@@ -10,6 +10,7 @@ mod coordinator;
 mod detach;
 mod dial;
 mod disposition;
+mod dropped_prefetch;
 mod errors;
 mod failover;
 mod filter;

@@ -178,6 +178,13 @@ impl TxnWork {
         })
     }
 
+    /// Returns whether the connection has sent or settled anything in the transaction.
+    pub fn has_work_in(&self, handle: TxnHandle) -> bool {
+        self.associations
+            .get(&handle)
+            .is_some_and(|association| association.has_work)
+    }
+
     /// Returns the transaction and the control link that began the association.
     pub(crate) fn get(&self, handle: TxnHandle) -> Option<(TxnId, Control)> {
         self.associations

@@ -9,13 +9,13 @@ use core::mem;
 
 use super::{Link, LinkState};
 use crate::codec::{DeliveryState, Role, SenderSettleMode, Transfer, Value};
-use crate::engine::LinkId;
 use crate::engine::connection::Connection;
 use crate::engine::frame::{FIRST_OVERHEAD, FrameWriter, Pieces};
 use crate::engine::params::{Misuse, Piece, SendParams, Sent};
 use crate::engine::serial::Serial;
 use crate::engine::session::Session;
 use crate::engine::tags::{TAG_MAX, Tag};
+use crate::engine::{LinkId, SessionId};
 use crate::limits::Limits;
 
 /// The maximum payload of a frame in a chunked delivery, so that other links can send in between.
@@ -178,6 +178,29 @@ impl Link {
 }
 
 impl Connection {
+    /// Returns the ids of a link's unsettled deliveries that were sent in full, oldest first. The
+    /// cost depends on the number of unsettled deliveries in the session.
+    pub fn sent_deliveries(&mut self, session: SessionId, link: LinkId) -> Vec<u32> {
+        let Some(session) = self.sessions.get_mut(session) else {
+            return Vec::new();
+        };
+
+        let in_progress = self
+            .links
+            .get(link)
+            .and_then(|link| link.outgoing.as_ref()?.id);
+        let mut ids = session.unsettled.outgoing_ids(link);
+        ids.retain(|id| Some(Serial(*id)) != in_progress);
+        ids
+    }
+
+    /// Forgets a delivery that we sent, without telling the peer. Returns its token if it was
+    /// unsettled.
+    pub fn forget_outgoing(&mut self, session: SessionId, delivery_id: u32) -> Option<u64> {
+        let session = self.sessions.get_mut(session)?;
+        session.unsettled.forget_outgoing(Serial(delivery_id))
+    }
+
     /// Returns an attached sending link and its session.
     fn sending(&self, id: LinkId) -> Result<(&Link, &Session), Misuse> {
         self.check_open()?;
