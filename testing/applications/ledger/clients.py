@@ -31,9 +31,6 @@ class Client:
     separator: str = ","
     resend_with_failover: Resend = Resend.NEVER
     resend_without_failover: Resend = Resend.NEVER
-    # Whether its failover can forget deliveries of a transacted session without telling
-    # the broker, which must then leave them with the consumer until that closes.
-    forgets_deliveries: bool = False
     # The modes in which it releases a message on which a listener has thrown.
     releasing_modes: tuple[str, ...] = ()
 
@@ -123,7 +120,6 @@ CLIENTS = [
             FAILOVER: "failover:({})?failover.maxReconnectDelay=500",
         },
         resend_with_failover=Resend.BLINDLY,
-        forgets_deliveries=True,
         releasing_modes=AUTOMATIC,
     ),
     Client(

@@ -44,10 +44,6 @@ class Habits:
     live: bool = False
     large_bytes: int = 0
 
-    def may_need_redeployment(self) -> bool:
-        is_exposed = self.url_kind == FAILOVER and self.mode == "transacted"
-        return is_exposed and self.client.forgets_deliveries
-
     def __str__(self) -> str:
         words = [self.client.name, self.framework, self.mode, self.url_kind]
         for name, value in vars(self).items():

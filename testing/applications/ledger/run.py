@@ -16,7 +16,6 @@ LIVE_PAUSE_MS = 80
 FINAL_MESSAGES = 10
 
 LINGER_SECONDS = 1
-REDEPLOY_AFTER_SECONDS = 5
 
 
 class Run:
@@ -97,7 +96,7 @@ class Run:
             is_done = not app.is_running(app.producer) and not app.ledger.outstanding()
             return is_done or slow_progress(app) >= goals[app]
 
-        self.require_work("it goes on processing", has_worked)
+        self.require("it goes on processing", has_worked)
 
     def apply(self, event: Event) -> None:
         if event.kind == REDEPLOY:
@@ -124,13 +123,13 @@ class Run:
         self.await_producers()
 
     def finish_processing(self) -> None:
-        self.require_work(
+        self.require(
             "it has processed everything", lambda app: not app.ledger.outstanding()
         )
 
         # A message whose commit was in doubt may still come again, and so may a repeat.
         # The depth only says how long to wait for those.
-        self.require_work(
+        self.require(
             "its transactions have emptied its queues",
             lambda app: app.habits.mode != "transacted" or self.depth(app) == 0,
         )
@@ -162,16 +161,6 @@ class Run:
             return None
         prefixes = tuple(app.destinations)
         return sum(depth for name, depth in depths.items() if name.startswith(prefixes))
-
-    def require_work(self, what: str, holds: Callable[[Application], bool]) -> None:
-        """As `require`, but redeploys once if a client may have forgotten its deliveries."""
-        idle = self.wait(
-            lambda app: not app.habits.may_need_redeployment() or holds(app),
-            REDEPLOY_AFTER_SECONDS,
-        )
-        self.stop_consumers(idle)
-        self.start_consumers([app for app in idle if app.stall is None])
-        self.require(what, holds)
 
     def require(self, what: str, holds: Callable[[Application], bool]) -> None:
         """Waits for each application. One that stalls takes no further part."""
