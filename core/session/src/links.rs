@@ -6,7 +6,6 @@
 //! [`Event`].
 
 mod access;
-mod alias_scope;
 mod consumer;
 mod credit;
 mod destinations;
@@ -37,7 +36,6 @@ mod txn_dependencies;
 mod txn_work;
 
 pub use access::check_no_virtual_host;
-pub use alias_scope::AliasScope;
 pub(crate) use consumer::Consumer;
 pub use consumer::{DeliveryId, Window};
 pub(crate) use directory::TemporaryInfo;

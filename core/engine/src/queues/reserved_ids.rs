@@ -16,12 +16,10 @@ const RESERVED_IN_ALL: usize = 1 << 17;
 
 /// Registry only: the user of each connection id under which temporary destinations were created.
 ///
-/// Without this table, another user who knows the name of a temporary destination could create it
-/// while its client is disconnected, and receive the client's replies. The table is stored, because
-/// a restart disconnects all clients.
-///
-/// Core's names are random, and count as ids themselves. OpenWire's ids can be predicted, so they
-/// arrive with a prefix for their user, and nobody can reserve another user's id in advance.
+/// A client names a temporary destination after its connection id, which others can read in its
+/// message ids. Without this table, another user could connect under that id while the client is
+/// disconnected, create the same destination and receive the client's replies. The table is stored,
+/// because a restart disconnects all clients.
 #[derive(Debug, Default)]
 pub(super) struct ReservedIds {
     users: SortedMap<DuplicateId, Arc<str>>,

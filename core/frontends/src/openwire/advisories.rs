@@ -192,10 +192,7 @@ impl Listeners {
             } => (KINDS[0][usize::from(*is_topic)], name.as_str(), *exists),
             DirectoryEvent::Temporary { about, exists } => (
                 KINDS[1][usize::from(about.is_topic)],
-                output
-                    .scope
-                    .client_name(&about.alias)
-                    .unwrap_or(about.name.as_str()),
+                &*about.alias,
                 *exists,
             ),
         };

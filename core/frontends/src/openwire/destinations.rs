@@ -7,15 +7,10 @@ use packhorse_content::openwire::temporary_name;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::LinkRef;
 use packhorse_model::{QueueName, SortedMap, Temporary};
-use packhorse_openwire::{
-    Destination, DestinationInfo, DestinationKind, DestinationOperation, Message,
-};
-use packhorse_session::links::{AliasScope, Broker, LinkSpec, Producer};
+use packhorse_openwire::{Destination, DestinationInfo, DestinationKind, DestinationOperation};
+use packhorse_session::links::{Broker, LinkSpec, Producer};
 use packhorse_session::session::clip;
 use std::sync::Arc;
-
-/// Fits in an OpenWire string, even if the encoding doubles each byte.
-const MAX_ALIAS_BYTES: usize = 16_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
@@ -26,30 +21,6 @@ pub(super) struct Temporaries {
 impl Temporaries {
     pub(super) fn attach(&mut self, alias: Arc<str>, link: Box<Producer>) {
         self.owned.insert(alias, link);
-    }
-}
-
-/// Returns the message with the alias of its reply-to, if that is a temporary destination.
-pub(super) fn with_reply_alias<'a>(
-    message: &Message<'a>,
-    mut reply_to: Destination<'a>,
-    scope: &AliasScope,
-    buffer: &'a mut String,
-) -> Message<'a> {
-    let member = Member::only(reply_to);
-    if member.is_temporary() {
-        buffer.clear();
-        buffer.push_str(scope.prefix_for(&member.name));
-        buffer.push_str(&member.name);
-
-        // No destination has a name that is too long for the wire.
-        if buffer.len() <= MAX_ALIAS_BYTES {
-            reply_to.name = buffer.as_str().into();
-        }
-    }
-    Message {
-        reply_to: Some(reply_to),
-        ..*message
     }
 }
 
@@ -74,19 +45,14 @@ pub(super) fn temporary_reply_to(
 /// broker's name for it. The replying service can use that name on any of its connections.
 pub(super) fn present_reply_to<'a>(
     broker: &'a Broker<'_>,
-    scope: &AliasScope,
     consumer: LinkRef,
     reply_to: Destination<'a>,
     name: &'a QueueName,
 ) -> Destination<'a> {
     let is_topic = Temporary::parse(name.as_str()).is_some_and(|temporary| temporary.is_topic);
-    let own_name = broker
-        .own_temporary(consumer, name)
-        .and_then(|own| scope.client_name(&own.alias));
-
-    let (kind, name) = match (own_name, is_topic) {
-        (Some(own), true) => (DestinationKind::TempTopic, own),
-        (Some(own), false) => (DestinationKind::TempQueue, own),
+    let (kind, name) = match (broker.own_temporary(consumer, name), is_topic) {
+        (Some(own), true) => (DestinationKind::TempTopic, &*own.alias),
+        (Some(own), false) => (DestinationKind::TempQueue, &*own.alias),
         (None, _) if !broker.env().has_users => return reply_to,
         (None, true) => (DestinationKind::Topic, name.as_str()),
         (None, false) => (DestinationKind::Queue, name.as_str()),
@@ -109,7 +75,7 @@ impl Connection {
                 self.change_temporary(broker, member, info)?;
                 continue;
             }
-            let address = member.target(broker, &self.output.scope)?;
+            let address = member.target(broker)?;
             let receipt = self.replies.receipt();
             let user = &self.session.peer.user;
             let begun = match info.operation {
@@ -135,9 +101,7 @@ impl Connection {
         info: &DestinationInfo<'_>,
     ) -> Result<(), Error> {
         let is_own = |(owner, suffix): (&str, &str)| {
-            *owner == *self.output.connection_id
-                && !AliasScope::has_prefix(owner)
-                && suffix.len() <= 64
+            *owner == *self.output.connection_id && suffix.len() <= 64
         };
         if members::is_composite(info.destination)
             || !member.name.rsplit_once(':').is_some_and(is_own)

@@ -122,13 +122,9 @@ impl Connection {
         )?;
 
         let link = self.links.next_link();
-        let address = member
-            .as_ref()
-            .map(|member| member.address(broker, &self.output.scope));
+        let address = member.as_ref().map(|member| member.address(broker));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
-            let scope = &self.output.scope;
-            let name = member.temporary_name(broker, scope);
-            broker.adopt_temporary(link, name, scope.alias(alias).into());
+            broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
         }
         if let Owner::Producer(key) | Owner::Consumer(key) = owner {
             broker.name_link(link, key.into());

@@ -9,7 +9,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::Exclusivity;
 use packhorse_openwire::{Command, ConnectionInfo, Text};
-use packhorse_session::links::{AliasScope, Broker, XaMode};
+use packhorse_session::links::{Broker, XaMode};
 use packhorse_session::session::{Credentials, LoginStep, Notice, Peer, clip};
 use std::sync::Arc;
 
@@ -94,8 +94,6 @@ impl Connection {
     fn advance_login(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) {
         match step {
             Ok(LoginStep::Accepted(..)) => {
-                self.output.scope = AliasScope::of(&self.session.peer.user);
-
                 // The prefix keeps connection ids apart from client ids.
                 let id = format!("\0{}", self.output.connection_id).into();
                 self.session

@@ -6,9 +6,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::MAX_MEMBERS;
 use packhorse_model::{Pattern, QueueName};
 use packhorse_openwire::{Destination, DestinationKind};
-use packhorse_session::links::{
-    AliasScope, Broker, ServiceName, check_not_service, virtual_topic_of,
-};
+use packhorse_session::links::{Broker, ServiceName, check_not_service, virtual_topic_of};
 use std::borrow::Cow;
 
 const SCHEMES: [(&str, DestinationKind); 4] = [
@@ -143,27 +141,22 @@ impl<'a> Member<'a> {
     }
 
     /// Returns the address for the link layer.
-    pub(super) fn address(&self, broker: &Broker<'_>, scope: &AliasScope) -> String {
+    pub(super) fn address(&self, broker: &Broker<'_>) -> String {
         match self.kind {
             DestinationKind::Queue => ["queue://", &self.name].concat(),
             DestinationKind::Topic => ["topic://", &self.name].concat(),
             DestinationKind::TempQueue | DestinationKind::TempTopic => {
-                self.temporary_name(broker, scope).to_string()
+                self.temporary_name(broker).to_string()
             }
         }
     }
 
-    pub(super) fn temporary_name(&self, broker: &Broker<'_>, scope: &AliasScope) -> QueueName {
-        let alias = scope.alias(&self.name);
-        let destination = Destination {
-            kind: self.kind,
-            name: alias.as_str().into(),
-        };
-        temporary_name(destination, broker.env().id).expect("the member is temporary")
+    pub(super) fn temporary_name(&self, broker: &Broker<'_>) -> QueueName {
+        temporary_name(self.destination(), broker.env().id).expect("the member is temporary")
     }
 
     /// As [`Member::address`], for a destination to send to or to create.
-    pub(super) fn target(&self, broker: &Broker<'_>, scope: &AliasScope) -> Result<String, Error> {
+    pub(super) fn target(&self, broker: &Broker<'_>) -> Result<String, Error> {
         if self.has_wildcards() && ServiceName::parse(&self.name).is_none() {
             check_not_service(&self.name)?;
             let text = format!(
@@ -172,6 +165,6 @@ impl<'a> Member<'a> {
             );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
-        Ok(self.address(broker, scope))
+        Ok(self.address(broker))
     }
 }

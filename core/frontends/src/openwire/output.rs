@@ -11,7 +11,6 @@ use packhorse_openwire::{
     Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch,
     Throwable,
 };
-use packhorse_session::links::AliasScope;
 use packhorse_session::session::{self, Piece};
 use packhorse_txn::Code;
 use std::sync::Arc;
@@ -29,8 +28,6 @@ pub(crate) struct Output {
     pub(super) sequence: i64,
     /// The id that the client has given its connection.
     pub(super) connection_id: Arc<str>,
-    /// The user's names for temporary destinations.
-    pub(super) scope: AliasScope,
     /// The client knows JMS exceptions only under `jakarta.jms`.
     pub(super) uses_jakarta: bool,
     pub(super) strings: Strings,

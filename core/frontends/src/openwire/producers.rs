@@ -1,6 +1,5 @@
 //! Producers and their messages.
 
-use super::destinations::with_reply_alias;
 use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
 use super::replies::Expects;
@@ -36,8 +35,6 @@ pub(super) struct Producers {
     backlogged: Option<Key>,
     /// Reused buffer for the stored form of a message.
     buffer: Vec<u8>,
-    /// Reused for the alias of a temporary reply-to.
-    reply_alias: String,
 }
 
 impl Producers {
@@ -122,7 +119,7 @@ impl Connection {
 
     fn check_targets(&self, broker: &Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
         for member in members {
-            let address = member.target(broker, &self.output.scope)?;
+            let address = member.target(broker)?;
             broker.check_send(&self.session.peer.user, &address)?;
         }
         Ok(())
@@ -290,7 +287,6 @@ impl Connection {
         let Producers {
             senders,
             buffer,
-            reply_alias,
             backlogged,
             ..
         } = &mut self.producers;
@@ -318,15 +314,10 @@ impl Connection {
             Ok(_) => message,
         };
         if link.producer_state().is_relay {
-            let to = Member::only(message.destination).target(broker, &self.output.scope)?;
+            let to = Member::only(message.destination).target(broker)?;
             let bare_is_topic = Some(false);
             broker.check_message(link, Some((&to, bare_is_topic)), || None)?;
         }
-
-        let message = match message.reply_to {
-            Some(reply_to) => &with_reply_alias(message, reply_to, &self.output.scope, reply_alias),
-            None => message,
-        };
 
         buffer.clear();
         buffer.shrink_to(KEPT_BYTES);

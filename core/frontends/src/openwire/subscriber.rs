@@ -621,11 +621,7 @@ impl Dispatcher<'_> {
             && let Some(name) = &temporary
         {
             message.reply_to = Some(destinations::present_reply_to(
-                broker,
-                &output.scope,
-                self.link,
-                reply_to,
-                name,
+                broker, self.link, reply_to, name,
             ));
         }
 

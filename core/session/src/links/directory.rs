@@ -13,7 +13,7 @@ pub struct TemporaryInfo {
     pub is_topic: bool,
     /// The name that its creator chose, or else the broker's.
     pub alias: Arc<str>,
-    pub name: QueueName,
+    pub(super) name: QueueName,
     /// The user who created the destination, or `None` for a client without an account.
     pub(crate) creator: Option<Arc<str>>,
     /// The wall-clock time of creation. If another node has a destination of the same name, this is

@@ -3,7 +3,7 @@
 
 use super::node_feeds::{Batch, Feeds, Polls};
 use super::statistics::{is_visible, may_inspect};
-use crate::links::{AliasScope, Broker};
+use crate::links::Broker;
 use bytes::Bytes;
 use packhorse_access::{Principal, Right};
 use packhorse_content::{FIELDS_BYTES, fields_length};
@@ -274,7 +274,7 @@ impl Advisories {
                 && name.is_temporary()
                 && let Some(temporary) = broker.links.temporaries.index.get(&name)
             {
-                Some(AliasScope::without_prefix(&temporary.alias).to_owned())
+                Some(temporary.alias.to_string())
             } else {
                 None
             };

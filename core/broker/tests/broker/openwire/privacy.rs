@@ -47,11 +47,12 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
             owner.ok(world, consume(name, 1));
             let mut replier = connect(world, "r", "service");
             assert_eq!([service.events(world), replier.events(world)], ["", ""]);
-            assert_eq!(
-                connect(world, "d", "ann").events(world),
-                format!("Add:{name}")
-            );
-            assert!(connect(world, "e", "root").events(world).ends_with(":c:1"));
+            for (id, user) in [("d", "ann"), ("e", "root")] {
+                assert_eq!(
+                    connect(world, id, user).events(world),
+                    format!("Add:{name}")
+                );
+            }
 
             service.ok(world, consume("requests", 1));
             owner.ok(
@@ -93,12 +94,6 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
     }
 }
 
-/// Returns the name under which an administrator learns of the only temporary destination.
-fn announced_alias(world: &mut World) -> String {
-    let advisory = connect(world, "watcher", "root").events(world);
-    advisory.strip_prefix("Add:").unwrap().into()
-}
-
 fn change(name: &str, operation: DestinationOperation) -> DestinationInfo<'_> {
     DestinationInfo {
         destination: destination(name),
@@ -113,7 +108,6 @@ fn another_user_who_knows_the_name_can_neither_read_nor_delete_a_temporary_desti
         each(|world| {
             world.set_users(users(&[
                 ("ann", ""),
-                ("root", "admin"),
                 ("service", "#=send,receive,browse,create,delete"),
             ]));
             let mut owner = connect(world, "c", "ann");
@@ -133,8 +127,7 @@ fn another_user_who_knows_the_name_can_neither_read_nor_delete_a_temporary_desti
                 service.messages()[0].reply_to.unwrap().name.to_str()
             );
 
-            let alias = announced_alias(world);
-            for known in [alias.as_str(), address.as_str()] {
+            for known in [name, address.as_str()] {
                 for browser in [false, true] {
                     let info = ConsumerInfo {
                         consumer_id: consumer(2),
@@ -157,64 +150,49 @@ fn another_user_who_knows_the_name_can_neither_read_nor_delete_a_temporary_desti
 }
 
 #[test]
-fn another_user_gets_no_reply_for_a_client_that_is_away() {
-    const ID: &str = "ID:a-1-1-1:1";
-    const NAME: &str = "temp-queue://ID:a-1-1-1:1:1";
+fn another_user_cannot_create_the_temporary_destination_of_a_client_that_is_away() {
+    each(|world| {
+        world.set_users(users(&[("ann", ""), ("eve", "")]));
+        let name = "temp-queue://c:1";
+        let mut owner = connect(world, "c", "ann");
+        owner.ok(world, change(name, DestinationOperation::Add));
+        owner.cut(world);
 
-    for restarts in [false, true] {
-        each(|world| {
-            let all = || users(&[("ann", ""), ("eve", ""), ("service", "")]);
-            world.set_users(all());
-            let mut owner = connect(world, ID, "ann");
-            owner.ok(world, change(NAME, DestinationOperation::Add));
-            let request = Message {
-                reply_to: Some(destination(NAME)),
-                ..message("requests", 1)
-            };
-            owner.ok(world, request);
-            owner.cut(world);
-            if restarts {
-                world.crash(1);
-                world.set_users(all());
-            }
+        let mut intruder = connect(world, "c", "eve");
+        for guess in [name, "temp-queue://c:2"] {
+            assert_eq!(
+                intruder.call(world, change(guess, DestinationOperation::Add)),
+                DENIED
+            );
+        }
+        intruder.cut(world);
 
-            let mut intruder = connect(world, ID, "eve");
-            intruder.ok(world, change(NAME, DestinationOperation::Add));
-            intruder.ok(world, consume(NAME, 1));
-
-            let mut service = connect(world, "s", "service");
-            service.ok(world, consume("requests", 1));
-            service.events(world);
-            let address = service.messages()[0]
-                .reply_to
-                .unwrap()
-                .name
-                .to_str()
-                .into_owned();
-            assert_ne!(service.call(world, message(&address, 2)), OK);
-
-            let mut owner = connect(world, ID, "ann");
-            owner.ok(world, change(NAME, DestinationOperation::Add));
-            owner.ok(world, consume(NAME, 1));
-            service.fill(world, &address, [3]);
-            assert_eq!(owner.events(world), format!("Add:{NAME} 3"));
-            assert_eq!(intruder.events(world), format!("Add:{NAME}"));
-        });
-    }
+        let mut owner = connect(world, "c", "ann");
+        owner.ok(world, change(name, DestinationOperation::Add));
+        owner.ok(world, consume(name, 1));
+        connect(world, "s", "eve").fill(world, name, [1]);
+        assert_eq!(owner.events(world), format!("Add:{name} 1"));
+    });
 }
 
 #[test]
-fn a_connection_id_cannot_name_another_users_scope() {
+fn a_connection_id_stays_with_its_user_across_a_crash() {
     each(|world| {
-        world.set_users(users(&[("ann", ""), ("eve", ""), ("root", "admin")]));
-        connect(world, "c", "ann").ok(world, change("temp-queue://c:1", DestinationOperation::Add));
+        let all = || users(&[("ann", ""), ("eve", "")]);
+        world.set_users(all());
+        let name = "temp-queue://c:1";
+        connect(world, "c", "ann").ok(world, change(name, DestinationOperation::Add));
+        world.crash(1);
+        world.set_users(all());
 
-        let next_alias = announced_alias(world).replace(":c:1", ":d:1").leak();
-        let next_id = next_alias
-            .trim_start_matches("temp-queue://")
-            .trim_end_matches(":1");
-        let creation = change(next_alias, DestinationOperation::Add);
-        assert_eq!(connect(world, next_id, "eve").call(world, creation), DENIED);
+        let mut intruder = connect(world, "c", "eve");
+        assert_eq!(
+            intruder.call(world, change(name, DestinationOperation::Add)),
+            DENIED
+        );
+        intruder.cut(world);
+
+        connect(world, "c", "ann").ok(world, change(name, DestinationOperation::Add));
     });
 }
 
@@ -315,35 +293,11 @@ fn another_user_with_the_same_connection_id_cannot_take_or_end_a_temporary_desti
 
         let mut intruder = connect(world, ID, "eve");
         intruder.tell(world, change(NAME, DestinationOperation::Add));
-        intruder.ok(world, consume(NAME, 1));
-        assert_eq!(intruder.events(world), format!("Add:{NAME}"));
+        assert_eq!(intruder.call(world, consume(NAME, 1)), DENIED);
         intruder.tell(world, change(NAME, DestinationOperation::Remove));
         intruder.cut(world);
 
         owner.ok(world, consume(NAME, 1));
         assert_eq!(owner.events(world), format!("Add:{NAME} 1"));
     });
-}
-
-#[test]
-fn users_with_the_same_connection_id_have_separate_temporary_destinations() {
-    for name in ["temp-queue://ID:a-1-1-1:1:1", "temp-topic://ID:a-1-1-1:1:1"] {
-        each(|world| {
-            for order in [["eve", "ann"], ["ann", "eve"]] {
-                world.set_users(users(&[("ann", ""), ("eve", "")]));
-                let mut clients = order.map(|user| connect(world, "ID:a-1-1-1:1", user));
-                for client in &mut clients {
-                    client.ok(world, change(name, DestinationOperation::Add));
-                    client.ok(world, consume(name, 10));
-                }
-
-                connect(world, "r", order[0]).fill(world, name, [1]);
-                connect(world, "s", order[1]).fill(world, name, [2]);
-                assert_eq!(clients[0].events(world), format!("Add:{name} 1"));
-                assert_eq!(clients[1].events(world), format!("Add:{name} 2"));
-
-                world.crash(1);
-            }
-        });
-    }
 }

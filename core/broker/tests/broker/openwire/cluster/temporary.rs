@@ -238,10 +238,12 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
         set_users(mesh);
         let mut owner = requester(mesh, A, NAME, Some("ann"));
         let mut eve = Client::connect(mesh, B, "b", Some("eve"));
-        let mut ann = Client::connect(mesh, C, "c", Some("ann"));
-        assert_eq!(ann.events(mesh), format!("Add:{NAME}"));
-        let mut root = Client::connect(mesh, C, "d", Some("root"));
-        assert!(root.events(mesh).contains(OWNER));
+        for (id, user) in [("c", "ann"), ("d", "root")] {
+            assert_eq!(
+                Client::connect(mesh, C, id, Some(user)).events(mesh),
+                format!("Add:{NAME}")
+            );
+        }
 
         let address = ask(mesh, &mut owner, &mut eve, NAME);
         assert!(address.starts_with("$temp.queue."), "{address}");
@@ -261,14 +263,10 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
 
         owner.jms.cut(&mut mesh[A]);
         assert_eq!(eve.events(mesh), "");
-
-        let mut intruder = requester(mesh, C, NAME, Some("eve"));
-        assert_ne!(eve.call(mesh, message(&address, 2)), OK);
-
-        let mut owner = requester(mesh, B, NAME, Some("ann"));
-        ann.ok(mesh, message(NAME, 3));
-        assert_eq!(owner.events(mesh), "3");
-        assert_eq!(intruder.events(mesh), "");
+        assert_eq!(
+            Client::connect(mesh, C, OWNER, Some("eve")).call(mesh, change(NAME, Add)),
+            DENIED
+        );
     });
 }
 
