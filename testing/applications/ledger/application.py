@@ -6,7 +6,7 @@ from pathlib import Path
 from processes import Processes
 
 from .checker import Contract, Ledger
-from .clients import BALANCER, FAILOVER, FRAMEWORKS, JMS_FRAMEWORKS, Resend
+from .clients import BALANCER, FAILOVER, FRAMEWORKS, HOST_LIST, JMS_FRAMEWORKS, Resend
 from .deployments import Deployment
 from .habits import Habits
 from .launcher import Launcher
@@ -16,19 +16,29 @@ NUMBERS_PER_APPLICATION = 10_000
 LARGE_EVERY = 41
 
 
-def contract_of(habits: Habits, has_one_store: bool) -> Contract:
+def may_send_twice(habits: Habits, url_kind: str, has_one_store: bool) -> bool:
     resend = habits.client.resend_without_failover
-    if habits.url_kind == FAILOVER:
+    if url_kind == FAILOVER:
         resend = habits.client.resend_with_failover
-    is_recognized = resend is Resend.NUMBERED and has_one_store
 
+    is_recognized = resend is Resend.NUMBERED and has_one_store
+    return resend is not Resend.NEVER and not is_recognized and habits.send_batch == 1
+
+
+def producer_url_kind(habits: Habits, has_one_store: bool) -> str:
+    """A mover's producer must not resend, because that would look like a double move."""
+    if habits.moves and may_send_twice(habits, habits.url_kind, has_one_store):
+        return HOST_LIST if HOST_LIST in habits.client.urls else BALANCER
+    return habits.url_kind
+
+
+def contract_of(habits: Habits, has_one_store: bool) -> Contract:
+    url_kind = producer_url_kind(habits, has_one_store)
     return Contract(
         moves=habits.moves,
         releases_failures=habits.mode in habits.client.releasing_modes,
         at_most_once=habits.mode == "none",
-        resends=resend is not Resend.NEVER
-        and not is_recognized
-        and habits.send_batch == 1,
+        resends=may_send_twice(habits, url_kind, has_one_store),
     )
 
 
@@ -47,7 +57,7 @@ class Application:
         self.name = f"app{index}"
         self.habits = habits
         self.launcher = launcher
-        self.addresses = deployment.addresses(balanced=habits.url_kind == BALANCER)
+        self.deployment = deployment
         self.directory = deployment.processes.directory / self.name
         self.directory.mkdir()
         self.processes = Processes(self.directory)
@@ -113,7 +123,7 @@ class Application:
         self.instances.append(name)
         program = FRAMEWORKS[framework].program
 
-        settings = self.shared_settings()
+        settings = self.role_settings(role)
         settings.update(overrides, name=name, role=role, run_file=self.run_file(name))
         settings.update(framework=framework, program=program)
         lines = [f"{key}={format_setting(value)}\n" for key, value in settings.items()]
@@ -125,15 +135,21 @@ class Application:
         self.launcher.launch(self.processes, self.habits.client.runtime, program, file)
         return name
 
-    def shared_settings(self) -> dict[str, object]:
+    def role_settings(self, role: str) -> dict[str, object]:
         habits = self.habits
-        url = habits.client.format_url(habits.url_kind, self.addresses)
+        url_kind = habits.url_kind
+        if role == "producer":
+            url_kind = producer_url_kind(habits, self.deployment.has_one_store)
+
+        addresses = self.deployment.addresses(balanced=url_kind == BALANCER)
+        url = habits.client.format_url(url_kind, addresses)
         if habits.mode == "optimized":
             url += ("&" if "?" in url else "?") + "jms.optimizeAcknowledge=true"
 
         return vars(habits) | {
             "client": habits.client.name,
             "url": url,
+            "url_kind": url_kind,
             "client_id": self.name,
             "destinations": self.destinations,
             "sources": self.destinations * habits.consumers_per_destination,
@@ -145,6 +161,12 @@ class Application:
             "ledger": self.ledger_file,
             "slow_file": self.slow_file,
         }
+
+    def body(self, number: int) -> bytes:
+        """Returns the body that the producers give a message."""
+        is_large = number % LARGE_EVERY == 1
+        repeats = self.habits.large_bytes // 10 if is_large else 1
+        return f"{number} ".encode() + b"0123456789" * repeats
 
     def run_file(self, instance: str) -> Path:
         return self.directory / f"{instance}.running"

@@ -11,37 +11,41 @@ from .deployments import Deployment
 NOT_FOUND = 404
 
 
-def drain(deployment: Deployment, queue: str) -> list[int]:
-    """Removes the messages of a queue on all nodes, and returns their numbers."""
-    numbers: list[int] = []
+def drain(deployment: Deployment, queue: str) -> list[bytes]:
+    """Removes the messages of a queue on all nodes, and returns their bodies."""
+    bodies: list[bytes] = []
 
     def is_drained() -> bool:
         for node in deployment.serving:
+            url = f"amqp://{node.clients.address}/?stack_timeout=120"
             try:
-                for body in read_available(node.clients.address, queue):
-                    numbers.append(number_of(body))
+                connection = pika.BlockingConnection(pika.URLParameters(url))
             except pika.exceptions.AMQPConnectionError:
                 # A node refuses while it catches up with its cluster.
                 return False
+            bodies.extend(read_and_close(connection, queue))
 
         # A message may be on its way between nodes.
         depths = deployment.depths()
         return depths is not None and depths[queue] == 0
 
     deployment.processes.wait_until(f"{queue} is read to its end", is_drained)
-    return numbers
+    return bodies
 
 
-def read_available(address: str, queue: str) -> Iterator[bytes]:
-    parameters = pika.URLParameters(f"amqp://{address}/?stack_timeout=120")
-    with pika.BlockingConnection(parameters) as connection:
-        channel = connection.channel()
-        try:
-            while body := channel.basic_get(queue, auto_ack=True)[2]:
+def read_and_close(connection: pika.BlockingConnection, queue: str) -> Iterator[bytes]:
+    """Fails after an error, because the message in flight could have been a repeat."""
+    try:
+        with connection:
+            channel = connection.channel()
+            method, _, body = channel.basic_get(queue, auto_ack=True)
+            while method is not None:
                 yield body
-        except pika.exceptions.ChannelClosedByBroker as error:
-            if error.reply_code != NOT_FOUND:
-                raise Failure(f"cannot read {queue}: {error!r}") from error
+                method, _, body = channel.basic_get(queue, auto_ack=True)
+    except pika.exceptions.AMQPError as error:
+        is_refusal = isinstance(error, pika.exceptions.ChannelClosedByBroker)
+        if not is_refusal or error.reply_code != NOT_FOUND:
+            raise Failure(f"cannot read {queue}: {error!r}") from error
 
 
 def number_of(body: bytes) -> int:

@@ -118,6 +118,9 @@ class Ledger:
             due = self.confirmed - self.outstanding() - self.dead_letters
             due |= set(self.committed)
             found["processed but not moved"] = due - set(self.output)
-            found["moved twice"] = self.repeated(self.output)
+            found["moved twice"] = {n for n, count in self.output.items() if count > 1}
+
+        if self.sent_in_calm.isdisjoint(self.confirmed):
+            found["unconfirmed after the last event"] = self.sent_in_calm
 
         return {what: numbers for what, numbers in found.items() if numbers}

@@ -76,7 +76,8 @@ def draw_habits(random: Random) -> Habits:
 def draw_consumers(random: Random, habits: Habits) -> None:
     framework = FRAMEWORKS[habits.framework]
     habits.topic = habits.framework != "celery" and random.random() < 0.25
-    habits.moves = habits.mode == "transacted" and random.random() < 0.6
+    # Only a mover's output shows what became of an interrupted transaction.
+    habits.moves = habits.mode == "transacted" and random.random() < 0.95
     habits.slow_ms = random.choice([0, 30, 100, 100, 100])
 
     if not habits.topic:

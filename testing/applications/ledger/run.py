@@ -16,6 +16,8 @@ LIVE_PAUSE_MS = 80
 FINAL_MESSAGES = 10
 
 LINGER_SECONDS = 1
+# The modes in which a client may hold acknowledgements back.
+LAZY_MODES = ("dups-ok", "optimized")
 
 
 class Run:
@@ -127,25 +129,34 @@ class Run:
             "it has processed everything", lambda app: not app.ledger.outstanding()
         )
 
+        def has_emptied(app: Application) -> bool:
+            return app.habits.mode in LAZY_MODES or self.depth(app) == 0
+
         # A message whose commit was in doubt may still come again, and so may a repeat.
-        # The depth only says how long to wait for those.
-        self.require(
-            "its transactions have emptied its queues",
-            lambda app: app.habits.mode != "transacted" or self.depth(app) == 0,
-        )
-        # Other modes may hold acknowledgements back until they close.
+        self.require("it has emptied its queues", has_emptied)
         self.wait(lambda app: self.depth(app) == 0, LINGER_SECONDS)
+
         self.stop_consumers(self.active)
+        self.require("its queues are empty without consumers", has_emptied)
+
+    def owner(self, dead_letter: int) -> Application:
+        for app in self.applications:
+            if dead_letter in app.numbers:
+                return app
+        raise Failure(f"no application has sent the dead letter {dead_letter}")
 
     def audit(self) -> None:
-        dead_letters = audit.drain(self.deployment, "DLQ")
+        for body in audit.drain(self.deployment, "DLQ"):
+            number = audit.number_of(body)
+            self.owner(number).record(f"dead-letter {number}")
+
         for app in self.applications:
-            for number in dead_letters:
-                if number in app.numbers:
-                    app.record(f"dead-letter {number}")
             if app.habits.moves:
-                for number in audit.drain(self.deployment, app.output):
+                for body in audit.drain(self.deployment, app.output):
+                    number = audit.number_of(body)
                     app.record(f"output {number}")
+                    if body != app.body(number):
+                        app.record(f"damaged {number}")
             app.refresh()
 
             if not app.ledger.confirmed and app.stall is None:

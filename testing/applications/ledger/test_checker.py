@@ -91,6 +91,14 @@ class CheckerTest(unittest.TestCase):
         self.expect(AT_MOST_ONCE, [*SENT, *FAULT, "calm"])
         self.expect(AT_MOST_ONCE, ["calm", *SENT], "confirmed but not processed")
 
+    def test_a_resend_excuses_no_double_move(self) -> None:
+        lines = [*INTERRUPTED, *FIRST, *AGAIN, "output 1", "output 1"]
+        self.expect(Contract(moves=True, resends=True), lines, "moved twice")
+
+    def test_some_send_after_the_events_must_be_confirmed(self) -> None:
+        self.expect(PLAIN, ["calm", "sending 1"], "unconfirmed after the last event")
+        self.expect(PLAIN, ["calm", "sending 0", *SENT, *FIRST])
+
     def test_an_invented_message_is_reported(self) -> None:
         self.expect(PLAIN, FIRST, "never sent")
         self.expect(MOVER, ["output 1"], "never sent")

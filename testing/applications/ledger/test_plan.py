@@ -3,6 +3,7 @@
 import unittest
 from pathlib import Path
 
+from .application import contract_of
 from .clients import BALANCER, CLIENTS, FRAMEWORKS
 from .deployments import DEPLOYMENTS, Pair
 from .plan import REDEPLOY, SAMPLE_SEEDS, draw_plan
@@ -40,6 +41,12 @@ class PlanTest(unittest.TestCase):
         for client in CLIENTS:
             expected = {*client.modes, *client.urls, *DEPLOYMENTS}
             self.assertEqual(drawn[client.name], expected, client.name)
+
+    def test_no_producer_of_a_mover_resends(self) -> None:
+        for plan in map(draw_plan, range(1, 301)):
+            for habits in plan.applications:
+                contract = contract_of(habits, has_one_store=False)
+                self.assertFalse(contract.moves and contract.resends, habits)
 
     def test_the_manual_gives_the_urls_that_are_drawn(self) -> None:
         guide = GUIDE.read_text()
