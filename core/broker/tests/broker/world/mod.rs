@@ -301,12 +301,20 @@ impl World {
             Driver::Node(Node::new(config.clone(), seed, stores, now))
         } else {
             let config = Arc::new(config.clone());
+            let mut shared = None;
             let shards = stores.into_iter().enumerate().map(|(index, store)| {
                 let mut shard = Shard::new(config.clone(), ShardId(index as u16), seed, store);
                 if kind.paged {
                     shard = shard.with_options(with_small_window(Default::default()));
                 }
-                while !shard.recover_step(now).done {}
+
+                if index == 0 {
+                    while !shard.recover_step(now).done {}
+                    shared = Some(shard.snapshot_shared());
+                } else {
+                    let definitions = || shared.clone().unwrap();
+                    while !shard.recover_step_with(now, definitions).done {}
+                }
                 shard
             });
             Driver::Shards(shards.collect())
