@@ -40,6 +40,7 @@ mod waiting;
 mod watch;
 
 pub use relocation::Move;
+pub use reserved_ids::connection_id_of;
 pub use retention::{Retention, check_retention_formats};
 pub use seals::arrivals;
 pub use topics::Subscriptions;
@@ -693,6 +694,20 @@ impl QueueSet {
         if let Some((queue, announcement)) = self.temporaries.define(cx, topology, slots, new) {
             self.create(cx, topology, queue);
             announcement.send(cx);
+        }
+    }
+
+    /// Creates a temporary destination only if the connection id in its alias is already reserved
+    /// for its user. For an id that an earlier connection of another user has.
+    pub fn create_contested_temporary(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        new: NewTemporary,
+    ) {
+        match self.temporaries.check_contested(&new) {
+            Ok(()) => self.create_temporary(cx, topology, new),
+            Err(error) => self.temporaries.refuse(cx, new.creator, error),
         }
     }
 

@@ -9,7 +9,9 @@ use packhorse_catalog::{Catalog, Holder, Mode, Participant};
 use packhorse_engine::config::Config;
 use packhorse_engine::context::{Context, Notices, ShardCurrency};
 use packhorse_engine::io::Effect;
-use packhorse_engine::mail::{AGENT, Answer, Body, LanesMail, LinkRef, Service, ServiceEvent};
+use packhorse_engine::mail::{
+    AGENT, Answer, Body, LanesMail, LinkRef, QueuesMail, Service, ServiceEvent,
+};
 use packhorse_engine::outbox::Outbox;
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::storage::Storage;
@@ -187,6 +189,9 @@ impl Owners {
 
             Body::StoreSilent => queues.require_new_marks(),
             Body::Topology(mail) => topology.on_mail(cx, mail),
+            Body::Queues(QueuesMail::CreateTemporary(new)) if self.links.is_contested(cx, &new) => {
+                queues.create_contested_temporary(cx, topology, new)
+            }
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
             Body::Lanes(mail) => {

@@ -50,7 +50,18 @@ impl Reservation {
     }
 }
 
+/// Returns the connection id in the name that a client has chosen for a temporary destination.
+pub fn connection_id_of(alias: &str) -> &str {
+    alias.rsplit_once(':').map_or(alias, |(id, _)| id)
+}
+
 impl ReservedIds {
+    /// Returns whether the connection id in `alias` is reserved for any user.
+    pub(super) fn contains(&self, alias: &str) -> bool {
+        let id = DuplicateId::of(connection_id_of(alias).as_bytes());
+        self.users.contains_key(&id)
+    }
+
     /// Reserves the connection id in `alias` for `user`. Returns the reservation if it is new, so
     /// that the caller can store it. Fails if the id belongs to another user.
     pub(super) fn reserve(
@@ -58,8 +69,7 @@ impl ReservedIds {
         alias: &str,
         user: Option<&Arc<str>>,
     ) -> Result<Option<Reservation>, Error> {
-        let connection_id = alias.rsplit_once(':').map_or(alias, |(id, _)| id);
-        let id = DuplicateId::of(connection_id.as_bytes());
+        let id = DuplicateId::of(connection_id_of(alias).as_bytes());
 
         match (self.users.get(&id), user) {
             (Some(holder), _) if Some(holder) != user => {

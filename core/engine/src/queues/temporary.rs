@@ -69,11 +69,30 @@ impl Temporaries {
                 Some((queue, announcement))
             }
             Err(error) => {
-                self.refused_creators.insert(creator);
-                cx.outbox.answer(creator, Answer::Ended(error));
+                self.refuse(cx, creator, error);
                 None
             }
         }
+    }
+
+    /// Ends a link that may not create its destination.
+    pub(super) fn refuse(&mut self, cx: &mut Context, creator: LinkRef, error: Error) {
+        self.refused_creators.insert(creator);
+        cx.outbox.answer(creator, Answer::Ended(error));
+    }
+
+    /// Checks a request under a connection id that an earlier connection of another user has. It
+    /// must not reserve the id. If the id is already reserved, [`Temporaries::define`] decides.
+    pub(super) fn check_contested(&self, new: &NewTemporary) -> Result<(), Error> {
+        if let Some(alias) = &new.alias
+            && !self.reserved_ids.contains(alias)
+        {
+            let text = format!(
+                "an earlier connection of another user has the connection id in {alias:?}; use another id"
+            );
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+        Ok(())
     }
 
     /// Checks that the alias of a new destination is free, and reserves it for the user. Returns

@@ -5,6 +5,7 @@
 
 mod claims;
 mod departed;
+mod first_user;
 mod rivals;
 mod tenure;
 mod wire;
@@ -34,6 +35,7 @@ pub(crate) struct ClientIds {
     table: Table,
     claims: Claims,
     departed: DepartedIds,
+    last_serial: u64,
 }
 
 impl ClientIds {
@@ -80,7 +82,9 @@ impl ClientIds {
             return rivals.add(&mut cx.outbox, claim);
         }
 
-        let rivals = self.table.entry(id.clone()).or_insert(Rivals::new(claim));
+        self.last_serial += 1;
+        let rivals = Rivals::new(claim, self.last_serial);
+        let rivals = self.table.entry(id.clone()).or_insert(rivals);
         self.claims.begin(cx, id, rivals);
     }
 }

@@ -301,3 +301,41 @@ fn another_user_with_the_same_connection_id_cannot_take_or_end_a_temporary_desti
         assert_eq!(owner.events(world), format!("Add:{NAME} 1"));
     });
 }
+
+#[test]
+fn another_user_cannot_reserve_the_id_of_a_connected_client() {
+    const ID: &str = "ID:a-1-1-1:1";
+    const NAME: &str = "temp-queue://ID:a-1-1-1:1:1";
+    let creation = || change(NAME, DestinationOperation::Add);
+
+    for [first, second] in [["ann", "eve"], ["eve", "ann"]] {
+        each(|world| {
+            world.set_users(users(&[("ann", ""), ("eve", "")]));
+            let mut owner = connect(world, ID, first);
+            let mut intruder = connect(world, ID, second);
+            assert_eq!(intruder.call(world, creation()), DENIED);
+            owner.ok(world, creation());
+
+            // The reservation holds, although the intruder now has the earlier connection.
+            owner.cut(world);
+            assert_eq!(intruder.call(world, creation()), DENIED);
+            connect(world, ID, first).ok(world, creation());
+        });
+    }
+}
+
+#[test]
+fn a_temporary_name_means_the_same_to_all_users() {
+    const NAME: &str = "temp-queue://c:1";
+
+    each(|world| {
+        world.set_users(users(&[("reader", ""), ("writer", ""), ("root", "admin")]));
+        let mut owner = connect(world, "c", "reader");
+        owner.ok(world, change(NAME, DestinationOperation::Add));
+        owner.ok(world, consume(NAME, 10));
+
+        connect(world, "w", "writer").fill(world, NAME, [1]);
+        connect(world, "r", "root").fill(world, NAME, [2]);
+        assert_eq!(owner.events(world), format!("Add:{NAME} 1 2"));
+    });
+}

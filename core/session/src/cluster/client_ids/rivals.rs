@@ -15,10 +15,12 @@ pub(super) struct Rivals {
     exclusivity: Option<Exclusivity>,
     /// False while the holders wait for other nodes.
     is_granted: bool,
+    /// Orders the ids of this node by the arrival of their first holders.
+    pub(super) serial: u64,
 }
 
 impl Rivals {
-    pub(super) fn new(claim: ClientIdClaim) -> Rivals {
+    pub(super) fn new(claim: ClientIdClaim, serial: u64) -> Rivals {
         let exclusivity = claim.exclusivity;
         let holders = SortedMap::from_iter([(claim.connection, claim)]);
         Rivals {
@@ -26,6 +28,7 @@ impl Rivals {
             waiting: VecDeque::new(),
             exclusivity,
             is_granted: false,
+            serial,
         }
     }
 

@@ -271,6 +271,21 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
 }
 
 #[test]
+fn another_user_cannot_reserve_the_id_of_a_client_on_any_node() {
+    for node in [A, B] {
+        clusters(|mesh| {
+            set_users(mesh);
+            let mut owner = Client::connect(mesh, A, OWNER, Some("eve"));
+            mesh.pass(1_000);
+
+            let mut intruder = Client::connect(mesh, node, OWNER, Some("ann"));
+            assert_eq!(intruder.call(mesh, change(NAME, Add)), DENIED);
+            owner.ok(mesh, change(NAME, Add));
+        });
+    }
+}
+
+#[test]
 fn replies_follow_a_client_that_fails_over() {
     clusters(|mesh| {
         set_users(mesh);
