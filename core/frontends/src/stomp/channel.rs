@@ -615,7 +615,7 @@ impl Channel {
                     }
                     if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
                         let text = "the large message that was being sent is damaged or gone";
-                        self.fail_channel(broker, CloseReason::Stolen, text);
+                        self.fail_channel(broker, CloseReason::Dismissed, text);
                     }
                 }
             }
@@ -656,7 +656,7 @@ impl Channel {
                 if link == self.session.peer.origin
                     && matches!(error.kind, ErrorKind::Deleted | ErrorKind::NotJoined) =>
             {
-                self.fail_channel(broker, CloseReason::Stolen, &error.text);
+                self.fail_channel(broker, CloseReason::Dismissed, &error.text);
             }
             Answer::Ended(error) => return self.on_link_ended(broker, link.generation, error),
             _ => {}
@@ -693,7 +693,7 @@ impl Channel {
         let group_terms = self.groups.of_link(generation).map(|group| &group.terms);
         if let Some(terms) = self.subscriptions.terms(generation).or(group_terms) {
             let text = format!("{}: {}", terms.destination, error.text);
-            self.fail_channel(broker, CloseReason::Stolen, &text);
+            self.fail_channel(broker, CloseReason::Dismissed, &text);
         }
         Ok(())
     }

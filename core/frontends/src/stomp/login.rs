@@ -234,7 +234,7 @@ impl Connection {
             }
             Notice::Evicted => channel.fail_channel(
                 broker,
-                CloseReason::Stolen,
+                CloseReason::Dismissed,
                 "a newer connection took over the client-id",
             ),
             Notice::ClientIdInUse => {
@@ -254,7 +254,7 @@ impl Connection {
                     "the client missed two heart-beats of {} ms",
                     self.handshake.heart_beat.receive_ms
                 );
-                channel.fail_channel(broker, CloseReason::Lost, &text);
+                channel.fail_channel(broker, CloseReason::Failed, &text);
             }
         }
 
