@@ -8,6 +8,7 @@ mod adoption;
 mod auto_delete;
 mod consumers;
 mod creation;
+mod dismissals;
 mod exchanges;
 mod lock_wait;
 mod owners;
@@ -27,6 +28,7 @@ use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
 use consumers::Admissions;
+use dismissals::Dismissals;
 use exchanges::change_exchange;
 use owners::Owners;
 use packhorse_catalog::{Holder, Kind, Lease, Mode};
@@ -64,6 +66,7 @@ const EXPIRIES_PER_TURN: usize = 256;
 pub(super) struct Declarations {
     leases: Leases,
     consumed: ConsumedQueues,
+    dismissals: Dismissals,
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
@@ -311,6 +314,9 @@ impl Declarations {
         self.leases.renew(broker, name);
         self.consumed.on_redeclared(broker.cx, name);
         self.quorum_warnings.check(broker, name);
+        if !is_shared_auto_delete(broker, name) {
+            self.dismissals.remove(broker.cx, name);
+        }
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
         if is_clustered(broker)
@@ -342,6 +348,7 @@ impl Declarations {
 
     pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            self.dismissals.remove(broker.cx, &name);
             self.leases.renew(broker, &name);
 
             let mut task = Task::if_unused(broker, name, QueueAction::Collect);
@@ -352,6 +359,9 @@ impl Declarations {
 
     pub(super) fn on_dismissed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
+            if is_shared_auto_delete(broker, &name) {
+                self.dismissals.insert(broker.cx, &name);
+            }
             self.leases.renew(broker, &name);
             self.add_if_unused(broker, name, QueueAction::Collect);
         }
@@ -564,7 +574,11 @@ impl Declarations {
         let command = match call {
             Call::Count | Call::CountUsers | Call::CountRivals => {
                 let expects_consumer = match call {
-                    Call::CountUsers => self.is_being_touched(&name),
+                    // Only this node knows that it waits for a dismissed consumer.
+                    Call::CountUsers => {
+                        self.is_being_touched(&name)
+                            || (caller.node != broker.env().id && self.dismissals.contains(&name))
+                    }
                     Call::CountRivals => self.admissions.has_admitted(queue),
                     _ => false,
                 };
@@ -646,6 +660,11 @@ impl Declarations {
                     self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
+            ServiceEvent::Timer(dismissals::TIMER) => {
+                while let Some(name) = self.dismissals.pop_due(broker.cx) {
+                    self.add_if_unused(broker, name, QueueAction::Collect);
+                }
+            }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
             ServiceEvent::Timer(_) => {
                 for name in self.leases.take_due(broker, EXPIRIES_PER_TURN) {
@@ -662,6 +681,7 @@ impl Declarations {
             } if let Some(task) = self.tasks.get_mut(&token) => {
                 let is_last = task.round.on_response(from, result.ok().as_deref());
                 if is_last {
+                    task.removal.keeps_backlog = self.dismissals.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }

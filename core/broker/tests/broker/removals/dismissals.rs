@@ -41,7 +41,7 @@ fn a_dismissed_consumer_finds_its_backlog_again() {
 }
 
 #[test]
-fn an_auto_delete_queue_ends_with_a_dismissed_consumer_only_if_it_is_empty() {
+fn an_auto_delete_queue_ends_if_it_is_empty_or_its_consumer_stays_away() {
     for backlog in ["", "x"] {
         each(|world| {
             set_up(world);
@@ -53,14 +53,8 @@ fn an_auto_delete_queue_ends_with_a_dismissed_consumer_only_if_it_is_empty() {
             assert_eq!(world.exists("a"), !backlog.is_empty());
 
             world.pass(31 * 60_000);
-            world.restart();
-            world.pass(60_000);
-            if !backlog.is_empty() {
-                let mut successor = Rabbit::connect(world);
-                successor.expect(world, "consume a", "*x");
-                successor.expect(world, "cancel a", "");
-            }
             assert!(!world.exists("a"));
+            assert_eq!(world.exists("DLQ"), !backlog.is_empty());
         });
     }
 }
@@ -82,5 +76,58 @@ fn a_message_that_hangs_its_consumer_reaches_the_delivery_limit() {
 
         client.drain(world, "q", "*b");
         client.drain(world, "DLQ", "a");
+    });
+}
+
+#[test]
+fn a_backlog_becomes_dead_letters_when_the_wait_ends() {
+    for arguments in ["", "x-dead-letter-exchange=amq.fanout"] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            let declare = format!("queue q +auto-delete x-consumer-timeout=1000 {arguments}");
+            client.expect(world, &format!("{declare}; bind amq.direct q k"), "");
+            client.expect(world, "send - q x y; qos 1; consume q", "x");
+            world.pass(3_000);
+            client.expect(world, "", "406");
+
+            world.pass(31 * 60_000);
+            let mut successor = Rabbit::connect(world);
+            successor.expect(world, "queue q; count q", "0/0");
+            successor.expect(world, "send amq.direct k z +mandatory", "returned:z");
+
+            world.restart();
+            Rabbit::connect(world).expect(world, "count q; count DLQ", "0/0 2/0");
+        });
+    }
+}
+
+#[test]
+fn a_consumer_that_cancels_leaves_no_dead_letters() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(
+            world,
+            "queue q +auto-delete; send - q x y; qos 1; consume q",
+            "x",
+        );
+
+        client.expect(world, "cancel q; count q", "404");
+        assert!(!world.exists("DLQ"));
+    });
+}
+
+#[test]
+fn a_stomp_consumer_that_misses_heart_beats_keeps_its_backlog() {
+    each(|world| {
+        Rabbit::connect(world).expect(world, "queue q +auto-delete; send - q x", "");
+        let client = world.stomp("heart-beat:1000,0");
+        client.expect(
+            world,
+            "SUBSCRIBE id:0 destination:/amq/queue/q ack:client",
+            "x",
+        );
+
+        world.pass(60_000);
+        Rabbit::connect(world).expect(world, "count q", "1/0");
     });
 }

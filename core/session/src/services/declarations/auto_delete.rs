@@ -3,7 +3,7 @@
 //! Such a queue is normally deleted by the node that its last consumer leaves. That node may end
 //! with the consumer, or give way to a client that declares the queue and then never consumes. So
 //! the nodes tell each other of these queues, and all count the consumers again after either event.
-//! Such a check deletes only a queue that is empty on every node.
+//! No client has asked for such a deletion, so the messages become dead letters.
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 

@@ -4,14 +4,15 @@ use super::owners::local_owner;
 use super::request::Request;
 use super::round::{Call, Round};
 use super::step::{Purpose, Step, Wait, call, propose};
-use super::{editor, is_clustered, records};
+use super::{editor, find, is_clustered, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Condition, Disposal, Lease, Unavailable};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{QueueAction, QueueCounts};
+use packhorse_engine::mail::{DefinitionsMail, Eviction, QueueAction, QueueCounts};
 use packhorse_engine::topology::check_current;
 use packhorse_model::{BrokerId, QueueId, ShardId};
+use packhorse_queue::DiscardReason;
 
 #[derive(Default)]
 pub(super) struct QueueRemoval {
@@ -20,9 +21,13 @@ pub(super) struct QueueRemoval {
     pub(super) closed_on: Option<ShardId>,
     /// When deleting an unused queue, the condition that no client has touched it since.
     pub(super) untouched: Option<Condition>,
+    /// An auto-delete queue stays if it has messages, because its consumer may return.
+    pub(super) keeps_backlog: bool,
     /// The last consumer of an auto-delete queue has left by itself, and so given up the messages.
-    /// Any other consumer may return, so its queue is deleted only if it is empty.
+    /// Otherwise they become dead letters.
     pub(super) is_abandoned: bool,
+    /// The queue that a single broker is evicting. The task lasts until the name is free.
+    pub(super) evicted: Option<QueueId>,
 }
 
 impl QueueRemoval {
@@ -88,7 +93,7 @@ impl QueueRemoval {
 
     /// Returns the step after the nodes have counted their messages and consumers.
     pub(super) fn on_counted(
-        &self,
+        &mut self,
         request: &Request,
         round: &Round,
         broker: &mut Broker<'_>,
@@ -118,16 +123,13 @@ impl QueueRemoval {
             QueueAction::Delete { if_empty, .. } => {
                 !if_empty || consumers > 0 || unacknowledged > 0
             }
-            QueueAction::Collect if consumers == 0 && self.is_abandoned => true,
-            QueueAction::Collect if consumers == 0 && depth > 0 => {
-                broker.cx.outbox.info(format!(
-                    "auto-delete queue \"{}\" keeps {depth} messages for its next consumer",
-                    request.name
-                ));
+            // A node that has not answered may have messages too.
+            QueueAction::Collect
+                if self.keeps_backlog && (depth > 0 || !round.silent.is_empty()) =>
+            {
                 return Ok(Step::Done);
             }
-            // A node that has not answered may have messages.
-            QueueAction::Collect if consumers == 0 && round.silent.is_empty() => false,
+            QueueAction::Collect if consumers == 0 => true,
             QueueAction::Expire
                 if leases.review(broker, &request.name, is_in_use) && !is_recent =>
             {
@@ -139,19 +141,50 @@ impl QueueRemoval {
         if round.counts.is_in_doubt {
             return refuse("in use by a prepared transaction");
         }
-        if force {
+
+        if matches!(request.action, QueueAction::Collect) && !self.is_abandoned {
+            self.delete_queue(request, broker, &round.silent, Disposal::DeadLetter)
+        } else if force {
             self.delete_queue(request, broker, &round.silent, Disposal::Discard)
-        } else if is_clustered(broker) && request.is_cleanup() {
-            // A message may have arrived since the count.
-            self.delete_queue(request, broker, &[], Disposal::DeadLetter)
         } else {
             Ok(call(Call::Delete { force }))
         }
     }
 
+    /// Returns the step that deletes the queue of a single broker.
+    fn delete_locally(
+        &mut self,
+        request: &Request,
+        broker: &mut Broker<'_>,
+        disposal: Disposal,
+    ) -> Step {
+        if disposal == Disposal::Discard {
+            return call(Call::Delete { force: true });
+        }
+        // A message that has arrived since the count waits for the consumer too.
+        if self.keeps_backlog {
+            return call(Call::Delete { force: false });
+        }
+        let Some(queue) = find(broker, &request.name) else {
+            return Step::Done;
+        };
+
+        let mail = DefinitionsMail::Evict(Eviction {
+            queue,
+            disposal,
+            reason: DiscardReason::QueueDeleted,
+            is_own: true,
+        });
+        let owner = broker.cx.outbox.owner(queue);
+        broker.cx.outbox.send(owner, mail.into());
+
+        self.evicted = Some(queue);
+        Step::Wait(Wait::Eviction)
+    }
+
     /// Returns the step that deletes the queue. The `silent` nodes were not counted.
     fn delete_queue(
-        &self,
+        &mut self,
         request: &Request,
         broker: &mut Broker<'_>,
         silent: &[BrokerId],
@@ -159,7 +192,7 @@ impl QueueRemoval {
     ) -> Result<Step, Error> {
         let name = request.name.as_str();
         if !is_clustered(broker) {
-            return Ok(call(Call::Delete { force: true }));
+            return Ok(self.delete_locally(request, broker, disposal));
         }
         if request.is_own(broker) {
             editor(broker).delete_own_queue(name);

@@ -25,6 +25,8 @@ pub(super) enum Wait {
     Acknowledgement,
     /// The claim of an exclusive queue or consumer may end.
     Lock,
+    /// An evicted queue may give up its name.
+    Eviction,
     Proposal(Purpose, Command),
     /// The cluster checks a client's conditions, and deletes the queue.
     Deletion {

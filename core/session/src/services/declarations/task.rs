@@ -25,8 +25,8 @@ use packhorse_engine::topology::arguments::CONSUMER_TIMEOUT;
 use packhorse_engine::topology::{check_current, missing};
 use packhorse_model::QueueName;
 
-/// How often a task checks whether a claim without a user has ended.
-const LOCK_RETRY_MS: u64 = 100;
+/// How often a task checks whether an eviction, or a claim without a user, has ended.
+const POLL_MS: u64 = 100;
 
 pub(super) struct Task {
     pub(super) request: Request,
@@ -104,6 +104,9 @@ impl Task {
             };
         };
 
+        if self.removal.evicted == Some(queue) {
+            return Ok(Step::Wait(Wait::Eviction));
+        }
         if let Err(locked) = request.check_not_exclusive(broker) {
             return self.lock_wait.await_owner(request, broker, owners, locked);
         }
@@ -166,8 +169,8 @@ impl Task {
                     },
                 );
             }
-            Wait::Lock => {
-                let at_ms = broker.mono_ms() + LOCK_RETRY_MS;
+            Wait::Lock | Wait::Eviction => {
+                let at_ms = broker.mono_ms() + POLL_MS;
                 broker.cx.set_timer(service, id, Some(at_ms));
             }
 

@@ -17,7 +17,7 @@ fn shut_down(mesh: &mut Mesh, node: usize) {
 }
 
 #[test]
-fn an_empty_queue_ends_when_the_node_of_its_last_consumer_is_back() {
+fn a_queue_ends_with_the_node_of_its_last_consumer() {
     for end in [shut_down, restart, isolate] {
         cluster(|mesh| {
             run(mesh, C, SUBSCRIBE, "");
@@ -29,9 +29,6 @@ fn an_empty_queue_ends_when_the_node_of_its_last_consumer_is_back() {
 
             end(mesh, C);
             mesh.pass(14_000);
-            restart(mesh, C);
-            heal(mesh);
-
             run(mesh, A, PUBLISH, "returned:x");
             run(
                 mesh,
@@ -39,6 +36,8 @@ fn an_empty_queue_ends_when_the_node_of_its_last_consumer_is_back() {
                 "count unread; count shared; count q",
                 "0/0 0/1 404",
             );
+
+            restart(mesh, C);
         });
     }
 }
@@ -117,12 +116,18 @@ fn a_dismissed_consumer_finds_its_backlog_at_another_node() {
 }
 
 #[test]
-fn a_backlog_outlasts_the_node_of_its_last_consumer() {
+fn a_backlog_becomes_dead_letters_after_the_node_of_its_last_consumer() {
     for end in [shut_down, restart, isolate] {
         for arguments in ["", "x-consumer-timeout=1000"] {
             cluster(|mesh| {
                 let declare = format!("queue q +auto-delete {arguments}");
-                run(mesh, C, &format!("{declare}; send - q x; consume q"), "x");
+                run(
+                    mesh,
+                    C,
+                    &format!("{declare}; send - q x; qos 1; consume q"),
+                    "x",
+                );
+                run(mesh, A, "send - q y", "");
                 mesh.pass(6_000);
 
                 end(mesh, C);
@@ -130,9 +135,7 @@ fn a_backlog_outlasts_the_node_of_its_last_consumer() {
                 restart(mesh, C);
                 heal(mesh);
 
-                let mut successor = Client::connect(mesh, A);
-                successor.expect(mesh, &format!("{declare}; consume q +no-ack"), "*x");
-                successor.expect(mesh, "cancel q; count q", "404");
+                run(mesh, A, "count DLQ; count q", "2/0 404");
             });
         }
     }

@@ -220,26 +220,31 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 }
 
 #[test]
-fn an_unused_queue_leaves_dead_letters_only_of_what_a_node_confirmed_while_not_current() {
-    cluster(|mesh| {
-        run(
-            mesh,
-            C,
-            "queue q x-expires=2000; send - q x y; qos 1; consume q",
-            "x",
-        );
-        isolate(mesh, C);
-        run(mesh, A, "send - q a", "");
-        run(mesh, B, "send - q b", "");
-        mesh.pass(3_000);
-        run(mesh, C, "confirms; send - q late", "ack:1");
+fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
+    for (option, depths, first) in [
+        ("x-expires=2000", [0, 0, 1], "late"),
+        ("+auto-delete", [1, 1, 3], "x"),
+    ] {
+        cluster(|mesh| {
+            run(
+                mesh,
+                C,
+                &format!("queue q {option}; send - q x y; qos 1; consume q"),
+                "x",
+            );
+            isolate(mesh, C);
+            run(mesh, A, "send - q a", "");
+            run(mesh, B, "send - q b", "");
+            mesh.pass(3_000);
+            run(mesh, C, "confirms; send - q late", "ack:1");
 
-        mesh.pass(10_000);
-        run(mesh, A, "count q", "404");
-        heal(mesh);
-        assert_eq!(mesh.depths("DLQ"), [0, 0, 1]);
-        run(mesh, C, "get DLQ", "late");
-    });
+            mesh.pass(10_000);
+            run(mesh, A, "count q", "404");
+            heal(mesh);
+            assert_eq!(mesh.depths("DLQ"), depths);
+            run(mesh, C, "get DLQ", first);
+        });
+    }
 }
 
 #[test]
