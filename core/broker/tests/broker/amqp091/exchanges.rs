@@ -245,3 +245,14 @@ fn a_byte_array_in_a_header_equals_the_string_with_the_same_bytes() {
         });
     }
 }
+
+#[test]
+fn no_queue_intercepts_an_address_of_the_default_exchange() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue orders; queue /exchanges//orders", "");
+
+        world.fill("/exchanges//orders", 0..1);
+        client.expect(world, "count orders; count /exchanges//orders", "1/0 0/0");
+    });
+}

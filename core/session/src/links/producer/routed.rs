@@ -103,7 +103,10 @@ impl Addresses<'_> {
         let Some(to) = exchange_address(text) else {
             return Ok(None);
         };
-        if self.topology.directory().by_name(text).is_some()
+
+        // The default exchange always exists, but has no record.
+        if !to.0.is_empty()
+            && self.topology.directory().by_name(text).is_some()
             && FullName::parse(&to.0).host().is_default()
             && self.topology.exchanges().all().get(to.0.as_str()).is_none()
         {
