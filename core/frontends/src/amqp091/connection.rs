@@ -129,6 +129,9 @@ impl Connection {
 
             input = rest;
             self.shared.finish_frame(broker);
+            if self.login.postponed.is_some() {
+                self.apply_postponed_login(broker);
+            }
         }
 
         if self.phase == Phase::Closed {
@@ -319,6 +322,15 @@ impl Connection {
         self.shared.session.log_out(broker);
     }
 
+    #[cold]
+    fn apply_postponed_login(&mut self, broker: &mut Broker<'_>) {
+        if let Some(user) = self.login.postponed.take()
+            && !self.is_closing()
+        {
+            self.on_secret_checked(broker, Ok(LoginStep::Accepted(*user, None)));
+        }
+    }
+
     fn on_secret_checked(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) {
         let result = self.login.advance_renewal(broker, &mut self.shared, step);
         if let Err(Stop::Failed(code, text)) = result {
@@ -330,7 +342,6 @@ impl Connection {
                 relay.set_user(&self.shared.session.peer.user);
             }
         }
-        self.receive(broker, &[]);
     }
 
     /// Continues the large message that is being sent, if any. Then lets the waiting links write,
@@ -542,7 +553,8 @@ impl Frontend for Connection {
             _ if self.is_closing() => return,
 
             Notice::Login(step) if self.phase == Phase::Open => {
-                return self.on_secret_checked(broker, step);
+                self.on_secret_checked(broker, step);
+                return self.receive(broker, &[]);
             }
             Notice::Login(step) => {
                 let result = self.login.advance(broker, &mut self.shared, step);

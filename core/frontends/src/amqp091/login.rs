@@ -5,6 +5,7 @@ use super::{ACCESS_REFUSED, COMMAND_INVALID, CONNECTION_FORCED, NOT_ALLOWED, Sto
 use packhorse_amqp091::{MIN_FRAME_BYTES, Method, Table, Value};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
+use packhorse_engine::mail::Principal;
 use packhorse_sasl::Mechanism;
 use packhorse_session::links::{Broker, XaMode};
 use packhorse_session::session::{Credentials, Intervals, LoginStep, clip};
@@ -43,6 +44,8 @@ enum Stage {
 #[derive(Default)]
 pub(super) struct Login {
     stage: Stage,
+    /// The login of a new token, which applies after the running frame.
+    pub(super) postponed: Option<Box<Principal>>,
     pub(super) heartbeat_ms: u64,
     pub(super) max_channel: u16,
     pub(super) wants_blocked: bool,
@@ -206,10 +209,12 @@ impl Login {
         }
 
         let result = match step {
-            // A link that is opening would keep the old rights. The session reports the token again.
-            Ok(LoginStep::Accepted(user, _)) if shared.opened.is_none() => {
-                shared.session.replace_login(broker, &user)
+            // A link that is opening would keep the old rights.
+            Ok(LoginStep::Accepted(user, _)) if shared.opened.is_some() => {
+                self.postponed = Some(Box::new(user));
+                Ok(())
             }
+            Ok(LoginStep::Accepted(user, _)) => shared.session.replace_login(broker, &user),
             Ok(_) => Ok(()),
             Err(error) => Err(error),
         };

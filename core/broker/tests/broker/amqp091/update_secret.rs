@@ -206,3 +206,27 @@ fn a_token_does_not_get_the_verdict_on_an_earlier_one() {
         });
     }
 }
+
+#[test]
+fn a_token_that_is_accepted_while_a_link_opens_needs_no_further_check() {
+    for turns in 0..6 {
+        for group in ["a", "b"] {
+            each(|world| {
+                let unchecked = token(world, "app", group, 60_000);
+                let mut client = renew_during_outage(world, &unchecked);
+                world.pass(3_000);
+
+                client.write(world, "consume a");
+                for _ in 0..turns {
+                    world.turn();
+                }
+                end_outage(world);
+                world.held_logins = Some(Vec::new());
+
+                world.pass(20_000);
+                assert!(world.exists("a"));
+                assert_eq!(client.exchange(world, "").ends_with("403"), group == "b");
+            });
+        }
+    }
+}

@@ -38,7 +38,7 @@ impl Session {
     ///
     /// After `Pending`, [`crate::session::Notice::Login`] follows:
     ///
-    /// - `Accepted`: the front end calls [`Session::replace_login`], or gets the notice again later.
+    /// - `Accepted`: the front end calls [`Session::replace_login`] before it renews again.
     /// - `Pending`: the provider is unavailable. The connection goes on, and another notice follows.
     /// - An error: the token is invalid.
     pub fn renew_login(
@@ -86,11 +86,13 @@ impl Session {
             return None;
         }
 
-        let is_first = renewal.check == Check::First;
-        renewal.check = Check::Due(broker.mono_ms() + RETRY_MS);
         if verdict != Verdict::Busy {
+            self.admission.renewal = None;
             return Some(self.login.finish_login(broker, verdict));
         }
+
+        let is_first = renewal.check == Check::First;
+        renewal.check = Check::Due(broker.mono_ms() + RETRY_MS);
         if !is_first {
             return None;
         }
@@ -132,7 +134,6 @@ impl Session {
         broker: &mut Broker<'_>,
         user: &Principal,
     ) -> Result<(), Error> {
-        self.admission.renewal = None;
         if *user != self.peer.user {
             let text = format!(
                 "the new token is for {:?}, but the connection belongs to {:?}",
