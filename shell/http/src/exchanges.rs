@@ -9,6 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use packhorse_access::{Principal, Right};
 use packhorse_api::routing::{
     Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Route,
 };
@@ -442,4 +443,13 @@ pub(crate) async fn unbind(
     content: Body,
 ) -> Answer<Binding> {
     change_binding(&app, request, content, RoutingCommand::Unbind).await
+}
+
+/// Returns whether a user has a right on an exchange or a declared queue, and so may learn of it.
+pub(crate) fn has_any_right(app: &App, user: &Principal, name: &str) -> bool {
+    let access = app.node.access();
+    let mut rights = Right::ALL.iter().copied().chain([Right::Route]);
+
+    !access.rights(user, name).is_empty()
+        || rights.any(|right| access.matches_literally(user, right, name))
 }

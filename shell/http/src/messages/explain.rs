@@ -172,7 +172,7 @@ async fn describe_bindings(
         return Ok(Some(finding("bindings", false, why, remedy)));
     }
 
-    bindings.retain(|binding| !app.node.access().rights(user, &binding.source).is_empty());
+    bindings.retain(|binding| exchanges::has_any_right(app, user, &binding.source));
     if bindings.is_empty() {
         return Ok(None);
     }

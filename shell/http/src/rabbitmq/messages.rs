@@ -102,8 +102,15 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
     }
 
     let message = compose(&call.body, exchange, key)?;
-    let has_further_keys = call.body["properties"]["headers"]["CC"].is_array();
+    let further_keys = &call.body["properties"]["headers"]["CC"];
+    let has_further_keys = further_keys.as_array().is_some_and(|keys| !keys.is_empty());
+
     let routed = if exchange.is_empty() && Temporary::parse(queue_of(key)).is_some() {
+        if has_further_keys {
+            let rule = "must be empty if the routing key names a temporary or direct-reply queue";
+            return Err(invalid("CC", further_keys, rule));
+        }
+
         // The name of a reply queue is the same in all hosts, so this only checks the host.
         call.qualify(host, "").await?;
         let reply = routes::publish(queue_of(key)).draft(&message);

@@ -144,9 +144,8 @@ pub(super) async fn qualify_shared(call: &Call, host: &str, name: &str) -> Resul
 
     // A user without any right on the queue learns nothing about it, and is refused by the
     // operation itself.
-    let is_visible = !access
-        .rights(call.caller.principal(), &full_name)
-        .is_empty();
+    let is_visible =
+        crate::exchanges::has_any_right(call.app(), call.caller.principal(), &full_name);
 
     let declared = declarations(call.app(), vec![full_name.clone()]).await?;
     if is_visible && declared.iter().flatten().any(|queue| queue.exclusive) {

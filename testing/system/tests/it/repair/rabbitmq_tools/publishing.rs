@@ -86,3 +86,15 @@ fn a_delayed_exchange_holds_a_message_back() {
     }
     assert_eq!(ready(&api, "q"), 1);
 }
+
+#[test]
+fn cc_is_refused_for_a_reply_queue() {
+    let api = start(&["a"]);
+    let temporary = format!("$temp.queue.{0}.{0}", "0".repeat(32));
+    let direct = format!("amq.rabbitmq.reply-to.{temporary}");
+    let headers = json!({ "CC": ["a"] });
+
+    for key in [temporary, direct] {
+        assert_eq!(publish(&api, "amq.default", &key, &headers), 400);
+    }
+}
