@@ -1,13 +1,14 @@
 //! After a failover, Qpid JMS drops deliveries without settling them.
 
 use crate::coordinator::{declare, discharge};
-use crate::stale_prefetch::connect_as;
-use crate::world::{C, World, each, number};
+use crate::stale_prefetch::{connect_as, connect_with_id};
+use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::Outcome;
 
 const BACKLOG: u32 = 3;
 const PREFETCH: u32 = 100;
 const SILENCE_MS: u64 = 11_000;
+const GENERATED_ID: &str = "ID:0b7e3c52-7d0a-4c57-9f0e-3f1d2a6b8c11:1";
 
 /// A transacted session with a consumer of the queue `in`.
 struct Session {
@@ -20,6 +21,16 @@ struct Session {
 impl Session {
     fn open(world: &mut World, prefetch: u32) -> Session {
         let client = connect_as(world, "QpidJMS");
+        Session::attach(world, client, prefetch)
+    }
+
+    /// The broker recognizes this client when it connects again.
+    fn open_with_generated_id(world: &mut World, prefetch: u32) -> Session {
+        let client = connect_with_id(world, "QpidJMS", GENERATED_ID);
+        Session::attach(world, client, prefetch)
+    }
+
+    fn attach(world: &mut World, client: C, prefetch: u32) -> Session {
         let control = world[client].controller(0, "control");
         let consumer = world[client].receiver("in", 0);
         world.run();
@@ -97,7 +108,7 @@ fn fill(world: &mut World) {
 /// Fills the queue, and cuts a connection that has received the messages.
 fn fill_and_cut(world: &mut World) {
     fill(world);
-    let lost = Session::open(world, PREFETCH);
+    let lost = Session::open_with_generated_id(world, PREFETCH);
     world.kill(lost.client);
     world.run();
 }
@@ -145,7 +156,7 @@ fn dropped_messages_return_when_a_receive_finds_nothing() {
 fn dropped_messages_return_to_an_idle_listener() {
     each(|world| {
         fill_and_cut(world);
-        let session = Session::open(world, PREFETCH);
+        let session = Session::open_with_generated_id(world, PREFETCH);
         session.roll_back_empty(world);
 
         world.pass(SILENCE_MS);
@@ -169,7 +180,7 @@ fn a_delivery_that_was_taken_back_does_not_commit() {
 fn a_client_that_has_dropped_a_full_prefetch_must_reconnect() {
     each(|world| {
         fill_and_cut(world);
-        let session = Session::open(world, BACKLOG);
+        let session = Session::open_with_generated_id(world, BACKLOG);
         session.roll_back_empty(world);
 
         world.pass(SILENCE_MS);
@@ -198,7 +209,7 @@ fn a_consumer_without_redeliveries_may_idle_after_rollbacks() {
 fn a_consumer_may_idle_after_the_rollback_of_a_send() {
     each(|world| {
         fill_and_cut(world);
-        let session = Session::open(world, PREFETCH);
+        let session = Session::open_with_generated_id(world, PREFETCH);
         let producer = world[session.client].sender("out");
         let txn = declare(world, session.client, session.control);
         world[session.client].send_in(&txn, producer, number(9), false);
@@ -207,6 +218,111 @@ fn a_consumer_may_idle_after_the_rollback_of_a_send() {
 
         world.pass(SILENCE_MS);
         assert!(session.commits(world, 0));
+    });
+}
+
+#[test]
+fn a_new_client_with_a_full_prefetch_of_redeliveries_may_idle() {
+    each(|world| {
+        fill_and_cut(world);
+        let session = Session::open(world, BACKLOG);
+        session.roll_back_empty(world);
+
+        world.pass(SILENCE_MS);
+        assert_eq!(world[session.client].closed, None);
+        assert!(session.commits(world, 0));
+    });
+}
+
+#[test]
+fn a_consumer_that_was_created_later_may_idle() {
+    each(|world| {
+        fill_and_cut(world);
+        let client = connect_with_id(world, "QpidJMS", GENERATED_ID);
+        for _ in 0..3 {
+            world.pass(SILENCE_MS);
+        }
+        let session = Session::attach(world, client, PREFETCH);
+        session.roll_back_empty(world);
+
+        world.pass(SILENCE_MS);
+        assert!(session.commits(world, 0));
+    });
+}
+
+#[test]
+fn a_redelivery_to_another_consumer_is_no_sign_of_a_failover() {
+    each(|world| {
+        fill(world);
+        world.fill("other", [9]);
+        let lost = world.client("lost");
+        world[lost].receiver("other", 1);
+        world.run();
+        world.kill(lost);
+
+        let session = Session::open(world, PREFETCH);
+        session.roll_back_empty(world);
+        world[session.client].receiver("other", 1);
+        world.run();
+
+        world.pass(SILENCE_MS);
+        assert!(session.commits(world, 0));
+    });
+}
+
+#[test]
+fn a_message_of_higher_priority_may_go_first() {
+    each(|world| {
+        fill_and_cut(world);
+        let session = Session::open(world, PREFETCH);
+        session.roll_back_empty(world);
+
+        let producer = world[session.client].sender("in");
+        world.run();
+        world[session.client].send(producer, Msg::new(9).priority(9).bytes());
+        world.run();
+
+        assert!(session.commits(world, 3));
+        assert!(session.commits(world, 0));
+    });
+}
+
+#[test]
+fn an_unrecognized_listener_gets_one_message_and_then_the_rest() {
+    each(|world| {
+        fill_and_cut(world);
+        let session = Session::open(world, PREFETCH);
+        session.roll_back_empty(world);
+
+        world.pass(SILENCE_MS);
+        world.pass(SILENCE_MS);
+        assert_eq!(session.repeats(world), [0]);
+
+        assert!(session.commits(world, 3));
+        assert_eq!(session.repeats(world), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn attaching_all_consumers_before_any_credit_shows_a_failover() {
+    each(|world| {
+        fill(world);
+        let client = connect_as(world, "QpidJMS");
+        let session = Session {
+            client,
+            control: world[client].controller(0, "control"),
+            consumer: world[client].receiver("in", 0),
+            prefetch: PREFETCH,
+        };
+        world.run();
+        world[client].receiver("other", 0);
+        world.run();
+        world[client].credit(session.consumer, PREFETCH);
+        world.run();
+        session.roll_back_empty(world);
+
+        world.pass(SILENCE_MS);
+        assert_eq!(session.repeats(world), [0, 1, 2]);
     });
 }
 

@@ -9,12 +9,16 @@ const BACKLOG: u32 = 4;
 const PREFETCHES: [u32; 2] = [BACKLOG, 100];
 
 pub(crate) fn connect_as(world: &mut World, product: &str) -> C {
+    connect_with_id(world, product, "app")
+}
+
+pub(crate) fn connect_with_id(world: &mut World, product: &str, id: &str) -> C {
     let mut properties = Vec::new();
     ValueWriter::map(&mut properties, |map| {
         codec::put_symbol(map.next(), "product");
         codec::put_string(map.next(), product);
     });
-    world.client_with_properties(properties)
+    world.client_with_properties(id, properties)
 }
 
 /// A transacted session that moves messages from `in` to `out`.

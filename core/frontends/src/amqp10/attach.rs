@@ -331,6 +331,8 @@ impl Connection {
             && let Some(link) = self.links.get(token)
         {
             stale.watch(&link.wire, token);
+            let signs = &mut stale.dropped.signs;
+            signs.on_consumer(link.wire.session, token, broker.env().mono_ms);
         }
 
         // The peer may have issued credit before the reply.

@@ -286,7 +286,7 @@ impl Connection {
         if let Some(stale) = &mut self.stale_prefetch
             && let Answer::Deliver(message) = &answer
         {
-            stale.dropped.has_redelivery |= message.deliveries > 0;
+            stale.dropped.signs.on_delivery(token, message);
         }
 
         match answer {

@@ -1,17 +1,23 @@
 //! Takes back the deliveries that Qpid JMS drops after a failover without settling them.
 //!
-//! The frames show when that may have happened (see [`Trigger`]), and the deliveries that the
-//! consumer holds at that time become *suspects*. They return to their queue, flagged, when:
+//! The frames show when that may have happened (see [`Trigger`]) to a consumer that may have been
+//! recovered (see [`FailoverSigns`]). The deliveries that it holds at that time become *suspects*.
+//! They return to their queue, flagged, when:
 //!
-//! 1. The consumer acknowledges a later delivery.
+//! 1. The consumer acknowledges a later delivery, and priorities cannot explain that or the
+//!    failover is known.
 //! 2. It drains its credit outside a rollback, which it does only if its buffer is empty.
-//! 3. It acknowledges nothing for [`SILENCE_MS`], and there are signs of a failover. A listener
-//!    sends no frame that would show an empty buffer.
+//! 3. It acknowledges nothing for [`SILENCE_MS`] after a known failover. A listener sends no frame
+//!    that would show an empty buffer.
+//!
+//! If a redelivery is the only sign of a failover, silence returns just one suspect, as a probe. A
+//! listener with an empty buffer acknowledges the new copy, so the first rule applies.
 //!
 //! The client is not told, because it would then skip their acknowledgements silently. If it does
 //! hold one, the transaction that acknowledges it fails.
 
 use super::Connection;
+use super::failover_signs::FailoverSigns;
 use super::stale_prefetch::RETURN_FLAGGED;
 use packhorse_amqp10::engine::{DeliveryOutcome, SessionId};
 use packhorse_engine::io::Level;
@@ -40,6 +46,9 @@ struct Suspects {
     /// Their delivery ids on the wire, oldest first.
     ids: Vec<u32>,
     prefetch: Option<u32>,
+    is_failover_known: bool,
+    /// The oldest suspect has already returned as a probe.
+    has_probed: bool,
     /// The consumer has drained its credit since its last transaction ended.
     has_drained: bool,
     deadline_ms: Option<u64>,
@@ -51,13 +60,13 @@ pub(super) struct DroppedPrefetch {
     suspects: SortedMap<(SessionId, u64), Suspects>,
     /// No suspects have an earlier deadline.
     pub(super) deadline_ms: Option<u64>,
-    /// The connection was sent a redelivery, as it is after a failover during a transaction.
-    pub(super) has_redelivery: bool,
+    pub(super) signs: FailoverSigns,
 }
 
 impl DroppedPrefetch {
     pub(super) fn forget(&mut self, session: SessionId, token: u64) {
         self.suspects.remove(&(session, token));
+        self.signs.forget(token);
     }
 
     /// Disregards the drains so far, because a rollback begins with one too.
@@ -74,15 +83,9 @@ impl DroppedPrefetch {
         self.deadline_ms = None;
 
         for ((_, token), suspects) in self.suspects.iter_mut() {
-            let suggests_failover = match suspects.trigger {
-                Trigger::LateCoordinator => true,
-                Trigger::Rollback { is_empty } => is_empty && self.has_redelivery,
-            };
             if suspects.deadline_ms.is_some_and(|due_ms| due_ms <= now_ms) {
                 suspects.deadline_ms = None;
-                if suggests_failover {
-                    silent.push(*token);
-                }
+                silent.push(*token);
             }
             self.deadline_ms = earliest(self.deadline_ms, suspects.deadline_ms);
         }
@@ -101,9 +104,26 @@ impl Connection {
         let Some(stale) = &mut self.stale_prefetch else {
             return;
         };
-        let deadline_ms = Some(broker.env().mono_ms + SILENCE_MS);
+
+        let signs = &mut stale.dropped.signs;
+        if trigger == Trigger::LateCoordinator {
+            signs.on_coordinator(session);
+        }
+        let is_failover_known = trigger == Trigger::LateCoordinator
+            || signs.has_recovery_order
+            || self.session.peer.has_reconnected;
+
+        // The client sends nothing in a transaction that a failover has interrupted.
+        let deadline_ms = match trigger {
+            Trigger::Rollback { is_empty: false } => None,
+            _ => Some(broker.env().mono_ms + SILENCE_MS),
+        };
 
         for token in stale.in_first_transaction(session) {
+            if stale.dropped.signs.history(token).is_none() {
+                continue;
+            }
+
             let Some((wire, outbound)) = self.links.outbound(token) else {
                 continue;
             };
@@ -122,6 +142,8 @@ impl Connection {
                 trigger,
                 ids: self.engine.sent_deliveries(session, wire.id),
                 prefetch: stale.prefetch(session, token),
+                is_failover_known,
+                has_probed: false,
                 has_drained: false,
                 deadline_ms,
             };
@@ -132,10 +154,13 @@ impl Connection {
 
     /// Examines a `flow`. One that follows a drain shows that the drain was not for a rollback.
     pub(super) fn check_suspects_on_flow(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if let Some(stale) = &mut self.stale_prefetch
-            && let Some(link) = self.links.get(token)
-            && let Some(suspects) = stale.dropped.suspects.get_mut(&(link.wire.session, token))
-        {
+        let (Some(stale), Some(link)) = (&mut self.stale_prefetch, self.links.get(token)) else {
+            return;
+        };
+        let credit = self.engine.credit(link.wire.id);
+        stale.dropped.signs.on_credit(token, credit);
+
+        if let Some(suspects) = stale.dropped.suspects.get_mut(&(link.wire.session, token)) {
             if suspects.has_drained {
                 self.take_back_suspects(broker, token);
             } else {
@@ -158,6 +183,11 @@ impl Connection {
                     // A rollback drops all or none.
                     Trigger::Rollback { .. } => suspects.ids.clear(),
                 }
+            } else if !suspects.is_failover_known
+                && let Some(history) = stale.dropped.signs.history(token)
+                && history.has_mixed_priorities
+            {
+                return;
             }
             self.take_back_suspects(broker, token);
         }
@@ -166,8 +196,35 @@ impl Connection {
     pub(super) fn check_suspects_on_tick(&mut self, broker: &mut Broker<'_>) {
         if let Some(stale) = &mut self.stale_prefetch {
             for token in stale.dropped.expire(broker.env().mono_ms) {
-                self.take_back_suspects(broker, token);
+                self.on_suspect_silence(broker, token);
             }
+        }
+    }
+
+    #[cold]
+    fn on_suspect_silence(&mut self, broker: &mut Broker<'_>, token: u64) {
+        let (Some(stale), Some(link)) = (&mut self.stale_prefetch, self.links.get(token)) else {
+            return;
+        };
+        let session = link.wire.session;
+        let Some(suspects) = stale.dropped.suspects.get_mut(&(session, token)) else {
+            return;
+        };
+        if suspects.is_failover_known {
+            return self.take_back_suspects(broker, token);
+        }
+
+        let history = stale.dropped.signs.history(token).unwrap_or_default();
+        let can_probe = !history.has_mixed_priorities && self.engine.credit(link.wire.id) > 0;
+        if history.has_redelivery
+            && can_probe
+            && let Some(&oldest) = suspects.ids.first()
+            && let Some(delivery) = self.engine.forget_outgoing(session, oldest)
+        {
+            suspects.has_probed = true;
+            stale.has_taken_back = true;
+            let probe = DeliveryId(delivery as usize);
+            self.return_deliveries(broker, token, &[probe], &RETURN_FLAGGED);
         }
     }
 
@@ -194,7 +251,7 @@ impl Connection {
         stale.has_taken_back = true;
         self.return_deliveries(broker, token, &deliveries, &RETURN_FLAGGED);
 
-        let count = deliveries.len() as u64;
+        let count = deliveries.len() as u64 + u64::from(suspects.has_probed);
         let text = format!(
             "Qpid JMS seems to have dropped {count} unsettled messages after a failover, so they are redelivered; \
              to avoid that, set failover.maxReconnectAttempts=0 and let the application reconnect"

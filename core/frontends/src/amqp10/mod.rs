@@ -13,6 +13,7 @@ mod disposition;
 mod dropped_prefetch;
 mod errors;
 mod failover;
+mod failover_signs;
 mod filter;
 mod inspect;
 mod link;

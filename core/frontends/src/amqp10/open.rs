@@ -43,7 +43,8 @@ impl Connection {
 
         let product = properties.get("product").and_then(|value| value.as_text());
         if product == Some(super::stale_prefetch::PRODUCT) {
-            self.stale_prefetch = Some(Box::default());
+            let stale = self.stale_prefetch.insert(Box::default());
+            stale.dropped.signs.on_open(broker.env().mono_ms);
         }
 
         let exclusivity = exclusivity(open);

@@ -91,11 +91,11 @@ impl World {
     }
 
     /// Connects a client with these encoded `properties` in its `open`, and begins a session.
-    pub(crate) fn client_with_properties(&mut self, properties: Vec<u8>) -> C {
+    pub(crate) fn client_with_properties(&mut self, container: &str, properties: Vec<u8>) -> C {
         let pipe = self.pipe(self.next_shard(), true);
         let mut client = Client::new(
             pipe,
-            "app",
+            container,
             None,
             self.now.mono_ms(),
             Default::default(),
