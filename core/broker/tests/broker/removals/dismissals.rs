@@ -121,6 +121,9 @@ fn a_stomp_consumer_that_misses_heart_beats_keeps_its_backlog() {
     each(|world| {
         Rabbit::connect(world).expect(world, "queue q +auto-delete; send - q x", "");
         let client = world.stomp("heart-beat:1000,0");
+
+        // Only a client with a subscription to an exchange ends auto-delete queues.
+        client.expect(world, "SUBSCRIBE id:1 destination:/exchange/amq.fanout", "");
         client.expect(
             world,
             "SUBSCRIBE id:0 destination:/amq/queue/q ack:client",
