@@ -141,7 +141,11 @@ impl Settlement<'_, '_> {
             }
 
             // The client has used up its own retries, which a full disk may have caused.
-            Outcome::Fail { .. } if self.cx.turn.is_disk_full => Return::plain(Event::ReturnSeen),
+            Outcome::Fail { .. }
+                if self.cx.turn.is_disk_full && !self.cx.entries.base.dead_letters() =>
+            {
+                Return::plain(Event::ReturnSeen)
+            }
 
             // A queue with a redelivery delay retries a failed message instead of rejecting it.
             Outcome::Fail { detail, is_charged }

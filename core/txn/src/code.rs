@@ -148,6 +148,8 @@ pub enum Cause {
     Stale,
     /// A queue was full.
     Full,
+    /// As `Full`, for a message that would not even fit into the empty queue.
+    TooLarge,
     /// The disk was full, or a destination could take no messages for the moment.
     Unavailable,
     /// Message bodies staged in open transactions exceed their memory budget.
@@ -194,7 +196,9 @@ impl Cause {
             Cause::Lost | Cause::Disconnected => Code::RolledBackCommunication,
             Cause::Timeout => Code::RolledBackTimeout,
             Cause::Stale => Code::RolledBackIntegrity,
-            Cause::Full | Cause::Memory | Cause::NumberUndecided => Code::RolledBackTransient,
+            Cause::Full | Cause::TooLarge | Cause::Memory | Cause::NumberUndecided => {
+                Code::RolledBackTransient
+            }
             Cause::QueueGone
             | Cause::Unavailable
             | Cause::OperationFailed
@@ -214,7 +218,7 @@ impl fmt::Display for Cause {
             Cause::Lost | Cause::Disconnected => "a participating connection or session was lost",
             Cause::Timeout => "it timed out",
             Cause::Stale => "it acknowledged a delivery that the consumer no longer held",
-            Cause::Full => {
+            Cause::Full | Cause::TooLarge => {
                 "a queue reached its limit (max-messages or max-bytes); retry later, use smaller \
                             transactions or raise the limit"
             }

@@ -47,6 +47,8 @@ pub struct Contents {
     pub peers_refuse: bool,
     /// The exception to that: a node may refuse messages because the cluster has deleted their queue.
     pub cluster_deletes: bool,
+    /// The disk may be full, so a failure may use no attempt.
+    pub disk_may_be_full: bool,
     /// The violations found so far.
     pub wrong: Vec<String>,
 }
@@ -108,7 +110,7 @@ impl Contents {
         expected
             .added
             .extend(modification.added.map(|number| (at_ns, number)));
-        if modification.failed {
+        if modification.failed && !self.disk_may_be_full {
             expected.failed.push((at_ns, queue.to_owned()));
         }
     }

@@ -86,7 +86,7 @@ impl Rejection {
         };
         Rejection {
             error: Error::new(ErrorKind::Full, text),
-            cause: Cause::Full,
+            cause: cause_of_overflow(queue, length),
         }
     }
 
@@ -120,7 +120,7 @@ impl Rejection {
         let is_retried = from.connection == STORE_OUTBOX
             || (from.connection == AGENT && from.link != PUBLICATION_LINK);
 
-        self.cause == Cause::Full
+        matches!(self.cause, Cause::Full | Cause::TooLarge)
             && queue.can_dead_letter_rejected()
             && (!is_retried || message.pacing == Pacing::Rerouted)
             && cx.storage.has_space_for(&message.head, &message.payload)
@@ -156,6 +156,16 @@ impl Rejection {
     }
 }
 
+/// Tells a queue that will have space again from a message that no retry can send.
+#[cold]
+fn cause_of_overflow(queue: &Queue, length: u64) -> Cause {
+    if queue.never_fits(length) {
+        Cause::TooLarge
+    } else {
+        Cause::Full
+    }
+}
+
 /// Checks a message against the limits of its queue, the disk, and the memory for transactions.
 #[inline(always)]
 pub(super) fn check_limits(
@@ -174,7 +184,7 @@ pub(super) fn check_limits(
     {
         return Err(Rejection {
             error: Error::new(ErrorKind::Full, describe_full(queue, limit)),
-            cause: Cause::Full,
+            cause: cause_of_overflow(queue, message.payload.length()),
         });
     }
 

@@ -129,7 +129,7 @@ impl Connection {
             .consumers
             .get(key)
             .is_some_and(|subscriber| subscriber.stale_transactions.includes_latest());
-        self.client.has_reconnected && follows_stale_ack && !reports_duplicate(ack)
+        follows_stale_ack && !reports_duplicate(ack)
     }
 
     /// Adds an ack to its transaction. `span` is `None` if the ack is stale, which fails the
@@ -198,7 +198,8 @@ impl Connection {
             .txns
             .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
 
-        if let Some(subscriber) = self.consumers.wake(key)
+        if self.client.has_reconnected
+            && let Some(subscriber) = self.consumers.wake(key)
             && subscriber.stale_transactions.add(handle)
         {
             self.revoke_copies(broker);
@@ -398,6 +399,7 @@ impl Connection {
     pub(super) fn revoke_copies(&mut self, broker: &mut Broker<'_>) {
         let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
                     the messages have returned to their queues, so reconnect to receive them again";
+        self.session.interrupt_transactions(broker);
         self.fail(broker, &Error::new(ErrorKind::RolledBack, text));
     }
 }

@@ -101,7 +101,7 @@ impl Consumers {
     }
 
     /// Notes how a local transaction of these consumers ends. Returns one of them whose previous
-    /// transaction was rolled back while it held deliveries.
+    /// transaction was rolled back.
     pub(super) fn on_transaction_end(
         &mut self,
         keys: RangeInclusive<Key>,
@@ -115,9 +115,7 @@ impl Consumers {
             if subscriber.has_rolled_back {
                 rolled_back = Some(*key);
             }
-
-            let held = subscriber.deliveries.iter(deliveries::ALL).len();
-            subscriber.has_rolled_back = is_rollback && held > 0;
+            subscriber.has_rolled_back = is_rollback;
         }
         rolled_back
     }
@@ -260,7 +258,9 @@ impl Connection {
         }
 
         let mut subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
-        subscriber.coverage.may_count_old_copies = self.client.has_reconnected;
+        if self.client.has_reconnected {
+            subscriber.coverage.on_reconnected();
+        }
         let slot = Slot {
             subscriber,
             is_due: false,

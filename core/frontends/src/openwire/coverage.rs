@@ -14,6 +14,10 @@ use super::deliveries::{self, Deliveries, Delivery, Position, State};
 use packhorse_openwire::{AckKind, MessageAck};
 use std::ops::RangeInclusive;
 
+/// Old copies are first within their priority, so the application soon gets past them. Without a
+/// limit, a consumer with a steady backlog would collect candidates for ever.
+const MAX_DISTRUSTED_ACKS: u8 = 100;
+
 /// An ack in terms of the consumer's deliveries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
@@ -147,12 +151,15 @@ pub(super) struct Coverage {
     unidentified: usize,
     /// The client does not redeliver rolled-back messages in dispatch order.
     reorders_redeliveries: bool,
-    /// The client may still have copies from its old socket, which inflate its counts. This lasts
-    /// until it has acknowledged everything that it holds.
-    pub(super) may_count_old_copies: bool,
+    /// For this many further acks, copies from the client's old socket may inflate a count.
+    distrusted_acks: u8,
 }
 
 impl Coverage {
+    pub(super) fn on_reconnected(&mut self) {
+        self.distrusted_acks = MAX_DISTRUSTED_ACKS;
+    }
+
     pub(super) fn unidentified(&self) -> usize {
         self.unidentified
     }
@@ -164,11 +171,14 @@ impl Coverage {
             self.note_order(deliveries, span);
         }
 
+        self.distrusted_acks = self.distrusted_acks.saturating_sub(1);
+
         let decides_earlier_acks = span.kind == AckKind::Standard && self.unidentified > 0;
         let is_exact = span.is_single() || self.is_whole_range(deliveries, span);
         if is_exact && !decides_earlier_acks {
-            if self.may_count_old_copies && span.kind == AckKind::Standard {
-                self.may_count_old_copies = deliveries.iter(deliveries::ALL).len() > span.count;
+            // An application that has caught up is past any old copies.
+            if self.distrusted_acks > 0 && deliveries.iter(deliveries::ALL).len() == span.count {
+                self.distrusted_acks = 0;
             }
             return Covered::Range(span.range());
         }
@@ -237,7 +247,7 @@ impl Coverage {
 
         // Otherwise the count includes messages that the consumer does not hold.
         let trusts_count = span.first.is_some() && missing <= candidates;
-        if trusts_count && missing == candidates && !self.may_count_old_copies {
+        if trusts_count && missing == candidates && self.distrusted_acks == 0 {
             return Covered::all_that(deliveries, |delivery| {
                 membership(delivery) != Membership::Excluded
             });

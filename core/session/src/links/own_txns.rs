@@ -88,7 +88,7 @@ impl Broker<'_> {
         let error = match reply {
             // The store has failed and the process is ending.
             Reply::InDoubt => return,
-            Reply::RolledBack(Cause::Full) => Some(Error::new(
+            Reply::RolledBack(Cause::Full | Cause::TooLarge) => Some(Error::new(
                 ErrorKind::Full,
                 "one of the message's destinations is full, so none has stored it",
             )),

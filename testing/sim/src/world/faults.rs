@@ -338,6 +338,7 @@ impl World {
                 self.plant(fault, verb, Effect::Slow(us), 1)
             }
             Kind::DiskFull => {
+                self.books.contents.disk_may_be_full = true;
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
                 self.activate(
                     fault,
@@ -347,6 +348,7 @@ impl World {
                 true
             }
             Kind::DiskFullAtStart => {
+                self.books.contents.disk_may_be_full = true;
                 self.end(host, End::Process(CrashMode::Kill), |disk| {
                     disk.set_free_bytes(Some(0))
                 });

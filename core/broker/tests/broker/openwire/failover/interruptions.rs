@@ -64,6 +64,30 @@ fn a_client_that_gives_up_at_a_full_target_dead_letters_nothing() {
 }
 
 #[test]
+fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
+    each(|world| {
+        let limits = QueueLimits {
+            max_messages: None,
+            max_bytes: Some(1),
+            on_full: OnFull::Reject,
+        };
+        let patch = QueuePatch {
+            limits: Some(limits),
+            ..QueuePatch::default()
+        };
+        world.put("out", patch);
+        let mut jms = consuming(world, 1, 9);
+
+        begin_and_send(world, &mut jms, 1);
+        acknowledge(world, &mut jms, 1);
+        assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
+        jms.ok(world, jms.ack(AckKind::Poison, 1, 1));
+
+        assert_eq!(peek(world, "DLQ"), "1");
+    });
+}
+
+#[test]
 fn a_reconnect_charges_nothing_that_the_old_socket_had_in_a_transaction() {
     each_with(
         |config| config.delivery_limit = 1,
