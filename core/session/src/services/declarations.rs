@@ -359,9 +359,12 @@ impl Declarations {
 
     pub(super) fn on_dismissed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            if is_shared_auto_delete(broker, &name) {
-                self.dismissals.insert(broker.cx, &name);
+            // An exclusive queue ends with its connection anyway.
+            if !is_shared_auto_delete(broker, &name) {
+                return self.on_unused(broker, queue);
             }
+
+            self.dismissals.insert(broker.cx, &name);
             self.leases.renew(broker, &name);
             self.add_if_unused(broker, name, QueueAction::Collect);
         }
