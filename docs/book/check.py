@@ -1,4 +1,4 @@
-"""Checks the built book: its links and images lead somewhere, and no page is unlisted.
+"""Checks the built books: links and images lead somewhere, and each page is in one book.
 
 Usage: check.py DOCS_DIR BOOK_DIR. Web addresses are not followed.
 """
@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
+
+from repository_files import BOOKS, listed_pages
 
 
 class Page(HTMLParser):
@@ -48,18 +50,18 @@ def broken_links(book: Path) -> Iterator[str]:
                 yield f"{path.relative_to(book)}: {link} names no heading"
 
 
-def unlisted_pages(docs: Path) -> Iterator[str]:
-    summary = docs / "SUMMARY.md"
-    contents = summary.read_text(encoding="utf-8")
+def misplaced_pages(docs: Path) -> Iterator[str]:
+    listed = [page for book in BOOKS for page in listed_pages(book)]
     for path in sorted([*docs.glob("*.md"), *docs.glob("*/*.md")]):
-        page = path.relative_to(docs)
-        if path != summary and f"]({page})" not in contents:
-            yield f"{page} is not listed in {summary}"
+        page = f"docs/{path.relative_to(docs)}"
+        count = listed.count(page)
+        if path.name != "SUMMARY.md" and count != 1:
+            yield f"{page} must be listed in one SUMMARY.md, but is listed {count} times"
 
 
 def main() -> None:
     docs, book = map(Path, sys.argv[1:])
-    problems = [*broken_links(book.resolve()), *unlisted_pages(docs)]
+    problems = [*broken_links(book.resolve()), *misplaced_pages(docs)]
     if problems:
         sys.exit("\n".join(problems))
 

@@ -3,6 +3,8 @@
 Pages link to files outside docs/, such as the changelog or the alert rules, so that
 they read well in the repository. In the book, each such file becomes a chapter below
 repository/. A file that is not Markdown is shown as code.
+
+There are two books. A link to a page that the other book lists leads into that book.
 """
 
 import json
@@ -10,10 +12,17 @@ import posixpath
 import re
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 Chapter = dict[str, Any]
+
+ROOT = Path(__file__).resolve().parents[2]
+
+# The folders of the books. The built books are nested in the same way.
+MANUAL = "docs"
+BOOKS = (MANUAL, "docs/contributors")
 
 # Code is matched too, so that what looks like a link inside it stays as it is.
 CODE_OR_LINK = re.compile(
@@ -25,10 +34,28 @@ def is_image(file: str) -> bool:
     return file.endswith((".png", ".svg"))
 
 
+@cache
+def listed_pages(book: str) -> list[str]:
+    """Returns the pages in a book's table of contents, as paths in the repository."""
+    summary = (ROOT / book / "SUMMARY.md").read_text(encoding="utf-8")
+    paths = (match["path"] for match in CODE_OR_LINK.finditer(summary))
+    return [posixpath.normpath(f"{book}/{path}") for path in paths if path]
+
+
+def book_of(file: str, linking_book: str) -> str:
+    """Returns the book that shows a file. Each book has its own copy of unlisted files."""
+    if is_image(file):
+        return MANUAL
+    for book in BOOKS:
+        if file in listed_pages(book):
+            return book
+    return linking_book
+
+
 def book_path(file: str) -> str:
-    """Returns the place in the book of a file, given its path in the repository."""
+    """Returns the place in its book of a file, given its path in the repository."""
     if file.startswith("docs/") and (file.endswith(".md") or is_image(file)):
-        return file.removeprefix("docs/")
+        return file.removeprefix("docs/").removeprefix("contributors/")
     if file.endswith(".md"):
         return f"repository/{file}"
     return f"repository/{file}.md"
@@ -53,9 +80,9 @@ def new_chapter(name: str, path: str, content: str) -> Chapter:
     }
 
 
-def read_as_markdown(root: Path, file: str) -> str:
+def read_as_markdown(file: str) -> str:
     """Returns a page as it is, a folder as a list, and any other file as code."""
-    path = root / file
+    path = ROOT / file
     if path.is_dir():
         names = sorted(entry.name for entry in path.iterdir())
         return f"# {file}\n\n" + "".join(f"- `{name}`\n" for name in names)
@@ -67,13 +94,13 @@ def read_as_markdown(root: Path, file: str) -> str:
     return f"# {file}\n\n``````{language}\n{text}\n``````\n"
 
 
-def place_chapter(chapter: Chapter, file: str) -> list[str]:
+def place_chapter(book: str, chapter: Chapter, file: str) -> list[str]:
     """Moves the chapter of `file` into place, and returns the files that it links to."""
     chapter["path"] = book_path(file)
     if not file.endswith(".md"):
         return []
 
-    folder_in_book = posixpath.dirname(chapter["path"]) or "."
+    folder = posixpath.dirname(f"{book}/{chapter['path']}")
     linked = []
 
     def rewrite(match: re.Match[str]) -> str:
@@ -82,31 +109,34 @@ def place_chapter(chapter: Chapter, file: str) -> list[str]:
         target = posixpath.join(posixpath.dirname(file), match["path"])
         target = posixpath.normpath(target)
         linked.append(target)
-        relative = posixpath.relpath(book_path(target), folder_in_book)
+        place = f"{book_of(target, book)}/{book_path(target)}"
+        relative = posixpath.relpath(place, folder)
         return f"]({relative}{match['anchor'] or ''})"
 
     chapter["content"] = CODE_OR_LINK.sub(rewrite, chapter["content"])
     return linked
 
 
-def add_repository_files(root: Path, items: list[Any]) -> None:
+def add_repository_files(book: str, items: list[Any]) -> None:
     listed = {
-        posixpath.normpath(f"docs/{chapter['path']}"): chapter
+        posixpath.normpath(f"{book}/{chapter['path']}"): chapter
         for chapter in chapters_in(items)
     }
     pending = []
     for file, chapter in listed.items():
-        pending += place_chapter(chapter, file)
+        pending += place_chapter(book, chapter, file)
 
     added = {}
     while pending:
         file = pending.pop()
         if file in listed or file in added or is_image(file):
             continue
-        if not (root / file).exists():
+        if book_of(file, book) != book:
+            continue
+        if not (ROOT / file).exists():
             sys.exit(f"a page links to {file}, which does not exist")
-        added[file] = new_chapter(file, file, read_as_markdown(root, file))
-        pending += place_chapter(added[file], file)
+        added[file] = new_chapter(file, file, read_as_markdown(file))
+        pending += place_chapter(book, added[file], file)
 
     title = "Files of the repository"
     content = f"# {title}\n\nOther pages link to these files.\n\n"
@@ -127,8 +157,8 @@ def main() -> None:
         return
 
     context, book = json.load(sys.stdin)
-    root = Path(context["root"]).resolve().parent
-    add_repository_files(root, book["items"])
+    folder = Path(context["root"]).resolve().relative_to(ROOT)
+    add_repository_files(folder.as_posix(), book["items"])
     json.dump(book, sys.stdout)
 
 
