@@ -85,14 +85,15 @@ fn a_replay_of_large_messages_frees_the_space_of_those_that_it_has_copied() {
     let broker = &site.broker;
     run(broker, "queue create q --retain 24h");
 
-    // The disk cannot hold these twice.
-    run(broker, "send q --count 33 --size 2MiB");
-    broker.run(&["receive", "q", "--raw", "--count", "33"]);
+    // The disk cannot hold these twice beside its journal. Many more would be trimmed before the
+    // replay begins.
+    run(broker, "send q --count 27 --size 2MiB");
+    broker.run(&["receive", "q", "--raw", "--count", "27"]);
 
     has(
         &run(broker, "queue replay q --since 1h --to copies"),
-        "33 messages replayed",
+        "27 messages replayed",
     );
-    assert_eq!(broker.queue("copies")["depth"], 33);
+    assert_eq!(broker.queue("copies")["depth"], 27);
     has(&run(broker, "send other text"), "confirmed");
 }
