@@ -359,14 +359,13 @@ impl Declarations {
 
     pub(super) fn on_dismissed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            // An exclusive queue ends with its connection anyway.
-            if !is_shared_auto_delete(broker, &name) {
-                return self.on_unused(broker, queue);
-            }
-
-            self.dismissals.insert(broker.cx, &name);
             self.leases.renew(broker, &name);
-            self.add_if_unused(broker, name, QueueAction::Collect);
+
+            // An exclusive queue stays until its connection ends.
+            if is_shared_auto_delete(broker, &name) {
+                self.dismissals.insert(broker.cx, &name);
+                self.add_if_unused(broker, name, QueueAction::Collect);
+            }
         }
     }
 

@@ -60,6 +60,20 @@ fn an_auto_delete_queue_ends_if_it_is_empty_or_its_consumer_stays_away() {
 }
 
 #[test]
+fn an_exclusive_queue_keeps_its_backlog_after_a_consumer_timeout() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        let declare = "queue q +exclusive +auto-delete x-consumer-timeout=1000";
+        client.expect(world, &format!("{declare}; send - q a; consume q"), "a");
+
+        world.pass(3_000);
+        client.expect(world, "", "406");
+
+        client.drain(world, "q", "*a");
+    });
+}
+
+#[test]
 fn a_message_that_hangs_its_consumer_reaches_the_delivery_limit() {
     each(|world| {
         let mut client = Rabbit::connect(world);
