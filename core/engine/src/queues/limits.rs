@@ -84,9 +84,14 @@ impl Rejection {
             Some(_) => describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
             None => describe_full(queue, Limit::Messages),
         };
+        let cause = if queue.never_fits(length) {
+            Cause::TooLarge
+        } else {
+            Cause::Full
+        };
         Rejection {
             error: Error::new(ErrorKind::Full, text),
-            cause: cause_of_overflow(queue, length),
+            cause,
         }
     }
 
@@ -158,8 +163,18 @@ impl Rejection {
 
 /// Tells a queue that will have space again from a message that no retry can send.
 #[cold]
-fn cause_of_overflow(queue: &Queue, length: u64) -> Cause {
-    if queue.never_fits(length) {
+fn cause_of_refusal(queue: &Queue, message: &Message<'_>) -> Cause {
+    let mut length = message.payload.length();
+    if queue.limits_bodies() {
+        length -= header_bytes(&message.head, &message.payload);
+    }
+
+    if queue
+        .settings()
+        .limits
+        .max_bytes
+        .is_some_and(|max| length > max)
+    {
         Cause::TooLarge
     } else {
         Cause::Full
@@ -184,7 +199,7 @@ pub(super) fn check_limits(
     {
         return Err(Rejection {
             error: Error::new(ErrorKind::Full, describe_full(queue, limit)),
-            cause: cause_of_overflow(queue, message.payload.length()),
+            cause: cause_of_refusal(queue, message),
         });
     }
 

@@ -88,10 +88,7 @@ fn a_listener_that_throws_uses_no_attempt_of_another_listeners_message() {
                 world.fill("b", [2, 3]);
 
                 let seen = run_listeners(world, &[1]);
-                assert_eq!(
-                    [1, 2, 3].map(|number| count(&seen, number)),
-                    [calls, 1, 1]
-                );
+                assert_eq!([1, 2, 3].map(|number| count(&seen, number)), [calls, 1, 1]);
                 assert_eq!(peek(world, "DLQ"), "1");
             },
         );

@@ -68,7 +68,7 @@ fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
     each(|world| {
         let limits = QueueLimits {
             max_messages: None,
-            max_bytes: Some(1),
+            max_bytes: Some(1_000),
             on_full: OnFull::Reject,
         };
         let patch = QueuePatch {
@@ -78,7 +78,14 @@ fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
         world.put("out", patch);
         let mut jms = consuming(world, 1, 9);
 
-        begin_and_send(world, &mut jms, 1);
+        let padding = "x".repeat(1_100);
+        let send = Message {
+            transaction_id: local(1),
+            correlation_id: Some(padding.as_str().into()),
+            ..message("out", 2)
+        };
+        jms.tell(world, txn(Begin, local(1)));
+        jms.tell(world, send);
         acknowledge(world, &mut jms, 1);
         assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
         jms.ok(world, jms.ack(AckKind::Poison, 1, 1));
