@@ -10,6 +10,8 @@ import org.apache.camel.impl.DefaultCamelContext;
 
 /** A Camel route that reads from camel-jms or camel-sjms. */
 final class CamelRoute extends JmsApplication {
+    private static final int SHUTDOWN_SECONDS = 600;
+
     private final boolean isSjms = instance.is("framework", "camel-sjms");
 
     CamelRoute(Instance instance) throws ReflectiveOperationException {
@@ -19,6 +21,10 @@ final class CamelRoute extends JmsApplication {
     @Override
     public void consume() throws Exception {
         try (var context = new DefaultCamelContext()) {
+            // A slow route can need more than the default 45 s to stop. Camel then gives up and leaves its
+            // connection open, and this JVM, unlike that of a real application, does not exit.
+            context.getShutdownStrategy().setTimeout(SHUTDOWN_SECONDS);
+
             if (isSjms) {
                 var component = new SjmsComponent();
                 component.setConnectionFactory(factory);
