@@ -53,7 +53,7 @@ impl LockWait {
             && broker.cx.mode() == Mode::Log
             && broker.cx.catalog.state().lease(node) == Lease::None
         {
-            let command = records::deletion(broker.cx, request.name.as_str(), Disposal::Discard);
+            let command = records::deletion(broker.cx, request.name.as_str(), Disposal::DeadLetter);
             return Ok(propose(
                 Purpose::Unlock,
                 command.require(Condition::NoLease(node)),
