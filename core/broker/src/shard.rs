@@ -549,6 +549,14 @@ impl<S: Store> Shard<S> {
             .written(&mut self.owners.broker(), connection, count);
     }
 
+    /// Reports that a failed socket has not sent the last `count` bytes that were written to it.
+    /// Call it before [`Input::Lost`], so that the messages in them use no delivery attempt.
+    pub fn discarded(&mut self, connection: ConnectionId, count: usize) {
+        if let Some(frontend) = self.connections.by_id(connection) {
+            frontend.discarded(count);
+        }
+    }
+
     /// Returns how many waiting entries this shard's queues have in memory.
     pub fn resident_entries(&self) -> u64 {
         self.owners

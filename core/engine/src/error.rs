@@ -57,6 +57,8 @@ pub struct Error {
     pub kind: ErrorKind,
     /// The description for the client.
     pub text: String,
+    /// The message that a full queue has refused is too large for the empty queue too.
+    pub never_fits: bool,
 }
 
 impl Error {
@@ -65,6 +67,7 @@ impl Error {
         Error {
             kind,
             text: text.into(),
+            never_fits: false,
         }
     }
 

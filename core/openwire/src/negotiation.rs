@@ -55,12 +55,17 @@ impl<'a> WireFormatInfo<'a> {
         };
         let text = |name| options.get(name).and_then(Primitive::as_text);
 
+        let max_frame_size = match options.get("MaxFrameSizeEnabled") {
+            Some(Primitive::Boolean(false)) => i64::MAX,
+            _ => number("MaxFrameSize"),
+        };
+
         Ok(WireFormatInfo {
             version,
             max_inactivity_duration: number("MaxInactivityDuration"),
             // The misspelling is part of the protocol.
             max_inactivity_initial_delay: number("MaxInactivityDurationInitalDelay"),
-            max_frame_size: number("MaxFrameSize"),
+            max_frame_size,
             provider_name: text("ProviderName"),
             provider_version: text("ProviderVersion"),
         })

@@ -31,9 +31,11 @@ mod spool;
 mod subscribe;
 mod temporary;
 mod transact;
+mod transmission;
 pub(crate) mod txn_access;
 mod txn_dependencies;
 mod txn_work;
+mod unsettled;
 
 pub use access::check_no_virtual_host;
 pub(crate) use consumer::Consumer;
@@ -60,6 +62,7 @@ pub use subscribe::TopicSpec;
 pub use temporary::TemporaryService;
 pub(crate) use transact::Ended;
 pub use transact::{Asker, TxnMark, TxnRequest, TxnResponse};
+pub use transmission::Transmission;
 pub use txn_work::TxnWork;
 
 use crate::cluster::{ClusterXa, browsing, client_ids, xa};

@@ -20,6 +20,7 @@ mod publish;
 mod pump;
 mod reading;
 mod split_frame;
+mod survival;
 mod transactions;
 
 pub use admission::{Credentials, Introduction};
@@ -46,6 +47,7 @@ use packhorse_engine::mail::{ClientIdEvent, CloseReason, LinkRef, Principal};
 use packhorse_txn::Cause;
 use reading::Reading;
 use std::sync::Arc;
+use survival::Survival;
 
 /// What is known about the other end of a connection.
 pub struct Peer {
@@ -210,6 +212,7 @@ pub struct Session {
     admission: Admission,
     heartbeats: Heartbeats,
     reading: Reading,
+    survival: Survival,
     /// The monotonic time at which the socket was accepted.
     began_ms: u64,
     /// Whether the protocol limits producers by credit.
@@ -267,6 +270,7 @@ impl Session {
             admission: Admission::new(handshake_deadline_ms),
             heartbeats: Heartbeats::default(),
             reading: Reading::default(),
+            survival: Survival::default(),
             began_ms: now_ms,
             uses_credit: options.uses_credit,
         }
@@ -306,6 +310,7 @@ impl Session {
                 .map(Notice::Revoked),
             Event::ClientId(event) => {
                 self.peer.has_reconnected |= matches!(event, ClientIdEvent::Reconnected);
+                self.survival.has_survived |= matches!(event, ClientIdEvent::Survived);
                 self.admission.on_client_id(*event, broker.mono_ms())
             }
             Event::ProducerOpened { producer, .. } => {
@@ -343,6 +348,23 @@ impl Session {
             .mark_txn(broker, TxnMark::AllFailed(Cause::Disconnected));
     }
 
+    /// Recognizes the client's process, if its library has generated `id`. Call it after the login.
+    pub fn identify_process(&mut self, broker: &mut Broker<'_>, id: &str) {
+        self.survival.identify(broker, &self.peer, id);
+    }
+
+    /// Prepares to close the links of a lost connection, and returns the reason to close its
+    /// consumers with. `has_failed_over` says that the client has reported a reconnect.
+    pub fn on_lost(&mut self, broker: &mut Broker<'_>, has_failed_over: bool) -> CloseReason {
+        self.survival.is_lost = true;
+        if !has_failed_over && !self.survival.has_survived {
+            return CloseReason::Lost;
+        }
+
+        self.interrupt_transactions(broker);
+        CloseReason::Stolen
+    }
+
     /// Closes a link. Messages that arrived complete are still published.
     ///
     /// A producer that still has messages in its backlog is handed back, so that the front end can
@@ -355,7 +377,10 @@ impl Session {
     ) -> Option<Box<Producer>> {
         match link {
             Link::Opening(link) => broker.cancel_open(link),
-            Link::Consumer(pump) => pump.close(broker, &mut self.txns, reason),
+            Link::Consumer(pump) => {
+                self.survival.on_consumer_closed(broker);
+                pump.close(broker, &mut self.txns, reason);
+            }
             Link::Producer(producer) => {
                 let link = producer.producer_state().link;
                 let kept = broker.end_producer(producer, &mut self.txns, reason);

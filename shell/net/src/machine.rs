@@ -36,6 +36,9 @@ pub trait Machine {
     /// Removes the first `bytes` of a connection's output, which have been written.
     fn written(&mut self, connection: ConnectionId, bytes: usize);
 
+    /// Reports, just before a connection's loss, that its last written `bytes` were not sent.
+    fn discarded(&mut self, _connection: ConnectionId, _bytes: usize) {}
+
     /// Returns whether the peer has logged in. Until then its transport buffers little input.
     fn is_authenticated(&self, _connection: ConnectionId) -> bool {
         true
@@ -119,6 +122,10 @@ impl<S: packhorse_store::Store> Machine for packhorse_broker::Shard<S> {
 
     fn written(&mut self, connection: ConnectionId, bytes: usize) {
         packhorse_broker::Shard::written(self, connection, bytes);
+    }
+
+    fn discarded(&mut self, connection: ConnectionId, bytes: usize) {
+        packhorse_broker::Shard::discarded(self, connection, bytes);
     }
 
     fn is_authenticated(&self, connection: ConnectionId) -> bool {

@@ -291,6 +291,11 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// holds only those.
     fn report_resets(&mut self, now: Now) {
         for ending in &self.ending {
+            if let Some(connection) = self.connections.get_mut(&ending.id) {
+                let unsent = connection.transport.unsent_bytes();
+                self.machine.discarded(ConnectionId(ending.id), unsent);
+            }
+
             let how = Lost::Error("connection reset by peer".into());
             self.machine
                 .handle(lost(ending.id, how), now, &mut self.effects);
@@ -547,6 +552,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let abort = error.is_some();
         match &mut connection.closing {
             None => {
+                let unsent = connection.transport.unsent_bytes();
+                self.machine.discarded(ConnectionId(id), unsent);
+
                 let how = error.map_or(Lost::Eof, Lost::Error);
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push(Ending { id, abort });

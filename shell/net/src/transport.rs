@@ -111,6 +111,11 @@ impl Transport {
         }
     }
 
+    /// Returns how many bytes the socket has taken and not yet sent.
+    pub(crate) fn unsent_bytes(&mut self) -> usize {
+        packhorse_os::unsent_bytes(&self.socket().stream).unwrap_or(0)
+    }
+
     /// Ends the outgoing direction of each layer. After `WouldBlock`, call this again when the
     /// transport is writable.
     pub(crate) fn shutdown(&mut self) -> io::Result<()> {

@@ -2,7 +2,7 @@
 //! systems.
 //!
 //! Start with `linux.rs`. `ring.rs` has [`WriteRing`], for direct writes through io_uring,
-//! `file_system.rs` tells file systems apart, and `portable.rs` has the fallbacks for all three.
+//! `file_system.rs` tells file systems apart, and `portable.rs` has the fallbacks for other systems.
 
 mod clock;
 #[cfg(target_os = "linux")]
@@ -13,6 +13,8 @@ mod linux;
 mod portable;
 #[cfg(target_os = "linux")]
 mod ring;
+#[cfg(target_os = "linux")]
+mod socket;
 
 pub use clock::continuous_now;
 #[cfg(target_os = "linux")]
@@ -23,6 +25,8 @@ pub use linux::*;
 pub use portable::*;
 #[cfg(target_os = "linux")]
 pub use ring::*;
+#[cfg(target_os = "linux")]
+pub use socket::*;
 
 use std::fs::File;
 use std::io;

@@ -11,6 +11,11 @@ pub fn lock_holder(_: &File) -> Option<u32> {
     None
 }
 
+/// Returns `None`: the length of the send queue has no portable interface.
+pub fn unsent_bytes(_: &impl std::os::fd::AsFd) -> Option<usize> {
+    None
+}
+
 /// Counts the open file descriptors of this process.
 pub fn open_descriptors() -> Option<usize> {
     fs::read_dir("/dev/fd").ok().map(Iterator::count)

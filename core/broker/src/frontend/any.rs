@@ -6,7 +6,7 @@
 use super::test;
 use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
 use packhorse_engine::greeting::Greeting;
-use packhorse_engine::mail::LinkRef;
+use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use packhorse_session::links::{Broker, Event};
@@ -81,6 +81,10 @@ impl AnyFrontend {
 
     #[inline]
     pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, mut event: Event) {
+        if let Event::Link(_, Answer::Rejected { error, .. } | Answer::Discarded(error)) = &event {
+            self.session_mut().txns.transmission.on_refused(error);
+        }
+
         if !matches!(event, Event::Link(..))
             && let Some(notice) = self.session_mut().on_event(broker, &mut event)
         {
@@ -105,7 +109,12 @@ impl AnyFrontend {
     }
 
     pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
+        self.session_mut().txns.transmission.on_written(count);
         dispatch!(self, connection => connection.written(broker, count))
+    }
+
+    pub(crate) fn discarded(&mut self, count: usize) {
+        self.session_mut().txns.transmission.on_discarded(count);
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {

@@ -57,6 +57,11 @@ impl Sink for Collector<'_> {
         true
     }
 
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        0
+    }
+
     fn send(
         &mut self,
         _: &Broker<'_>,

@@ -25,14 +25,23 @@ pub struct ClientIdClaim {
 pub enum ClientIdMail {
     Claim(ClientIdClaim),
     Release(ConnectionId),
+    /// The id names a client process that has lost a consumer with its connection.
+    ProcessLost,
+    /// The id names the client process of a new connection.
+    ProcessConnected {
+        connection: ConnectionId,
+        shard: ShardId,
+    },
 }
 
 /// What a connection learns about its claim to a client id.
 #[derive(Clone, Copy, Debug)]
 pub enum ClientIdEvent {
     Granted,
-    /// The id shows that the same client process had an earlier connection.
+    /// The same generated id had an earlier connection.
     Reconnected,
+    /// The client's process has outlived the loss of an earlier connection.
+    Survived,
     /// Another connection has the id. The claim stays pending, and is granted if that connection
     /// ends before the claim is released.
     InUse,

@@ -97,10 +97,10 @@ impl Outcome {
 #[cold]
 fn refusal_of_all(error: Error) -> Error {
     match error.kind {
-        ErrorKind::Full => Error::new(
-            ErrorKind::Full,
-            "one of the message's destinations is full, so none has stored it",
-        ),
+        ErrorKind::Full => Error {
+            text: "one of the message's destinations is full, so none has stored it".into(),
+            ..error
+        },
         // Some publishers ignore the kind `Deleted`, as they assume that the other targets have
         // their copies.
         ErrorKind::Deleted => Error::new(

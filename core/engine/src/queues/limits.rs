@@ -89,10 +89,14 @@ impl Rejection {
         } else {
             Cause::Full
         };
-        Rejection {
-            error: Error::new(ErrorKind::Full, text),
-            cause,
-        }
+        Rejection::full(text, cause)
+    }
+
+    #[cold]
+    fn full(text: String, cause: Cause) -> Rejection {
+        let mut error = Error::new(ErrorKind::Full, text);
+        error.never_fits = cause == Cause::TooLarge;
+        Rejection { error, cause }
     }
 
     /// Drops a message for queue `id`, and tells its producer or its transaction's home.
@@ -197,10 +201,8 @@ pub(super) fn check_limits(
     if queue.limited()
         && let Some(limit) = refusing_limit(queue, message)
     {
-        return Err(Rejection {
-            error: Error::new(ErrorKind::Full, describe_full(queue, limit)),
-            cause: cause_of_refusal(queue, message),
-        });
+        let cause = cause_of_refusal(queue, message);
+        return Err(Rejection::full(describe_full(queue, limit), cause));
     }
 
     // Skip the disk check if the producer cannot be told of a refusal. Its link has checked the

@@ -80,10 +80,14 @@ impl Refusals {
             _ => 1,
         };
 
-        match queue.refuses(length) {
-            Some(limit) => Err(Error::new(ErrorKind::Full, describe_full(queue, limit))),
-            None => Ok(()),
-        }
+        let Some(limit) = queue.refuses(length) else {
+            return Ok(());
+        };
+
+        let max_bytes = queue.settings().limits.max_bytes;
+        let mut error = Error::new(ErrorKind::Full, describe_full(queue, limit));
+        error.never_fits = max_bytes.is_some_and(|max| length > max);
+        Err(error)
     }
 
     pub(super) fn remove_queue(&mut self, slot: usize) {

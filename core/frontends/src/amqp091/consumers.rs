@@ -534,6 +534,14 @@ impl Consumers {
             Err(_) => return refuse(PRECONDITION_FAILED, format!("unknown delivery tag {tag}")),
         };
 
+        let has_requeued = !defers && *outcome == RETURN_SEEN;
+        let flagged = Outcome::ReturnLost { attempted: false };
+        let outcome = if has_requeued && self.spares_requeue(broker, range.start) {
+            &flagged
+        } else {
+            outcome
+        };
+
         for _ in range.clone() {
             let sent = self
                 .ledger
@@ -551,11 +559,34 @@ impl Consumers {
         // Credit normally waits for the end of the turn. After a requeue it must reach the queue at
         // once, or the queue would give the message to a consumer of lower priority. Under a global
         // prefetch, the freed credit concerns all subscribers.
-        let has_requeued = !defers && *outcome == RETURN_SEEN;
         if has_requeued || self.ledger.has_global_prefetch() {
             self.run_all(broker, shared);
         }
         Ok(())
+    }
+
+    /// Returns whether the unacknowledged delivery at `index` is requeued without a charge. When an
+    /// application fails on one message, pika rejects all that it has prefetched behind that one.
+    #[cold]
+    fn spares_requeue(&mut self, broker: &Broker<'_>, index: usize) -> bool {
+        let last_prefetched = *self
+            .ledger
+            .last_tag_at_requeue
+            .get_or_insert(self.ledger.last_tag);
+        if index == 0 {
+            return false;
+        }
+
+        let sent = &self.ledger.unacked[index];
+        let Some(subscriber) = self.all.get(&sent.subscriber) else {
+            return false;
+        };
+
+        // A consumer that goes on after its first requeue is not giving up its prefetch.
+        let is_cancelled = matches!(subscriber.terms.mode, Mode::Idle);
+        let may_be_unseen = sent.is_consumed && (sent.tag <= last_prefetched || is_cancelled);
+        let max_attempts = subscriber.pump.consumer.max_doubtful_attempts(broker);
+        may_be_unseen && u32::from(sent.deliveries) >= max_attempts.max(1)
     }
 
     /// Runs `basic.recover`, which takes effect at once even on a transacted channel.
@@ -734,8 +765,11 @@ impl Consumers {
                 && subscriber.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
             {
                 let is_oldest = subscribers.insert(sent.subscriber);
-                let max_attempts = subscriber.pump.consumer.max_prefetched_attempts(broker);
-                let outcome = if is_oldest || u32::from(sent.deliveries) < max_attempts {
+                let consumer = &subscriber.pump.consumer;
+                let may_be_cause =
+                    is_oldest && consumer.has_sent(&shared.session.txns, sent.delivery);
+                let max_attempts = consumer.max_doubtful_attempts(broker);
+                let outcome = if may_be_cause || u32::from(sent.deliveries) < max_attempts {
                     RETURN_SEEN
                 } else {
                     Outcome::ReturnLost { attempted: false }

@@ -60,6 +60,8 @@ pub(super) struct Ledger {
     /// The unacknowledged deliveries, in the order of their tags.
     pub(super) unacked: VecDeque<Sent>,
     pub(super) last_tag: u64,
+    /// What `last_tag` was when the client first requeued a delivery.
+    pub(super) last_tag_at_requeue: Option<u64>,
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
     /// The limit for all consumers of the channel together, or `u32::MAX` if there is none.
@@ -83,6 +85,7 @@ impl Default for Ledger {
         Ledger {
             unacked: VecDeque::new(),
             last_tag: 0,
+            last_tag_at_requeue: None,
             unfinished: None,
             global_prefetch: u32::MAX,
             consumed: 0,
@@ -359,6 +362,11 @@ impl Sink for Writer<'_> {
 
     fn can_continue(&self) -> bool {
         self.may_write && self.output.fill().has_space
+    }
+
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        self.output.unwritten_bytes()
     }
 
     fn is_suspended(&self) -> bool {

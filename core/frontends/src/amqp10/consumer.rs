@@ -285,6 +285,15 @@ impl Sink for Sender<'_> {
             .is_none_or(|sending| sending.chunk.is_empty() && !sending.is_last)
     }
 
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        let withheld = self
+            .sending
+            .as_ref()
+            .map_or(0, |sending| sending.chunk.len());
+        self.engine.output_len() + withheld
+    }
+
     fn is_suspended(&self) -> bool {
         self.sending.is_some()
     }

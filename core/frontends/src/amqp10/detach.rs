@@ -441,12 +441,11 @@ impl Connection {
         session: Option<SessionId>,
         reason: CloseReason,
     ) {
-        // A client that has reconnected was evidently not crashed by its messages.
         let ends_connection = session.is_none();
-        let is_network_fault =
-            ends_connection && reason == CloseReason::Lost && self.session.peer.has_reconnected;
-        if is_network_fault {
-            self.session.interrupt_transactions(broker);
+        let mut is_network_fault = false;
+        if ends_connection && reason == CloseReason::Lost {
+            let has_failed_over = self.session.peer.has_reconnected;
+            is_network_fault = self.session.on_lost(broker, has_failed_over) != CloseReason::Lost;
         }
 
         // The rollback charges what a lost consumer was processing, so its other deliveries were

@@ -115,6 +115,7 @@ impl Connection {
             Notice::Revoked(Error {
                 kind: ErrorKind::NotJoined,
                 text,
+                ..
             }) => {
                 self.expel(broker, &Refused::new("amqp:connection:forced", text));
             }

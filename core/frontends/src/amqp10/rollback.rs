@@ -227,7 +227,9 @@ impl Connection {
                 continue;
             };
             let was_seen = |delivery: DeliveryId| position.has_seen(tags.ids[delivery.0]);
-            outbound.pump.take_back(broker, &was_seen);
+            outbound
+                .pump
+                .take_back(broker, &self.session.txns, &was_seen);
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
 

@@ -389,11 +389,11 @@ impl Connection {
     }
 
     fn shut(&mut self, broker: &mut Broker<'_>, mut reason: CloseReason) {
-        // A client that has reconnected was evidently not crashed by its messages. If it is lost
-        // again, close as `Stolen`, so that they use no delivery attempt.
-        if reason == CloseReason::Lost && self.shared.has_reconnected {
-            self.shared.session.interrupt_transactions(broker);
-            reason = CloseReason::Stolen;
+        if reason == CloseReason::Lost {
+            reason = self
+                .shared
+                .session
+                .on_lost(broker, self.shared.has_reconnected);
         }
 
         self.phase = if reason == CloseReason::Shutdown && self.phase != Phase::Closed {

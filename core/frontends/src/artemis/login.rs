@@ -124,6 +124,8 @@ impl Login {
             }
         }
 
+        let session_name = shared.session.peer.client_id.clone();
+        shared.session.identify_process(broker, &session_name);
         self.restart_timers(broker, shared);
         Ok(())
     }

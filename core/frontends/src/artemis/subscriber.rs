@@ -428,7 +428,7 @@ impl Subscriber {
         self.settle_deferred(broker, shared);
         self.held.sort_unstable();
         let was_seen = |delivery: DeliveryId| self.held.binary_search(&delivery).is_ok();
-        self.pump.take_back(broker, &was_seen);
+        self.pump.take_back(broker, &shared.session.txns, &was_seen);
 
         self.held.clear();
         self.flow.sent.clear();
@@ -564,6 +564,11 @@ impl Sink for Writer<'_> {
             Some(_) => !self.is_suspended() && (self.flow.credit > 0 || self.flow.must_finish),
             None => self.can_begin(),
         }
+    }
+
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        self.output.unwritten_bytes()
     }
 
     fn is_suspended(&self) -> bool {

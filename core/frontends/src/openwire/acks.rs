@@ -252,7 +252,8 @@ impl Connection {
                 }
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
-                        pump.consumer.on_redelivered(broker, delivery.id);
+                        pump.consumer
+                            .on_redelivered(broker, &self.session.txns, delivery.id);
                     }
                     return Some(State::Redelivered);
                 }

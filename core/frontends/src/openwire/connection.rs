@@ -214,10 +214,8 @@ impl Connection {
         let text = format!("connection from {} lost: {why}", self.session.peer.address);
         broker.log(level, self.id, text);
 
-        if self.client.has_reconnected {
-            self.session.interrupt_transactions(broker);
-        }
-        self.log_out(broker, Departure::Abrupt(CloseReason::Lost));
+        let reason = self.session.on_lost(broker, self.client.has_reconnected);
+        self.log_out(broker, Departure::Abrupt(reason));
         self.enter(Phase::Closed, None);
     }
 
@@ -356,9 +354,6 @@ impl Frontend for Connection {
         if self.has_abandoned_frame() {
             let text = "a large message was partly sent when it became unreadable or its consumer was closed";
             self.fail(broker, &Error::new(ErrorKind::Deleted, text));
-        }
-        if self.phase == Phase::Open && self.client.has_reconnected {
-            self.output.send_probe();
         }
 
         let is_settled = self.replies.is_empty() && !self.transactions.has_pending_requests();

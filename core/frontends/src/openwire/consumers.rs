@@ -538,15 +538,6 @@ impl Connection {
         }
     }
 
-    /// Returns whether none of a consumer's messages can have caused the loss of the connection.
-    fn is_loss_unrelated_to_messages(&self, is_transacted: bool) -> bool {
-        // A transacted session begins a transaction before its application gets a message. So if
-        // none is open, the application was not processing any.
-        let was_idle = is_transacted && !self.transactions.any_open();
-        let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
-        was_idle || has_read_all
-    }
-
     /// Closes a consumer, and returns each of its deliveries as seen or unseen.
     pub(super) fn close_consumer(
         &mut self,
@@ -574,7 +565,11 @@ impl Connection {
             Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
             Departure::Abrupt(reason) => (-1, reason),
         };
-        if reason == CloseReason::Lost && self.is_loss_unrelated_to_messages(is_transacted) {
+
+        // A transacted session begins a transaction before its application gets a message. So if
+        // none is open, the application was not processing any.
+        let was_idle = is_transacted && !self.transactions.any_open();
+        if reason == CloseReason::Lost && was_idle {
             // With `Stolen`, no message uses a delivery attempt.
             reason = CloseReason::Stolen;
         }

@@ -51,6 +51,10 @@ impl Deferred {
         self.bytes.len() + content_bytes < MAX_BYTES
     }
 
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     pub(super) fn first_sequence(&self) -> Option<i64> {
         self.first.map(|first| first.sequence)
     }

@@ -307,8 +307,6 @@ impl Connection {
                 let wants_answer = self.replies.take_over() != Expects::Nothing;
                 if wants_answer {
                     self.output.send(Command::KeepAliveInfo);
-                } else {
-                    self.output.probe.on_answer();
                 }
             }
 

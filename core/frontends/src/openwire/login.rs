@@ -94,6 +94,9 @@ impl Connection {
     fn advance_login(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) {
         match step {
             Ok(LoginStep::Accepted(..)) => {
+                self.session
+                    .identify_process(broker, &self.output.connection_id);
+
                 // The prefix keeps connection ids apart from client ids.
                 let id = format!("\0{}", self.output.connection_id).into();
                 self.session

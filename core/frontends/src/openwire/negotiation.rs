@@ -2,6 +2,7 @@
 
 use super::Connection;
 use super::connection::Phase;
+use super::frame_limit::FrameLimit;
 use packhorse_content::openwire::Strings;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_openwire::{BrokerId, BrokerInfo, MIN_VERSION, VERSION, WireFormatInfo};
@@ -51,6 +52,7 @@ impl Connection {
         };
         self.session.start_heartbeats(broker, intervals);
         self.client.inactivity_ms = timeout_ms;
+        self.output.frame_limit = FrameLimit::new(info.max_frame_size);
 
         let version = parse_version(&info.provider_version.unwrap_or_default().to_str());
         self.output.uses_jakarta = needs_jakarta(broker, version);

@@ -3,7 +3,7 @@
 use super::Key;
 use super::audit::{IdBuffers, Remembered};
 use super::deferred::Deferred;
-use super::probe::Probe;
+use super::frame_limit::FrameLimit;
 use packhorse_content::openwire::{Scratch, Strings};
 use packhorse_content::schedule::REPEAT_TOO_LARGE;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -21,7 +21,7 @@ pub(crate) struct Output {
     /// The consumer whose large message is partly written.
     mid_frame: Option<Key>,
     pub(super) deferred: Deferred,
-    pub(super) probe: Probe,
+    pub(super) frame_limit: Option<FrameLimit>,
     /// Bytes of other frames than messages that were added since the output became full.
     excess: usize,
     /// The `brokerSequenceId` of the latest dispatch.
@@ -134,13 +134,6 @@ impl Output {
         self.deferred.move_to(self.buffer.next_frame());
     }
 
-    pub(super) fn send_probe(&mut self) {
-        if self.probe.take_due() {
-            self.send_deferred();
-            self.send_frame(&Frame::request(0, Command::KeepAliveInfo));
-        }
-    }
-
     /// Builds a dispatch, and gives its message the next sequence number.
     fn number<'a>(
         &mut self,
@@ -149,7 +142,6 @@ impl Output {
     ) -> MessageDispatch<'a> {
         if let Some(message) = &mut message {
             self.sequence += 1;
-            self.probe.on_dispatch(message.redelivery_counter > 0);
             message.message_id.broker_sequence_id = self.sequence;
         }
         MessageDispatch {

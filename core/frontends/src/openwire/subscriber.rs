@@ -505,6 +505,11 @@ impl Sink for Dispatcher<'_> {
         fill.is_ready || (fill.has_space && is_mid_frame)
     }
 
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        self.output.buffer.unwritten_bytes() + self.output.deferred.waiting_bytes()
+    }
+
     fn send(
         &mut self,
         broker: &Broker<'_>,
@@ -513,7 +518,6 @@ impl Sink for Dispatcher<'_> {
     ) -> Result<(), Unsent> {
         self.may_send = false;
         self.dispatch(broker, delivery, Stored::Whole(content))
-            .map_err(Unsent::Unconvertible)
     }
 
     fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
@@ -536,7 +540,7 @@ impl Sink for Dispatcher<'_> {
             link: self.link.generation,
             has_begun,
         }));
-        result.map_err(Unsent::Unconvertible)?;
+        result?;
 
         // A message without content has no chunks to wait for.
         let is_complete = !has_begun;
@@ -558,6 +562,10 @@ impl Sink for Dispatcher<'_> {
     }
 }
 
+fn unconvertible(error: impl Into<Error>) -> Unsent {
+    Unsent::Unconvertible(error.into())
+}
+
 impl Dispatcher<'_> {
     /// Encodes a message for the consumer, and records its delivery.
     fn dispatch(
@@ -565,7 +573,7 @@ impl Dispatcher<'_> {
         broker: &Broker<'_>,
         delivery: &Delivery,
         stored: Stored<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Unsent> {
         let deliver = &delivery.message;
         let member = self.member;
         let output = &mut *self.output;
@@ -594,11 +602,13 @@ impl Dispatcher<'_> {
         };
 
         let mut scratch = std::mem::take(&mut output.scratch);
-        let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
+        let mut message =
+            content::openwire::outgoing(&source, content, &mut scratch).map_err(unconvertible)?;
         let mut properties;
         if deliver.deliveries > 0 {
             properties = Vec::new();
-            message = redelivery::lift_limit(message, deliver, &mut properties)?;
+            message =
+                redelivery::lift_limit(message, deliver, &mut properties).map_err(unconvertible)?;
         }
 
         let mut id_buffers = None;
@@ -611,8 +621,6 @@ impl Dispatcher<'_> {
         }
 
         message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
-        message.group_first_for_consumer =
-            !self.browses && !member.is_topic() && self.groups.record(link, &message);
 
         let temporary = message
             .reply_to
@@ -624,6 +632,12 @@ impl Dispatcher<'_> {
                 broker, self.link, reply_to, name,
             ));
         }
+
+        if let Some(limit) = &mut output.frame_limit {
+            limit.check(self.key.consumer_id(&output.connection_id), message, stored)?;
+        }
+        message.group_first_for_consumer =
+            !self.browses && !member.is_topic() && self.groups.record(link, &message);
 
         if let Stored::Outline(&Outline { kind, length, .. }) = stored {
             message.kind = kind;

@@ -6,10 +6,12 @@
 mod claims;
 mod departed;
 mod first_user;
+mod process;
 mod rivals;
 mod tenure;
 mod wire;
 
+pub(crate) use process::process_of;
 pub(crate) use tenure::{claim_name, claimed_id};
 
 use crate::links::{Broker, Links};
@@ -34,7 +36,9 @@ type Table = SortedMap<Arc<str>, Rivals>;
 pub(crate) struct ClientIds {
     table: Table,
     claims: Claims,
+    /// The generated ids whose connections have ended.
     departed: DepartedIds,
+    lost_processes: DepartedIds,
     last_serial: u64,
 }
 
@@ -52,8 +56,18 @@ impl ClientIds {
 
         match mail {
             ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
+            ClientIdMail::ProcessLost => self.lost_processes.add(&id),
+            ClientIdMail::ProcessConnected { connection, shard } => {
+                if self.lost_processes.contains(&id) {
+                    let event = ClientIdEvent::Survived;
+                    let mail = LinksMail::ClientId { connection, event };
+                    cx.outbox.send(shard, Body::Links(mail));
+                }
+            }
             ClientIdMail::Release(connection) => {
-                self.departed.add(&id);
+                if tenure::is_generated(&id) {
+                    self.departed.add(&id);
+                }
 
                 let Some(waiting) = self
                     .table
@@ -115,10 +129,7 @@ impl Broker<'_> {
             user: user.user().cloned(),
             exclusivity,
         };
-        self.cx.outbox.send(
-            REGISTRY,
-            Body::Links(LinksMail::ClientIds(client_id, ClientIdMail::Claim(claim))),
-        );
+        self.tell_client_ids(client_id, ClientIdMail::Claim(claim));
     }
 
     /// Returns whether a client id has any durable subscription.
@@ -128,12 +139,11 @@ impl Broker<'_> {
 
     /// Withdraws a claim, granted or not, after the connection's links were closed.
     pub(crate) fn release_client_id(&mut self, connection: ConnectionId, client_id: Arc<str>) {
-        self.cx.outbox.send(
-            REGISTRY,
-            Body::Links(LinksMail::ClientIds(
-                client_id,
-                ClientIdMail::Release(connection),
-            )),
-        );
+        self.tell_client_ids(client_id, ClientIdMail::Release(connection));
+    }
+
+    pub(crate) fn tell_client_ids(&mut self, id: Arc<str>, mail: ClientIdMail) {
+        let mail = LinksMail::ClientIds(id, mail);
+        self.cx.outbox.send(REGISTRY, Body::Links(mail));
     }
 }

@@ -3,7 +3,8 @@
 //! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links
 //! are unaffected.
 
-use super::settle::{RETURN_SEEN, Unsettled};
+use super::settle::RETURN_SEEN;
+use super::unsettled::Unsettled;
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::cluster::browsing::{ALL_NODES, Holder};
 use bytes::Bytes;
@@ -225,10 +226,26 @@ impl Consumer {
     }
 
     /// Tells the queue that the client has given a delivery to its application again.
-    pub fn on_redelivered(&self, broker: &mut Broker<'_>, delivery: DeliveryId) {
-        if let Some(key) = self.unsettled.get(delivery) {
-            self.tell_queue(broker, Input::Redelivered { key });
+    pub fn on_redelivered(&self, broker: &mut Broker<'_>, txns: &TxnWork, delivery: DeliveryId) {
+        if let Some(sent) = self.unsettled.sent.get(delivery.0)
+            && !txns.transmission.precedes_refusal(sent.end_offset)
+        {
+            self.tell_queue(broker, Input::Redelivered { key: sent.key });
         }
+    }
+
+    /// Records that a delivery ends with the `unwritten` bytes that now wait for the socket.
+    #[inline]
+    pub(crate) fn on_encoded(&mut self, txns: &TxnWork, delivery: DeliveryId, unwritten: usize) {
+        if let Some(sent) = self.unsettled.sent.get_mut(delivery.0) {
+            sent.end_offset = txns.transmission.offset_after(unwritten);
+        }
+    }
+
+    /// Returns whether all of an unsettled delivery has left this machine, as far as is known.
+    pub fn has_sent(&self, txns: &TxnWork, delivery: DeliveryId) -> bool {
+        let sent = self.unsettled.sent.get(delivery.0);
+        sent.is_some_and(|sent| txns.transmission.has_sent(sent.end_offset))
     }
 
     /// Tells the queue that the client has discarded a delivery as expired.
@@ -243,9 +260,9 @@ impl Consumer {
         broker.topology.policy(self.queue)?.queue_type
     }
 
-    /// Returns how many attempts a message of a quorum queue may use while it is only prefetched.
-    /// Unless RabbitMQ's limit was asked for, half of them are reserved for its own failures.
-    pub fn max_prefetched_attempts(&self, broker: &Broker<'_>) -> u32 {
+    /// Returns how many attempts a message may use for failures that need not be its own. Unless
+    /// RabbitMQ's limit was asked for, half of them are reserved.
+    pub fn max_doubtful_attempts(&self, broker: &Broker<'_>) -> u32 {
         let topology = &broker.topology;
         if let Some(queue) = topology.directory().by_id(self.queue)
             && let Some(policy) = topology.policy(self.queue)
@@ -356,7 +373,7 @@ impl Consumer {
             return (None, None);
         }
 
-        let id = self.unsettled.insert(key);
+        let id = self.unsettled.insert(deliver);
         let Acquisition::In(handle) = self.acquisition else {
             return (Some(id), None);
         };
@@ -601,25 +618,41 @@ impl Consumer {
     pub(crate) fn take_back(
         &mut self,
         broker: &mut Broker<'_>,
+        txns: &TxnWork,
         was_seen: &dyn Fn(DeliveryId) -> bool,
     ) {
         let sent = self
             .unsettled
-            .take_all()
-            .map(|(id, key)| (key, was_seen(id)));
-        let mut deliveries: Vec<_> = sent
-            .chain(self.pending.drain(..).map(|deliver| (deliver.key, false)))
-            .collect();
+            .sent
+            .iter()
+            .map(|(index, sent)| (sent.key, Some(DeliveryId(index))));
+        let unsent = self.pending.drain(..).map(|deliver| (deliver.key, None));
+        let mut deliveries: Vec<_> = sent.chain(unsent).collect();
         deliveries.sort_unstable();
 
-        for (key, seen) in deliveries {
-            let outcome = if seen {
-                RETURN_SEEN
-            } else {
-                Outcome::ReturnUnseen
+        for (key, id) in deliveries {
+            match id.filter(|id| was_seen(*id)) {
+                Some(id) if self.is_excused(broker, txns, id, &RETURN_SEEN) => {
+                    self.return_excused(broker, key, None)
+                }
+                Some(_) => self.settle_key(broker, key, RETURN_SEEN, None),
+                None => self.settle_key(broker, key, Outcome::ReturnUnseen, None),
             };
-            self.settle_key(broker, key, outcome, None);
         }
+        self.unsettled = Unsettled::default();
+    }
+
+    /// Returns whether the oldest delivery can be what has ended the consumer.
+    fn may_blame_oldest(&self, broker: &Broker<'_>, txns: &TxnWork, reason: CloseReason) -> bool {
+        let all = self.unsettled.sent.iter();
+        let Some((index, _)) = all.min_by_key(|(_, sent)| sent.end_offset) else {
+            return false;
+        };
+        let oldest = DeliveryId(index);
+
+        // A peer can report an error as soon as it has a part of the message.
+        let is_known_to_peer = reason == CloseReason::PeerError || self.has_sent(txns, oldest);
+        is_known_to_peer && !self.is_excused(broker, txns, oldest, &RETURN_SEEN)
     }
 
     /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get
@@ -644,9 +677,8 @@ impl Consumer {
             self.return_pending(broker);
         }
 
-        // The peer cannot have failed on a message that it was never sent.
         let reason = match reason {
-            _ if self.unsettled.len() > 0 => reason,
+            _ if self.may_blame_oldest(broker, txns, reason) => reason,
             CloseReason::Lost | CloseReason::PeerError => CloseReason::Stolen,
             CloseReason::Failed => CloseReason::Dismissed,
             _ => reason,

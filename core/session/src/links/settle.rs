@@ -5,12 +5,13 @@
 //! peer has not settled it.
 
 use super::txn_work::{Pending, TransactedDelivery};
+use super::unsettled::Enlisted;
 use super::{Broker, Consumer, DeliveryId, TxnWork};
 use bytes::Bytes;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Receipt, Request, TxnHandle};
-use packhorse_model::{Outcome, SortedMap, TxnId};
+use packhorse_model::{Outcome, TxnId};
 use packhorse_queue::{DeliveryKey, Input};
 use packhorse_txn::{Cause, Control, NoWork, Part};
 
@@ -58,52 +59,6 @@ pub enum Settling {
     Confirm(u64),
     /// `Answer::Settled` follows.
     Pending,
-}
-
-/// An unsettled delivery's role in a transaction.
-#[derive(Clone, Copy, Debug)]
-struct Enlisted {
-    txn: TxnHandle,
-    /// The index of its outcome among the transaction's deliveries, or `None` if it was only
-    /// acquired there.
-    outcome: Option<usize>,
-}
-
-/// The unsettled deliveries of one consumer.
-#[derive(Debug, Default)]
-pub(super) struct Unsettled {
-    keys: slab::Slab<DeliveryKey>,
-    enlisted: SortedMap<DeliveryId, Enlisted>,
-}
-
-impl Unsettled {
-    pub(super) fn len(&self) -> usize {
-        self.keys.len()
-    }
-
-    pub(super) fn get(&self, id: DeliveryId) -> Option<DeliveryKey> {
-        self.keys.get(id.0).copied()
-    }
-
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = (DeliveryId, DeliveryKey)> + use<> {
-        std::mem::take(self)
-            .keys
-            .into_iter()
-            .map(|(index, key)| (DeliveryId(index), key))
-    }
-
-    #[inline]
-    pub(super) fn insert(&mut self, key: DeliveryKey) -> DeliveryId {
-        DeliveryId(self.keys.insert(key))
-    }
-
-    #[inline]
-    pub(super) fn remove(&mut self, id: DeliveryId) -> Option<DeliveryKey> {
-        if !self.enlisted.is_empty() {
-            self.enlisted.remove(&id);
-        }
-        self.keys.try_remove(id.0)
-    }
 }
 
 impl Consumer {
@@ -162,10 +117,55 @@ impl Consumer {
             return Settling::Silent;
         }
 
+        let is_excused = !matches!(outcome, Outcome::Acknowledge)
+            && self.is_excused(broker, txns, delivery, &outcome);
         let Some(key) = self.unsettled.remove(delivery) else {
             return Settling::Silent;
         };
+        if is_excused {
+            return self.return_excused(broker, key, confirm);
+        }
         self.settle_key(broker, key, outcome, confirm)
+    }
+
+    /// Returns whether an outcome reports a failure that a full queue may have caused, and that
+    /// would endanger the message if it counted.
+    #[cold]
+    pub(super) fn is_excused(
+        &self,
+        broker: &Broker<'_>,
+        txns: &TxnWork,
+        delivery: DeliveryId,
+        outcome: &Outcome,
+    ) -> bool {
+        let Some(sent) = self.unsettled.sent.get(delivery.0) else {
+            return false;
+        };
+        if self.spec.subscription.browses || !txns.transmission.precedes_refusal(sent.end_offset) {
+            return false;
+        }
+
+        if *outcome == RETURN_SEEN {
+            return sent.deliveries >= self.max_doubtful_attempts(broker);
+        }
+        matches!(outcome, Outcome::Fail { .. })
+    }
+
+    /// Requeues a failed delivery after the queue's redelivery delay, without using an attempt.
+    #[cold]
+    pub(super) fn return_excused(
+        &self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        confirm: Option<u64>,
+    ) -> Settling {
+        broker.request(self.queue, Request::Input(Input::ReturnInterrupted { key }));
+        if confirm.is_none() {
+            return Settling::Silent;
+        }
+
+        // The key is stale by now, so this only produces the confirm.
+        self.settle_key(broker, key, Outcome::ReturnUnseen, confirm)
     }
 
     #[inline]
@@ -230,7 +230,7 @@ impl Consumer {
         }
 
         let key = if wants_confirm {
-            self.unsettled.keys.get(id.0).copied()
+            self.unsettled.get(id)
         } else {
             self.unsettled.remove(id)
         };
@@ -292,7 +292,8 @@ impl Consumer {
         self.last_txn = Some(handle);
 
         let keys = txns.key_buffer();
-        keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
+        let removed = deliveries.map_while(|id| self.unsettled.sent.try_remove(id.0));
+        keys.extend(removed.map(|sent| sent.key));
         if keys.is_empty() {
             return 0;
         }
@@ -390,7 +391,7 @@ impl Consumer {
         } = delivery;
 
         // Compare the keys, because the delivery may have been settled and its id reused.
-        let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
+        let is_unsettled = self.unsettled.get(id) == Some(key);
         let only_acquired = is_unsettled
             && self
                 .unsettled

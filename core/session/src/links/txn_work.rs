@@ -4,7 +4,7 @@
 use super::received_letters::ReceivedLetters;
 use super::transact::Question;
 use super::txn_dependencies::Source;
-use super::{DeliveryId, XaMode};
+use super::{DeliveryId, Transmission, XaMode};
 use packhorse_access::Permit;
 use packhorse_engine::mail::{LinkRef, Principal, TxnHandle};
 use packhorse_model::{ClientSession, Outcome, QueueId, SortedMap, SortedSet, TxnId, Xid};
@@ -94,6 +94,8 @@ pub struct TxnWork {
     pub(crate) published: u64,
     /// The number of messages delivered to the connection.
     pub(crate) delivered: u64,
+    /// The progress of the connection's output.
+    pub transmission: Transmission,
     pub(crate) received_letters: ReceivedLetters,
     keys: Vec<DeliveryKey>,
 }
@@ -104,6 +106,7 @@ impl TxnWork {
         *self = TxnWork {
             last_handle: self.last_handle,
             last_question: self.last_question,
+            transmission: self.transmission,
             ..TxnWork::default()
         };
     }

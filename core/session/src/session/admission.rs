@@ -131,7 +131,7 @@ impl Admission {
         match event {
             // Another connection wants the id. A write shows whether this one's socket is dead.
             ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
-            ClientIdEvent::Reconnected => None,
+            ClientIdEvent::Reconnected | ClientIdEvent::Survived => None,
             ClientIdEvent::Evicted => Some(Notice::Evicted),
             ClientIdEvent::Unavailable => {
                 let text = format!(
@@ -303,7 +303,9 @@ impl Session {
                 .join_session(broker, self.peer.origin.connection, session, next);
         }
         if client.claims_id {
-            self.claim_client_id(broker, self.peer.client_id.clone(), client.exclusivity);
+            let id = self.peer.client_id.clone();
+            self.identify_process(broker, &id);
+            self.claim_client_id(broker, id, client.exclusivity);
         }
         Ok(())
     }

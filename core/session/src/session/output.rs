@@ -58,10 +58,16 @@ impl Output {
         }
     }
 
+    /// Returns how many bytes are ready for the socket.
+    #[inline]
+    pub fn unwritten_bytes(&self) -> usize {
+        self.bytes.len() - self.written
+    }
+
     /// Returns how full the buffer is.
     #[inline]
     pub fn fill(&self) -> Fill {
-        let length = self.bytes.len() - self.written;
+        let length = self.unwritten_bytes();
         let is_mid_frame = self.trailer.is_some();
         let has_space = length < self.limit;
         Fill {

@@ -76,6 +76,9 @@ pub trait Sink {
     /// a large message.
     fn can_continue(&self) -> bool;
 
+    /// Returns how many bytes the socket must take, at least, to have all that the sink was given.
+    fn unwritten_bytes(&self) -> usize;
+
     /// Returns whether the link is blocked even if no delivery waits.
     fn is_suspended(&self) -> bool {
         false
@@ -549,9 +552,11 @@ impl Pump {
             return self.refuse(broker, delivery, why);
         }
 
-        if let Some(delivery) = delivery.id
-            && sink.settles_when_written()
-        {
+        let Some(delivery) = delivery.id else {
+            return Ok(());
+        };
+
+        if sink.settles_when_written() {
             let settlement = Settlement {
                 delivery,
                 outcome: None,
@@ -559,6 +564,9 @@ impl Pump {
                 txn: None,
             };
             self.consumer.settle(broker, txns, settlement);
+        } else {
+            self.consumer
+                .on_encoded(txns, delivery, sink.unwritten_bytes());
         }
         Ok(())
     }
@@ -606,8 +614,13 @@ impl Pump {
 
     /// Gives all deliveries of a halted consumer back to the queue, and stops reading a large
     /// message in progress.
-    pub fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
-        self.consumer.take_back(broker, was_seen);
+    pub fn take_back(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &TxnWork,
+        was_seen: &dyn Fn(DeliveryId) -> bool,
+    ) {
+        self.consumer.take_back(broker, txns, was_seen);
         self.has_stale_read |= self.drop_streaming(broker);
     }
 

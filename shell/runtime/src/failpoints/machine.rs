@@ -84,6 +84,10 @@ impl<S: Store> Machine for WatchedMachine<S> {
         self.shard.written(connection, bytes);
     }
 
+    fn discarded(&mut self, connection: ConnectionId, bytes: usize) {
+        self.shard.discarded(connection, bytes);
+    }
+
     fn is_authenticated(&self, connection: ConnectionId) -> bool {
         self.shard.is_authenticated(connection)
     }

@@ -25,8 +25,6 @@ pub(crate) struct Jms {
     pub(super) frames: Vec<Vec<u8>>,
     /// The text of the latest exception.
     pub(super) error: String,
-    /// Keep-alives that have asked for a response.
-    pub(super) probes: usize,
 }
 
 pub(super) fn destination(text: &str) -> Destination<'_> {
@@ -157,7 +155,6 @@ impl Jms {
             events,
             frames,
             error,
-            probes: 0,
         };
         jms.tell(world, format);
         jms
@@ -346,10 +343,6 @@ impl Jms {
                 self.events.push(advisory_topic(&bytes));
                 continue;
             };
-            if frame.response_required {
-                self.probes += 1;
-                continue;
-            }
 
             match self.describe(&frame.command) {
                 Some((Some(id), result)) => {

@@ -15,12 +15,6 @@ fn cuts_under_an_idle_failover_consumer_do_not_add_up() {
         for _ in 0..12 {
             let mut jms = reconnect(world);
             jms.ok(world, consume("q", 9));
-            assert!(jms.probes > 0);
-            // With two shards, the deliveries may arrive in several runs.
-            for _ in 0..3 {
-                jms.tell(world, Command::KeepAliveInfo);
-                world.run();
-            }
             jms.cut(world);
         }
         assert_eq!(peek(world, "q"), "1** 2* 3*");
@@ -28,19 +22,72 @@ fn cuts_under_an_idle_failover_consumer_do_not_add_up() {
 }
 
 #[test]
-fn a_message_that_kills_its_consumer_or_its_connection_is_dead_lettered() {
-    let restart: fn(&mut World) -> Jms = |world| Jms::connect(world, "c");
-    for connect in [restart, reconnect] {
+fn only_a_new_process_is_charged_for_another_loss() {
+    let first = "ID:app-40001-1700000000000-1:1";
+    let reconnected = "ID:app-40001-1700000000000-3:2";
+    let restarted = "ID:app-40001-1700000009000-1:1";
+
+    for (second, dead) in [(reconnected, ""), (restarted, "1")] {
         each(|world| {
-            consuming(world, 2, 9).cut(world);
-            for _ in 1..10 {
-                let mut jms = connect(world);
+            declare(world, "q", "max_deliveries=2");
+            Jms::connect(world, "p").fill(world, "q", 1..=2);
+
+            for id in [first, second] {
+                let mut jms = Jms::connect(world, id);
                 jms.ok(world, consume("q", 9));
                 jms.cut(world);
             }
-            assert_eq!([peek(world, "q"), peek(world, "DLQ")], ["2*", "1"]);
+
+            assert_eq!(peek(world, "DLQ"), dead);
         });
     }
+}
+
+#[test]
+fn a_message_above_the_clients_frame_size_is_left_to_others() {
+    each(|world| {
+        let mut sender = Jms::connect(world, "p");
+        let padding = "x".repeat(2_000);
+        let large = Message {
+            correlation_id: Some(padding.as_str().into()),
+            ..message("q", 1)
+        };
+        sender.ok(world, large);
+        sender.fill(world, "q", [2]);
+
+        let format = WireFormatInfo {
+            version: 12,
+            max_frame_size: 2_000,
+            ..WireFormatInfo::default()
+        };
+        let mut jms = Jms::dial(world, "c", format);
+        let session_id = SessionId {
+            connection_id: "c".into(),
+            value: 1,
+        };
+        jms.ok(world, login("c"));
+        jms.ok(world, SessionInfo { session_id });
+        jms.ok(world, consume("q", 9));
+
+        assert_eq!(jms.events(world), "2");
+        assert_eq!(peek(world, "q"), "1");
+        assert!(world.logged("wireFormat.maxFrameSize is 2000"));
+    });
+}
+
+#[test]
+fn a_message_that_is_cut_off_is_not_charged() {
+    each(|world| {
+        declare(world, "q", "max_deliveries=1");
+        let mut jms = Jms::connect(world, "c");
+        jms.ok(world, consume("q", 9));
+
+        world.pipes[jms.pipe].room = 0;
+        Jms::connect(world, "p").fill(world, "q", [1]);
+        jms.cut(world);
+
+        assert_eq!(peek(world, "q"), "1*");
+    });
 }
 
 #[test]

@@ -44,6 +44,68 @@ fn the_default_limit_dead_letters_only_the_message_that_crashes_its_worker() {
 }
 
 #[test]
+fn a_client_that_rejects_its_prefetch_after_a_failure_dead_letters_one_message() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum; send - q a b", "");
+
+        for _ in 0..21 {
+            let mut worker = Rabbit::connect(world);
+            worker.exchange(world, "consume q");
+            worker.exchange(world, "reject 2 +requeue");
+            world.cut_pipe(worker.pipe, Lost::Eof);
+            world.run();
+        }
+
+        client.drain(world, "q", "*b");
+        client.drain(world, "DLQ", "a");
+    });
+}
+
+#[test]
+fn a_message_that_keeps_failing_behind_an_unsettled_one_is_dead_lettered() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum; send - q a b", "");
+
+        let mut worker = Rabbit::connect(world);
+        worker.exchange(world, "consume q");
+        for tag in 2..=22 {
+            worker.exchange(world, &format!("reject {tag} +requeue"));
+        }
+
+        client.drain(world, "DLQ", "b");
+    });
+}
+
+#[test]
+fn a_full_target_does_not_use_up_the_attempts_of_a_movers_message() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum; send - q a", "");
+        client.expect(
+            world,
+            "queue out x-max-length=1 x-overflow=reject-publish; send - out x",
+            "",
+        );
+
+        let mut mover = Rabbit::connect(world);
+        mover.exchange(world, "confirms; consume q");
+        for tag in 1..30 {
+            mover.exchange(world, "send - out a");
+            mover.exchange(world, &format!("reject {tag} +requeue"));
+        }
+        assert!(!world.exists("DLQ"));
+
+        // Failures without a refused send count again.
+        for tag in 30..41 {
+            mover.exchange(world, &format!("reject {tag} +requeue"));
+        }
+        client.drain(world, "DLQ", "a");
+    });
+}
+
+#[test]
 fn only_a_limit_that_somebody_has_set_discards() {
     for (argument, is_kept) in [("", true), ("x-delivery-limit=20", false)] {
         each(|world| {

@@ -1,9 +1,11 @@
 //! Which message is charged when a consumer's connection is lost.
 
-use crate::artemis::client::peek;
+use crate::amqp091::client::Rabbit;
+use crate::artemis::client::{Core, peek};
 use crate::coordinator::{controlled, declare, discharge};
 use crate::world::{World, each_with};
 use packhorse_amqp10::codec::Outcome;
+use packhorse_broker::Lost;
 
 fn with_one_attempt(test: impl Fn(&mut World)) {
     each_with(|config| config.delivery_limit = 1, test);
@@ -97,6 +99,89 @@ fn a_client_that_reconnects_by_itself_is_charged_for_one_loss_only() {
                     assert_eq!(peek(world, "DLQ"), dead, "{id}");
                 },
             );
+        }
+    }
+}
+
+#[test]
+fn a_process_that_opens_a_new_connection_is_charged_for_one_loss_only() {
+    let qpid = [
+        "ID:0b7e6c1e-52f4-4a0c-9d55-1f0c3c7a9e21:1",
+        "ID:0b7e6c1e-52f4-4a0c-9d55-1f0c3c7a9e21:2",
+        "ID:77d1a0c4-0e3b-4f6a-8c12-5b9e2d4f6a70:1",
+    ];
+    let time_based = [
+        "6deba4a5-06df-11f2-9c97-020000000001",
+        "6e19b986-06df-11f2-9c97-020000000001",
+        "7173e180-06df-11f2-a795-020000000001",
+    ];
+
+    for [first, reconnected, restarted] in [qpid, time_based] {
+        each_with(
+            |config| config.delivery_limit = 2,
+            |world| {
+                world.declare("DLQ");
+                world.fill("q", [1]);
+
+                // An orderly end proves nothing about the process.
+                let client = world.client(first.replace(":1", ":9").as_str());
+                world[client].close();
+                world.run();
+
+                for (id, dead) in [(first, ""), (reconnected, ""), (restarted, "1")] {
+                    lose_consumer(world, id, true);
+                    assert_eq!(peek(world, "DLQ"), dead, "{id}");
+                }
+            },
+        );
+    }
+}
+
+/// For each protocol, a function that subscribes to `q` and returns the connection's pipe.
+const SUBSCRIBERS: [fn(&mut World) -> usize; 4] = [
+    |world| {
+        let client = world.client("app");
+        world[client].receiver("q", 10);
+        world[client].pipe
+    },
+    |world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "consume q", "");
+        client.pipe
+    },
+    |world| {
+        let mut client = Core::connect(world);
+        client.consume(world, "q");
+        client.pipe
+    },
+    |world| {
+        let client = world.stomp("");
+        client.exchange(world, "SUBSCRIBE id:0 destination:q ack:client");
+        client.pipe
+    },
+];
+
+#[test]
+fn a_message_is_charged_only_if_all_of_it_was_sent() {
+    for subscribe in SUBSCRIBERS {
+        for (first_is_sent, dead) in [(false, ""), (true, "1")] {
+            with_one_attempt(|world| {
+                world.declare("DLQ");
+                world.declare("q");
+                let pipe = subscribe(world);
+                world.run();
+
+                if !first_is_sent {
+                    world.pipes[pipe].room = 0;
+                }
+                world.fill("q", [1]);
+                world.pipes[pipe].room = 0;
+                world.fill("q", [2]);
+
+                world.cut_pipe(pipe, Lost::Eof);
+                world.run();
+                assert_eq!(peek(world, "DLQ"), dead);
+            });
         }
     }
 }

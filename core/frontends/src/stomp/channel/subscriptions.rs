@@ -744,6 +744,11 @@ impl Sink for Writer<'_> {
         self.may_write && self.output.fill().has_space
     }
 
+    #[inline]
+    fn unwritten_bytes(&self) -> usize {
+        self.output.unwritten_bytes()
+    }
+
     fn is_suspended(&self) -> bool {
         !self.may_write || !self.output.fill().is_ready || self.streaming.is_some()
     }

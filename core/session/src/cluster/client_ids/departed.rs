@@ -1,15 +1,11 @@
-//! Recognizes a client that reconnects by itself, from the id that its library has generated.
-//!
-//! No other process has such an id, so its return proves that the client has not crashed.
+//! A bounded memory of ids, for recognizing a client that returns.
 
-use super::tenure::is_generated;
 use packhorse_model::{DuplicateId, SortedSet};
 use std::collections::VecDeque;
 
 const MAX_REMEMBERED: usize = 16_384;
-const RUST_CLIENT_PREFIX: &str = "packhorse-client-";
 
-/// The digests of the latest generated ids whose connections have ended.
+/// The digests of the latest ids.
 #[derive(Debug, Default)]
 pub(super) struct DepartedIds {
     digests: SortedSet<DuplicateId>,
@@ -18,10 +14,6 @@ pub(super) struct DepartedIds {
 
 impl DepartedIds {
     pub(super) fn add(&mut self, id: &str) {
-        if !is_generated(id) && !is_of_rust_client(id) {
-            return;
-        }
-
         let digest = DuplicateId::of(id.as_bytes());
         if self.digests.insert(digest) {
             self.oldest_first.push_back(digest);
@@ -39,7 +31,19 @@ impl DepartedIds {
     }
 }
 
-fn is_of_rust_client(id: &str) -> bool {
-    id.strip_prefix(RUST_CLIENT_PREFIX)
-        .is_some_and(|digits| digits.len() == 16 && u64::from_str_radix(digits, 16).is_ok())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_id_gives_way_at_the_limit() {
+        let mut ids = DepartedIds::default();
+        for number in 0..=MAX_REMEMBERED {
+            ids.add(&number.to_string());
+        }
+
+        assert!(!ids.contains("0"));
+        assert!(ids.contains("1"));
+        assert_eq!(ids.oldest_first.len(), MAX_REMEMBERED);
+    }
 }

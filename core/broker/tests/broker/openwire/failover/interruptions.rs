@@ -64,6 +64,26 @@ fn a_client_that_gives_up_at_a_full_target_dead_letters_nothing() {
 }
 
 #[test]
+fn a_full_target_excuses_the_retries_of_a_client_without_transactions() {
+    each_with(
+        |config| config.delivery_limit = 1,
+        |world| {
+            fill_target(world);
+            let mut jms = consuming(world, 1, 9);
+            jms.events(world);
+
+            for (number, report) in [(2, AckKind::Redelivered), (3, AckKind::Poison)] {
+                jms.call(world, message("out", number));
+                jms.ok(world, jms.ack(report, 1, 1));
+            }
+            jms.close(world);
+
+            assert_eq!([peek(world, "q"), peek(world, "DLQ")], ["1*", ""]);
+        },
+    );
+}
+
+#[test]
 fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
     each(|world| {
         let limits = QueueLimits {

@@ -17,6 +17,7 @@ import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.UUID;
 import java.util.function.Predicate;
 import javax.transaction.xa.XAException;
 import javax.transaction.xa.Xid;
@@ -56,6 +57,8 @@ public final class OpenWireApplication extends Application {
     @Override
     Connection newConnection(Step options) throws JMSException {
         ActiveMQConnectionFactory factory = new ActiveMQConnectionFactory(brokerUrl());
+        // Each connection stands for a process of its own, which a cut ends.
+        factory.setConnectionIDPrefix("ID:" + UUID.randomUUID());
         factory.getPrefetchPolicy().setAll(options.number("prefetch", 0));
         factory.getPrefetchPolicy().setQueueBrowserPrefetch(ActiveMQPrefetchPolicy.DEFAULT_QUEUE_BROWSER_PREFETCH);
         factory.setMessagePrioritySupported(options.flag("messagePrioritySupported"));
