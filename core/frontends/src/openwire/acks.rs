@@ -240,6 +240,7 @@ impl Connection {
             deliveries,
             sources,
             browses,
+            optimizes_acks,
             ..
         } = subscriber;
         covered.update(deliveries, |delivery| {
@@ -263,6 +264,9 @@ impl Connection {
                 }
                 (AckKind::Poison, _) if reports_duplicate(ack) => RENUMBER,
                 (AckKind::Poison, _) if has_old_copy => RETURN_FLAGGED,
+                (AckKind::Poison, _) if *optimizes_acks && delivery.position() != span.last => {
+                    RETURN_FLAGGED
+                }
                 (AckKind::Poison, State::Interrupted) => RETURN_FLAGGED,
                 (AckKind::Poison, state) => Outcome::Fail {
                     detail: poison_cause(ack),

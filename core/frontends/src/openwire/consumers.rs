@@ -258,6 +258,7 @@ impl Connection {
         }
 
         let mut subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
+        subscriber.optimizes_acks = info.optimized_acknowledge;
         if self.client.has_reconnected {
             subscriber.coverage.on_reconnected();
         }

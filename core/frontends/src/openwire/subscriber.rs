@@ -105,6 +105,9 @@ pub(super) struct Subscriber {
     pub(super) has_backlog: bool,
     /// The consumer has acknowledged a message in a transaction.
     pub(super) is_transacted: bool,
+    /// The client acknowledges automatically, in batches. A poison ack then also names messages
+    /// that were processed before the one that failed.
+    pub(super) optimizes_acks: bool,
     /// The latest transaction of the consumer's session was rolled back, after a reconnect.
     pub(super) has_rolled_back: bool,
     /// What the consumer leaves can be delivered again, unlike in a non-durable subscription.

@@ -170,3 +170,22 @@ fn an_unsent_delivery_of_a_lost_consumer_is_charged_no_attempt() {
         );
     });
 }
+
+#[test]
+fn an_optimized_poison_ack_rejects_only_its_last_message() {
+    each(|world| {
+        let mut jms = Jms::connect(world, "c");
+        jms.fill(world, "q", 1..=3);
+        let consumer = ConsumerInfo {
+            optimized_acknowledge: true,
+            ..consume("q", 9)
+        };
+        jms.ok(world, consumer);
+        jms.events(world);
+
+        jms.ok(world, jms.ack(AckKind::Poison, 1, 3));
+
+        assert_eq!(jms.events(world), "1* 2*");
+        assert_eq!(peek(world, "DLQ"), "3");
+    });
+}
