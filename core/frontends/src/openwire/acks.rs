@@ -251,10 +251,16 @@ impl Connection {
                 (AckKind::Redelivered, state) if has_old_copy => {
                     return Some(state.possibly_seen());
                 }
+                (AckKind::Redelivered, _)
+                    if pump
+                        .consumer
+                        .has_met_refusal(&self.session.txns, delivery.id) =>
+                {
+                    return Some(State::PossiblySeen);
+                }
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
-                        pump.consumer
-                            .on_redelivered(broker, &self.session.txns, delivery.id);
+                        pump.consumer.on_redelivered(broker, delivery.id);
                     }
                     return Some(State::Redelivered);
                 }

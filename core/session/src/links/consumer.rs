@@ -226,12 +226,16 @@ impl Consumer {
     }
 
     /// Tells the queue that the client has given a delivery to its application again.
-    pub fn on_redelivered(&self, broker: &mut Broker<'_>, txns: &TxnWork, delivery: DeliveryId) {
-        if let Some(sent) = self.unsettled.sent.get(delivery.0)
-            && !txns.transmission.precedes_refusal(sent.end_offset)
-        {
-            self.tell_queue(broker, Input::Redelivered { key: sent.key });
+    pub fn on_redelivered(&self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.get(delivery) {
+            self.tell_queue(broker, Input::Redelivered { key });
         }
+    }
+
+    /// Returns whether the client held a delivery when a full queue refused one of its sends.
+    pub fn has_met_refusal(&self, txns: &TxnWork, delivery: DeliveryId) -> bool {
+        let offset = self.unsettled.end_offset(Some(&delivery));
+        txns.transmission.precedes_refusal(offset)
     }
 
     /// Records that a delivery ends with the `unwritten` bytes that now wait for the socket.

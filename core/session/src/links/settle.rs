@@ -229,6 +229,7 @@ impl Consumer {
             _ => {}
         }
 
+        let offset = self.unsettled.end_offset(Some(&id));
         let key = if wants_confirm {
             self.unsettled.get(id)
         } else {
@@ -238,7 +239,7 @@ impl Consumer {
             return txns.fail_txn(broker, handle, Cause::Stale);
         };
 
-        let pending = match txns.consume_in(handle) {
+        let pending = match txns.consume_in(handle, offset) {
             // The transaction takes no more work. The outcome is applied afterwards, if it commits.
             None => Pending::Late(outcome),
             Some((txn, control)) => {
@@ -286,7 +287,10 @@ impl Consumer {
         if self.spec.subscription.browses || !self.unsettled.enlisted.is_empty() {
             return 0;
         }
-        let Some((txn, control)) = txns.consume_in(handle) else {
+
+        let mut deliveries = deliveries.peekable();
+        let offset = self.unsettled.end_offset(deliveries.peek());
+        let Some((txn, control)) = txns.consume_in(handle, offset) else {
             return 0;
         };
         self.last_txn = Some(handle);
@@ -318,7 +322,9 @@ impl Consumer {
         handle: TxnHandle,
         deliveries: impl Iterator<Item = DeliveryId>,
     ) {
-        let Some((txn, control)) = txns.consume_in(handle) else {
+        let mut deliveries = deliveries.peekable();
+        let offset = self.unsettled.end_offset(deliveries.peek());
+        let Some((txn, control)) = txns.consume_in(handle, offset) else {
             return;
         };
         let keys = txns.key_buffer();

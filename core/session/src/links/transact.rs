@@ -190,6 +190,10 @@ impl TxnWork {
                         reply: Reply::Unknown,
                     });
                 };
+                if fail {
+                    self.excuse_rollback(broker, handle);
+                }
+
                 self.deactivate(handle);
                 let token = token.map(|token| Token {
                     session: self.scoped(token.session),
@@ -461,6 +465,14 @@ impl TxnWork {
         (ended, response)
     }
 
+    /// Keeps the coming rollback from using attempts, if a full queue may have caused it. The refused
+    /// send need not have been part of the transaction.
+    fn excuse_rollback(&self, broker: &mut Broker<'_>, handle: TxnHandle) {
+        if self.has_met_refusal(handle) {
+            self.fail_txn(broker, handle, Cause::Full);
+        }
+    }
+
     /// Applies a mark, such as a failure, to the connection's transactions.
     pub fn mark_txn(&self, broker: &mut Broker<'_>, mark: TxnMark) {
         match mark {
@@ -492,6 +504,10 @@ impl TxnWork {
     /// Returns their deliveries, and the number of the link's declares and starts that will now get
     /// no response.
     pub fn close_control(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> (Ended, usize) {
+        for handle in self.begun_by(link.control()) {
+            self.excuse_rollback(broker, handle);
+        }
+
         self.cancel_starts(broker, Some(link));
         let input = Input::ControlLost {
             control: link.control(),
@@ -542,6 +558,10 @@ impl TxnWork {
 
     /// Rolls back all unprepared work of a connection, after its links were closed.
     pub(crate) fn close_connection(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
+        for handle in self.active() {
+            self.excuse_rollback(broker, handle);
+        }
+
         self.permit = None;
         self.cancel_starts(broker, None);
         broker.links.hosts.remove(&connection);
@@ -582,6 +602,12 @@ fn respond(
     reply: Reply,
     ended: &mut Ended,
 ) -> Option<TxnResponse> {
+    // A send that asks for no answer is refused only through its commit.
+    let is_rollback = matches!(question.kind, QuestionKind::Discharge { fail: true, .. });
+    if !is_rollback && matches!(reply, Reply::RolledBack(Cause::Full)) {
+        txns.transmission.on_full_queue();
+    }
+
     Some(match (question.kind, reply) {
         // The store has failed and the process is ending. Any answer would be mistaken for an
         // outcome.
@@ -596,7 +622,7 @@ fn respond(
             let handle = txns.associate(txn, question.asker.link.control(), Some(xid));
             // The branch may have consumed earlier or on another connection. Assume that it has, so
             // that `may_deadlock` errs on the safe side.
-            txns.consume_in(handle);
+            txns.consume_in(handle, u64::MAX);
             TxnResponse::Begun(txn, handle)
         }
         (QuestionKind::Begin(None), reply) => TxnResponse::Failed(failure(reply)),

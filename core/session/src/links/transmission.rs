@@ -31,8 +31,12 @@ impl Transmission {
     #[cold]
     pub fn on_refused(&mut self, error: &Error) {
         if error.kind == ErrorKind::Full && !error.never_fits {
-            self.written_at_refusal = Some(self.written);
+            self.on_full_queue();
         }
+    }
+
+    pub(super) fn on_full_queue(&mut self) {
+        self.written_at_refusal = Some(self.written);
     }
 
     /// Returns the offset at which the output that waits for the socket ends.

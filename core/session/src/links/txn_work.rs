@@ -45,6 +45,8 @@ struct Association {
     committed: bool,
     has_work: bool,
     has_consumed: bool,
+    /// Where the earliest delivery that was settled in it ends in the connection's output.
+    consumed_offset: u64,
     /// Messages of the transaction that wait in producers' backlogs.
     backlog: isize,
     /// Queues with limits that the transaction has sent to without credit.
@@ -140,6 +142,7 @@ impl TxnWork {
             committed: false,
             has_work: false,
             has_consumed: false,
+            consumed_offset: u64::MAX,
             backlog: 0,
             limited: SortedSet::new(),
             exchanges: SortedSet::new(),
@@ -206,16 +209,32 @@ impl TxnWork {
         Some((association.txn, association.control))
     }
 
-    /// Like [`TxnWork::work_in`], for the settlement of deliveries.
+    /// Like [`TxnWork::work_in`], for the settlement of deliveries, of which the first ends at `offset`.
     #[inline]
-    pub(super) fn consume_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
+    pub(super) fn consume_in(
+        &mut self,
+        handle: TxnHandle,
+        offset: u64,
+    ) -> Option<(TxnId, Control)> {
         let association = self
             .associations
             .get_mut(&handle)
             .filter(|association| association.active)?;
         association.has_work = true;
         association.has_consumed = true;
+        association.consumed_offset = association.consumed_offset.min(offset);
         Some((association.txn, association.control))
+    }
+
+    /// Returns whether a local transaction has settled a delivery that the client held when a full
+    /// queue refused one of its sends.
+    pub(super) fn has_met_refusal(&self, handle: TxnHandle) -> bool {
+        self.associations.get(&handle).is_some_and(|association| {
+            association.xid.is_none()
+                && self
+                    .transmission
+                    .precedes_refusal(association.consumed_offset)
+        })
     }
 
     /// Returns whether this connection could deadlock by waiting for a full queue. `work` describes

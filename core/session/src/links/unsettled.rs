@@ -39,6 +39,13 @@ impl Unsettled {
         self.sent.get(id.0).map(|sent| sent.key)
     }
 
+    /// Returns [`Sent::end_offset`], or `u64::MAX` if there is no such delivery.
+    #[inline]
+    pub(super) fn end_offset(&self, id: Option<&DeliveryId>) -> u64 {
+        let sent = id.and_then(|id| self.sent.get(id.0));
+        sent.map_or(u64::MAX, |sent| sent.end_offset)
+    }
+
     #[inline]
     pub(super) fn insert(&mut self, deliver: &Deliver) -> DeliveryId {
         let sent = Sent {

@@ -46,3 +46,59 @@ fn a_full_target_dead_letters_nothing_that_a_transaction_moves() {
         },
     );
 }
+
+#[test]
+fn a_send_that_is_refused_outside_the_transaction_excuses_its_rollback() {
+    for is_explicit in [true, false] {
+        each_with(
+            |config| config.delivery_limit = 1,
+            |world| {
+                fill_target(world);
+                world.fill("q", [1]);
+                let (client, control) = controlled(world, "mover");
+                let source = world[client].receiver("q", 1);
+                let target = world[client].sender("target");
+                world.run();
+
+                world[client].send(target, number(1));
+                world.run();
+                let txn = declare(world, client, control);
+                world[client].decide_in(&txn, source, 0, Some(Outcome::Accepted), true);
+                world.run();
+
+                if is_explicit {
+                    discharge(world, client, control, &txn, true);
+                }
+                world[client].close();
+                world.run();
+
+                assert_eq!(peek(world, "q"), "1*");
+            },
+        );
+    }
+}
+
+#[test]
+fn a_mover_that_exits_after_a_refused_commit_is_not_charged_for_its_prefetch() {
+    each_with(
+        |config| config.delivery_limit = 1,
+        |world| {
+            fill_target(world);
+            world.fill("q", [1, 2]);
+            let (client, control) = controlled(world, "mover");
+            let source = world[client].receiver("q", 2);
+            let target = world[client].sender("target");
+            let txn = declare(world, client, control);
+
+            let is_settled = true;
+            world[client].decide_in(&txn, source, 0, Some(Outcome::Accepted), is_settled);
+            world[client].send_in(&txn, target, number(1), is_settled);
+            world.run();
+            discharge(world, client, control, &txn, false);
+            world.kill(client);
+            world.run();
+
+            assert_eq!(peek(world, "q"), "1* 2*");
+        },
+    );
+}

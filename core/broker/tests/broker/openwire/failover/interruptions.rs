@@ -84,6 +84,21 @@ fn a_full_target_excuses_the_retries_of_a_client_without_transactions() {
 }
 
 #[test]
+fn an_excused_retry_returns_flagged_at_a_close() {
+    each(|world| {
+        fill_target(world);
+        let mut jms = consuming(world, 1, 9);
+        jms.events(world);
+
+        jms.call(world, message("out", 2));
+        jms.ok(world, jms.ack(AckKind::Redelivered, 1, 1));
+        jms.close(world);
+
+        assert_eq!(peek(world, "q"), "1*");
+    });
+}
+
+#[test]
 fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
     each(|world| {
         let limits = QueueLimits {
