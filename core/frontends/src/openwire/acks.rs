@@ -241,6 +241,7 @@ impl Connection {
             sources,
             browses,
             optimizes_acks,
+            is_transacted,
             ..
         } = subscriber;
         covered.update(deliveries, |delivery| {
@@ -248,17 +249,15 @@ impl Connection {
             let outcome = match (kind, delivery.state) {
                 (_, State::Enlisted(_)) | (AckKind::Delivered, _) => return Some(delivery.state),
                 (AckKind::Redelivered, State::Interrupted) => return Some(State::PossiblySeen),
-                (AckKind::Redelivered, state) if has_old_copy => {
+                (AckKind::Redelivered, state) if has_old_copy && *is_transacted => {
                     return Some(state.possibly_seen());
                 }
-                (AckKind::Redelivered, _)
-                    if pump
-                        .consumer
-                        .has_met_refusal(&self.session.txns, delivery.id) =>
-                {
-                    return Some(State::PossiblySeen);
-                }
                 (AckKind::Redelivered, state) => {
+                    let txns = &self.session.txns;
+                    if has_old_copy || pump.consumer.has_met_refusal(txns, delivery.id) {
+                        return Some(State::Excused);
+                    }
+
                     if state != State::RolledBack {
                         pump.consumer.on_redelivered(broker, delivery.id);
                     }

@@ -597,7 +597,7 @@ impl Connection {
             // A delivery without an outcome is left to the link's close or to its transaction.
             let outcome = match delivery.state {
                 State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
-                State::Interrupted => RETURN_FLAGGED,
+                State::Interrupted | State::Excused => RETURN_FLAGGED,
                 State::Seen if is_clients_doing && !delivery.may_be_acked => RETURN_SEEN,
                 State::Prefetched | State::PossiblySeen | State::Seen => {
                     progress.outcome(&delivery)?

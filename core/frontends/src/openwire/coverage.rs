@@ -205,7 +205,7 @@ impl Coverage {
 
         let mut earlier = deliveries.iter(i64::MIN..=first.sequence - 1);
         self.reorders_redeliveries |= earlier.any(|delivery| {
-            delivery.state == State::Redelivered
+            delivery.state.is_redelivered()
                 && !delivery.may_be_acked
                 && delivery.position().precedes(first)
         });

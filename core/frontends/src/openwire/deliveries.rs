@@ -29,12 +29,19 @@ pub(super) enum State {
     Interrupted,
     /// The client has reported a redelivery, and that is counted.
     Redelivered,
+    /// The client has reported a redelivery that is no fault of the message, and is not counted.
+    Excused,
 }
 
 impl State {
     /// Returns whether the delivery's transaction has failed, and the client has yet to react.
     pub(super) fn is_rolled_back(self) -> bool {
         matches!(self, State::RolledBack | State::Interrupted)
+    }
+
+    /// Returns whether the client has announced that it redelivers the message itself.
+    pub(super) fn is_redelivered(self) -> bool {
+        matches!(self, State::Redelivered | State::Excused)
     }
 
     /// Returns the state after an ack that may have included the delivery.
@@ -177,7 +184,7 @@ impl Deliveries {
             if let Some(state) = next(delivery) {
                 self.prefetched += u32::from(state == State::Prefetched);
                 self.list[kept] = Delivery { state, ..delivery };
-                self.list[kept].may_be_rolled_back |= state == State::Redelivered;
+                self.list[kept].may_be_rolled_back |= state.is_redelivered();
                 kept += 1;
             }
             end += 1;

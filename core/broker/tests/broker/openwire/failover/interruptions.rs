@@ -99,6 +99,27 @@ fn an_excused_retry_returns_flagged_at_a_close() {
 }
 
 #[test]
+fn an_ack_leaves_a_message_that_waits_for_its_excused_retry() {
+    each(|world| {
+        fill_target(world);
+        let mut jms = consuming(world, 4, 9);
+        jms.call(world, message("out", 5));
+        jms.ok(world, ack(AckKind::Redelivered, 2, 2));
+        jms.ok(world, ack(AckKind::Redelivered, 3, 3));
+
+        // With `nonBlockingRedelivery`, the application has processed 1, 4 and 3.
+        let three = MessageAck {
+            message_count: 3,
+            ..ack(AckKind::Standard, 1, 3)
+        };
+        jms.ok(world, three);
+        jms.close(world);
+
+        assert!(peek(world, "q").starts_with("2*"));
+    });
+}
+
+#[test]
 fn a_message_that_can_never_fit_its_target_is_dead_lettered() {
     each(|world| {
         let limits = QueueLimits {
