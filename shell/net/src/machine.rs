@@ -5,6 +5,7 @@ use packhorse_broker::{ConnectionMove, Effect, Forward, Input, Level, LoginCheck
 use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now, ShardId};
 use std::io::IoSlice;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 /// The state machine that a reactor drives: a shard of the broker, or a stand-in in tests.
@@ -72,6 +73,11 @@ pub trait Host: Send + Sync + 'static {
     /// before any output.
     fn may_serve(&self) -> bool {
         true
+    }
+
+    /// Returns how many bytes a socket has taken and not sent, or 0 if that is unknown.
+    fn unsent_bytes(&self, _socket: BorrowedFd<'_>) -> usize {
+        0
     }
 
     /// Asks other nodes, and posts the answer to `mailbox`. Needed only if the broker shares a

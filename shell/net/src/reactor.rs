@@ -292,7 +292,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     fn report_resets(&mut self, now: Now) {
         for ending in &self.ending {
             if let Some(connection) = self.connections.get_mut(&ending.id) {
-                let unsent = connection.transport.unsent_bytes();
+                let unsent = self.host.unsent_bytes(connection.transport.descriptor());
                 self.machine.discarded(ConnectionId(ending.id), unsent);
             }
 
@@ -552,7 +552,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let abort = error.is_some();
         match &mut connection.closing {
             None => {
-                let unsent = connection.transport.unsent_bytes();
+                let unsent = self.host.unsent_bytes(connection.transport.descriptor());
                 self.machine.discarded(ConnectionId(id), unsent);
 
                 let how = error.map_or(Lost::Eof, Lost::Error);

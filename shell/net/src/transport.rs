@@ -12,6 +12,7 @@ use mio::{Interest, Registry, Token};
 use packhorse_tls::Session;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd};
 pub(crate) use tcp::{Tcp, endpoint};
 pub(crate) use websocket::WebSocket;
 
@@ -111,9 +112,8 @@ impl Transport {
         }
     }
 
-    /// Returns how many bytes the socket has taken and not yet sent.
-    pub(crate) fn unsent_bytes(&mut self) -> usize {
-        packhorse_os::unsent_bytes(&self.socket().stream).unwrap_or(0)
+    pub(crate) fn descriptor(&mut self) -> BorrowedFd<'_> {
+        self.socket().stream.as_fd()
     }
 
     /// Ends the outgoing direction of each layer. After `WouldBlock`, call this again when the

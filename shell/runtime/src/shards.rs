@@ -20,6 +20,7 @@ use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_net::{Door, Host, Limits, Mailbox, Post, Reactor};
 use packhorse_store::Store;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -63,6 +64,10 @@ impl Process {
 impl Host for Process {
     fn now(&self) -> Now {
         clock::now(self.origin)
+    }
+
+    fn unsent_bytes(&self, socket: BorrowedFd<'_>) -> usize {
+        packhorse_os::unsent_bytes(&socket).unwrap_or(0)
     }
 
     fn reply(&self, id: u64, reply: Reply) {
