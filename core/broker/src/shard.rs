@@ -126,6 +126,7 @@ impl<S: Store> Shard<S> {
         cx.populates_user_id = options.populates_user_id;
         cx.stomp_rabbitmq_topics = options.stomp_rabbitmq_topics;
         cx.stomp_bare_topics = options.stomp_bare_topics;
+        cx.is_unoptimized = options.is_unoptimized;
         cx.amqp_rabbitmq_outcomes = options.amqp_rabbitmq_outcomes;
         cx.artemis_addresses = options.artemis_addresses;
         cx.classic_cron = options.classic_cron;

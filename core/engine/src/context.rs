@@ -86,6 +86,8 @@ pub struct Context {
     pub stomp_bare_topics: bool,
     /// See [`crate::options::Options::amqp_rabbitmq_outcomes`].
     pub amqp_rabbitmq_outcomes: bool,
+    /// See [`crate::options::Options::is_unoptimized`].
+    pub is_unoptimized: bool,
     /// See [`crate::options::Options::artemis_addresses`].
     pub artemis_addresses: bool,
     /// See [`crate::options::Options::classic_cron`].

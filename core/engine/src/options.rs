@@ -44,6 +44,8 @@ pub struct Options {
     /// Whether AMQP 1.0's `undeliverable-here` rejects a message of a classic or quorum queue, also
     /// for clients of the virtual host `/`.
     pub amqp_rabbitmq_outcomes: bool,
+    /// Whether AMQP 1.0 clients are told that the broker was compiled without optimization.
+    pub is_unoptimized: bool,
     /// Whether `::` in a new name always separates an address from its queue, and a sender cannot
     /// create a queue with the name of a topic, or the reverse.
     pub artemis_addresses: bool,
@@ -79,6 +81,7 @@ impl Default for Options {
             stomp_rabbitmq_topics: false,
             stomp_bare_topics: false,
             amqp_rabbitmq_outcomes: false,
+            is_unoptimized: false,
             artemis_addresses: false,
             classic_cron: false,
             prefixes: AddressPrefixes::default(),

@@ -285,6 +285,8 @@ pub struct Environment<'a> {
     pub stomp_rabbitmq_topics: bool,
     /// See [`packhorse_engine::options::Options::stomp_bare_topics`].
     pub stomp_bare_topics: bool,
+    /// See [`packhorse_engine::options::Options::is_unoptimized`].
+    pub is_unoptimized: bool,
 }
 
 /// A connection's access to its shard during one call. It borrows the shard's owners and has no
@@ -402,6 +404,7 @@ impl<'a> Broker<'a> {
             populates_user_id: cx.populates_user_id,
             stomp_rabbitmq_topics: cx.stomp_rabbitmq_topics,
             stomp_bare_topics: cx.stomp_bare_topics,
+            is_unoptimized: cx.is_unoptimized,
         }
     }
 

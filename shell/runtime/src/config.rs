@@ -227,6 +227,7 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.classic_cron = effective.flag("queues.classic_cron");
     options.stomp_rabbitmq_topics = effective.flag("stomp.rabbitmq_topics");
     options.stomp_bare_topics = effective.flag("stomp.bare_topics");
+    options.is_unoptimized = crate::IS_UNOPTIMIZED;
     options.amqp_rabbitmq_outcomes = effective.flag("amqp.rabbitmq_outcomes");
     options.artemis_addresses = effective.flag("queues.artemis_addresses");
     options.tracing = crate::monitoring::is_tracing(effective);

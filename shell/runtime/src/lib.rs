@@ -58,3 +58,6 @@ pub use serve::{serve, serve_from};
 pub use settings::{SETTINGS, Setting};
 pub use users_file::UsersFile;
 pub use value::{Kind, Value};
+
+/// Whether this program was compiled without optimization.
+pub const IS_UNOPTIMIZED: bool = cfg!(unoptimized);

@@ -58,6 +58,12 @@ pub(crate) fn run_process(config: ServeConfig, backend: impl Backend) -> ExitRea
     for warning in config.effective.warnings() {
         tracing::warn!("{warning}");
     }
+    if crate::IS_UNOPTIMIZED {
+        tracing::warn!(
+            "this broker is unoptimized and much slower; for production or measurements, build it with --release"
+        );
+    }
+
     run(config, backend).unwrap_or_else(|error| ExitReason::system("start the broker", &error))
 }
 

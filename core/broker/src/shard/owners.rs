@@ -74,6 +74,7 @@ impl Owners {
             stomp_rabbitmq_topics: false,
             stomp_bare_topics: false,
             amqp_rabbitmq_outcomes: false,
+            is_unoptimized: false,
             artemis_addresses: false,
             classic_cron: false,
             prefixes: Default::default(),

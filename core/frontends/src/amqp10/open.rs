@@ -145,6 +145,10 @@ impl Connection {
             codec::put_string(map.next(), env!("CARGO_PKG_VERSION"));
             codec::put_symbol(map.next(), transaction::BROKER_PROPERTY);
             codec::put_uuid(map.next(), broker.env().id.0);
+            if broker.env().is_unoptimized {
+                codec::put_symbol(map.next(), "packhorse:build");
+                codec::put_string(map.next(), "unoptimized");
+            }
             if let Some(tls) = self.listener.failover_tls {
                 super::failover::put_servers(
                     map,

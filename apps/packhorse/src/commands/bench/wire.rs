@@ -35,6 +35,20 @@ pub(super) struct Wire {
     pub(super) unwritten: bool,
 }
 
+/// Says once if the broker or this program is too slow for the figures to mean anything.
+fn warn_if_unoptimized(broker_build: Option<&str>) {
+    static WARNING: std::sync::Once = std::sync::Once::new();
+
+    let subject = if broker_build == Some("unoptimized") {
+        "the broker"
+    } else if packhorse_runtime::IS_UNOPTIMIZED {
+        "this program"
+    } else {
+        return;
+    };
+    WARNING.call_once(|| errln!("packhorse: warning: {subject} is unoptimized, so the figures are far too low; build it with --release"));
+}
+
 impl Wire {
     /// Connects, logs in and begins a session.
     pub(super) fn open(amqp: &Amqp, purpose: &str) -> Result<(Wire, SessionId), End> {
@@ -110,7 +124,12 @@ impl Wire {
 
         while let Some(event) = self.client.next(&mut input, now_ms).map_err(failed)? {
             match event {
-                Event::Opened(_) => self.is_open = true,
+                Event::Opened(frame) => {
+                    self.is_open = true;
+                    let properties = frame.decode().properties.unwrap_or_default();
+                    let build = properties.get("packhorse:build");
+                    warn_if_unoptimized(build.and_then(|value| value.as_text()));
+                }
                 Event::LinkLost(lost) => {
                     return Err(End::Refused(format!(
                         "the broker ended a link: {}",
