@@ -20,6 +20,8 @@ type Part = (&'static str, &'static str, bool);
 const PARTS: &[Part] = &[
     ("instructions", "test instructions", false),
     ("semver", "test semver", false),
+    ("properties", "test properties", false),
+    ("chart", "test chart", false),
     ("interop", "test interop", false),
     ("openwire", "test openwire", false),
     (

@@ -60,7 +60,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             "crates to test: {}",
             Vec::from_iter(packages.iter().cloned()).join(", ")
         );
-        steps.extend(["build", "unit"]);
+        steps.extend(["build", "unit", "processes"]);
     }
     if packages.contains("packhorse-crash") || packages.contains("packhorse") {
         steps.push("failpoints");

@@ -51,8 +51,13 @@ impl Finished {
 
 /// The cargo that started this program, or the one in the path.
 pub(crate) fn cargo(root: &Path) -> Command {
-    let mut command =
-        Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsStr::new("cargo").to_owned()));
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    in_workspace(cargo, root)
+}
+
+/// A command for cargo, or for a program that starts cargo.
+pub(crate) fn in_workspace(program: impl AsRef<OsStr>, root: &Path) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(root);
 
     // `cargo run` describes this package in the environment. Build scripts such as ring's watch

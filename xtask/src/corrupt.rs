@@ -19,6 +19,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     cargo.args([
         "run",
         "--quiet",
+        "--profile=optimized",
         "--package",
         "packhorse-journal",
         "--features",

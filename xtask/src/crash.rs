@@ -222,12 +222,16 @@ pub(crate) fn planted_target(target: &Path) -> PathBuf {
 /// Cargo that puts programs there, and shares everything that is compiled on the way with the ordinary builds.
 pub(crate) fn planted_cargo(verb: &str, root: &Path, target: &Path) -> Command {
     let mut cargo = command::cargo(root);
+    use_planted_target(cargo.arg(verb), target);
     cargo
-        .arg(verb)
+}
+
+/// Adds the arguments of [`planted_cargo`] to another command.
+pub(crate) fn use_planted_target(cargo: &mut Command, target: &Path) {
+    cargo
         .arg("--target-dir")
         .arg(planted_target(target))
         .env("CARGO_BUILD_BUILD_DIR", target);
-    cargo
 }
 
 /// The harness's command line in the test command: the programs are built.

@@ -12,9 +12,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 }
 
 /// How cargo builds and starts the example by itself.
-const CARGO_RUN: [&str; 8] = [
+const CARGO_RUN: [&str; 9] = [
     "run",
     "--quiet",
+    "--profile=optimized",
     "--package",
     "packhorse-journal",
     "--features",

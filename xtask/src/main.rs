@@ -28,6 +28,7 @@ mod sim;
 mod steps;
 mod test;
 mod tidy;
+mod tools;
 mod workspace;
 
 use std::process::ExitCode;
@@ -51,7 +52,6 @@ cargo xtask TASK
   sim ARGS…              simulate brokers, clients and faults deterministically
   mutants [SUBJECT…]     change one line at a time and check that a test fails
   bench KIND [ARGS…]     measure throughput, latency or instruction counts
-  wrapper                print the RUSTC_WORKSPACE_WRAPPER with which cargo shares the build of `test`
 
 `cargo xtask TASK --help` describes the arguments of a task.
 ";
@@ -97,7 +97,6 @@ fn run_task(task: &str, rest: &[String]) -> Result<(), String> {
         "sim" => sim::run(rest),
         "mutants" => mutants::run(rest),
         "bench" => bench::run(rest),
-        "wrapper" => rustc_wrapper::print_path(),
         "help" | "--help" | "-h" => {
             print!("{USAGE}");
             Ok(())

@@ -25,7 +25,9 @@ pub(crate) fn commands(text: &str) -> Vec<Vec<String>> {
             shell = !shell && language.trim() == "sh";
         } else if let Some(rest) = line.strip_prefix("packhorse ").filter(|_| shell) {
             commands.push(words(rest));
-        } else if let Some((_, rest)) = line.split_once("cargo run --release -- ").filter(|_| shell)
+        } else if let Some((_, rest)) = line.split_once(" -- ")
+            && shell
+            && line.starts_with("cargo run ")
         {
             commands.push(words(rest));
         }

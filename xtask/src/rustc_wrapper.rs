@@ -4,7 +4,6 @@
 //! it saves, but cargo profiles cannot distinguish the targets of a package. The test steps therefore make cargo call the
 //! compiler through a copy of this program.
 
-use crate::workspace::{self, Metadata};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,13 +26,6 @@ const OPTIMIZED: [&str; 5] = [
 /// Makes `cargo` use the wrapper for the members of the workspace.
 pub(crate) fn enable(cargo: &mut Command, target: &Path) -> Result<(), String> {
     cargo.env("RUSTC_WORKSPACE_WRAPPER", path(target)?);
-    Ok(())
-}
-
-/// `cargo xtask wrapper`: prints the wrapper's path, so that a plain cargo can share the test build.
-pub(crate) fn print_path() -> Result<(), String> {
-    let target = Metadata::read(&workspace::root())?.target;
-    println!("{}", path(&target)?.display());
     Ok(())
 }
 

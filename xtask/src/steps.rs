@@ -6,8 +6,12 @@ mod background;
 mod build;
 mod console;
 mod harnesses;
+mod inputs;
+mod nextest;
 mod semver;
 mod unit;
+
+pub(crate) use inputs::has_passed;
 
 use crate::record::Record;
 use crate::workspace::{self, Metadata};
@@ -19,6 +23,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::thread::JoinHandle;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// One step.
 pub(crate) struct Step {
@@ -31,14 +36,6 @@ pub(crate) struct Step {
     /// Does it.
     pub(crate) run: fn(&mut Context) -> Result<Outcome, String>,
 }
-
-/// The first step of a run that follows a plain `cargo test`.
-pub(crate) const CARGO_TEST: Step = Step {
-    name: "cargo test",
-    what: "the results of the README's test command",
-    quick: true,
-    run: unit::count_cargo_test,
-};
 
 /// The counts depend on the compiler and the C library, so a complete run checks them only on request.
 pub(crate) const INSTRUCTIONS: Step = Step {
@@ -87,10 +84,10 @@ pub(crate) const STEPS: &[Step] = &[
         run: build::clippy,
     },
     Step {
-        name: "unit",
-        what: "unit, scenario and documentation tests",
+        name: "processes",
+        what: "tests of the shell and of real processes",
         quick: true,
-        run: unit::unit,
+        run: unit::processes,
     },
     Step {
         name: "readme",
@@ -108,7 +105,7 @@ pub(crate) const STEPS: &[Step] = &[
         name: "failpoints",
         what: "scenarios that inject faults",
         quick: false,
-        run: failpoints,
+        run: unit::failpoints,
     },
     Step {
         name: "sim",
@@ -172,8 +169,14 @@ pub(crate) const STEPS: &[Step] = &[
     },
     // A complete run begins the following steps early, in the background.
     Step {
+        name: "unit",
+        what: "tests in virtual time, and documentation tests",
+        quick: true,
+        run: unit::unit,
+    },
+    Step {
         name: "clippy-plain",
-        what: "lints without test features",
+        what: "lints of the release configuration",
         quick: true,
         run: build::clippy_plain,
     },
@@ -216,6 +219,12 @@ pub(crate) const ON_REQUEST: &[Step] = &[
         what: "the longest scenarios of the simulator and of real clusters",
         quick: false,
         run: unit::long_scenarios,
+    },
+    Step {
+        name: "properties",
+        what: "the property tests with a new seed",
+        quick: false,
+        run: unit::properties,
     },
     INSTRUCTIONS,
     Step {
@@ -283,8 +292,6 @@ pub(crate) struct Context {
     pub(crate) include_ignored: bool,
     /// The packages whose tests run; `None` selects all.
     pub(crate) packages: Option<BTreeSet<String>>,
-    /// The output of an earlier `cargo test`, whose tests are not repeated. Empty if none has run.
-    pub(crate) cargo_test_output: String,
     /// What has run so far.
     pub(crate) record: Record,
 }
@@ -305,23 +312,29 @@ impl Context {
             is_complete: false,
             include_ignored: true,
             packages: None,
-            cargo_test_output: String::new(),
             record: Record::default(),
         }
     }
 
     /// Runs a step. In CI, a step that skips anything fails.
     pub(crate) fn run(&mut self, step: &Step) -> Result<Outcome, String> {
-        match (step.run)(self)? {
-            Outcome {
-                skipped: skipped @ 1..,
-                failed: 0,
-                ..
-            } if self.ci => Err(format!(
+        let digest = inputs::digest(&self.root, step.name);
+        let outcome = (step.run)(self)?;
+
+        let Outcome {
+            failed, skipped, ..
+        } = outcome;
+        if self.ci && failed == 0 && skipped > 0 {
+            return Err(format!(
                 "{skipped} skipped, but nothing may be skipped with CI=true"
-            )),
-            outcome => Ok(outcome),
+            ));
         }
+
+        let has_passed_whole = failed == 0 && skipped == 0 && self.passed_on.is_empty();
+        if has_passed_whole && let Some(digest) = digest {
+            inputs::record_pass(&self.root, step.name, digest)?;
+        }
+        Ok(outcome)
     }
 
     fn cargo(&self, name: &str, arguments: &[&str]) -> Result<command::Finished, String> {
@@ -419,18 +432,18 @@ fn build_all(context: &mut Context) -> Result<Outcome, String> {
     if context.is_complete {
         harnesses::install_clients(context)?;
         harnesses::CRASH_POINTS.start(context)?;
+        unit::UNIT.start(context)?;
+        if rustc_wrapper::can_lint() {
+            build::CLIPPY_PLAIN.start(context)?;
+        }
     }
     Ok(Outcome::one())
 }
 
-fn failpoints(context: &mut Context) -> Result<Outcome, String> {
-    let outcome = unit::failpoints(context);
-
-    // Clippy holds cargo's lock on the build directory, which no later step needs.
-    if context.is_complete && rustc_wrapper::can_lint() {
-        build::CLIPPY_PLAIN.start(context)?;
-    }
-    outcome
+/// Returns a seed for a run that explores. A complete run uses fixed seeds.
+fn seed_from_clock() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_secs() % 1_000_000_000
 }
 
 /// Starts the work of the step [`INSTRUCTIONS`] in the background.

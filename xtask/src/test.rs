@@ -3,9 +3,8 @@
 //! Must not do: know how a step works. That is `steps`.
 
 use crate::command;
-use crate::steps::{self, CARGO_TEST, Context, INSTRUCTIONS, ON_REQUEST, Outcome, STEPS, Step};
+use crate::steps::{self, Context, INSTRUCTIONS, ON_REQUEST, Outcome, STEPS, Step};
 use crate::workspace::{self, Metadata};
-use std::fs;
 use std::time::{Duration, Instant};
 
 /// A step that is over.
@@ -17,17 +16,17 @@ pub(crate) struct Done {
 
 /// Help text of the task.
 pub(crate) const USAGE: &str = "\
-cargo xtask test [--quick] [STEP…] [-- ARGS…]
+cargo xtask test [--quick] [--all] [STEP…] [-- ARGS…]
 
 Without STEP, runs every test and a short sample of each harness. A named step runs its harness at a larger size.
 
-  --quick   only the steps up to readme, clippy-plain and crash-points
+  --quick   only the steps up to readme, and unit, clippy-plain and crash-points
+  --all     also packages, console, chart and instructions, even if their files are unchanged
   --list    list the steps
   ARGS      arguments for the program of a single named step, such as a test filter for `unit`
 
 For CI, so that the last line counts everything:
 
-  --after LOG     count the results in this output of `cargo test`, and do not repeat its tests
   --failed NAME   count an earlier step as failed; may be repeated
   --instructions  also compare the instruction counts, in the background
 ";
@@ -48,8 +47,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     }
 
     let mut arguments = arguments.to_vec();
-    let cargo_test_log = command::take(&mut arguments, "--after")?;
-    let counts_instructions = command::take_flag(&mut arguments, "--instructions");
+    let runs_all = command::take_flag(&mut arguments, "--all");
+    let counts_instructions = command::take_flag(&mut arguments, "--instructions") || runs_all;
     let mut done = Vec::new();
     while let Some(name) = command::take(&mut arguments, "--failed")? {
         done.push(Done {
@@ -61,20 +60,29 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut plan = Plan::parse(&arguments)?;
 
     let root = workspace::root();
+    if counts_instructions {
+        plan.steps.push(&INSTRUCTIONS);
+    }
+    if !plan.named && !runs_all {
+        for step in plan
+            .steps
+            .extract_if(.., |step| steps::has_passed(&root, step.name))
+        {
+            println!(
+                "── {}: left out, because it has passed with these files",
+                step.name
+            );
+        }
+    }
+
     let metadata = Metadata::read(&root)?;
     let target = metadata.target.clone();
     let complete = plan.complete();
     let mut context = Context::new(root, metadata, plan.passed_on);
     context.sample = !plan.named;
     context.is_complete = complete;
-    if let Some(log) = cargo_test_log {
-        let output = fs::read(&log).map_err(|error| format!("cannot read {log}: {error}"))?;
-        context.cargo_test_output = String::from_utf8_lossy(&output).into_owned();
-        plan.steps.insert(0, &CARGO_TEST);
-    }
-    if counts_instructions {
+    if complete && plan.steps.iter().any(|step| step.name == INSTRUCTIONS.name) {
         steps::start_instructions(&mut context)?;
-        plan.steps.push(&INSTRUCTIONS);
     }
 
     for step in plan.steps {

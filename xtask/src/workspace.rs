@@ -2,7 +2,7 @@
 //!
 //! Must not do: judge. Rules are in `tidy`.
 
-use serde_json::Value;
+use cargo_metadata::{DependencyKind, MetadataCommand, NodeDep};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -96,6 +96,51 @@ pub(crate) struct Package {
     pub(crate) member: bool,
 }
 
+impl Package {
+    fn new(workspace: &cargo_metadata::Metadata, package: &cargo_metadata::Package) -> Package {
+        let member = workspace.workspace_members.contains(&package.id);
+        let manifest = package
+            .manifest_path
+            .strip_prefix(&workspace.workspace_root);
+        let folder = match manifest.ok().and_then(|manifest| manifest.parent()) {
+            Some(folder) if member => folder.to_string(),
+            _ => String::new(),
+        };
+
+        let dependencies = package.dependencies.iter().map(|dependency| Dependency {
+            name: dependency.name.clone(),
+            dev: dependency.kind == DependencyKind::Development,
+        });
+        let graph = workspace
+            .resolve
+            .as_ref()
+            .expect("dependencies were requested");
+        let linked = graph[&package.id]
+            .deps
+            .iter()
+            .filter(|edge| is_linked(edge));
+
+        Package {
+            id: package.id.to_string(),
+            name: package.name.to_string(),
+            version: package.version.to_string(),
+            folder,
+            license: package.license.clone(),
+            is_publishable: package.publish.is_none(),
+            dependencies: dependencies.collect(),
+            linked: linked.map(|edge| edge.pkg.to_string()).collect(),
+            member,
+        }
+    }
+}
+
+/// Returns whether a dependency serves more than tests.
+fn is_linked(edge: &NodeDep) -> bool {
+    edge.dep_kinds
+        .iter()
+        .any(|info| info.kind != DependencyKind::Development)
+}
+
 /// What `cargo metadata` says of the workspace.
 #[derive(Clone, Debug)]
 pub(crate) struct Metadata {
@@ -108,83 +153,18 @@ pub(crate) struct Metadata {
 impl Metadata {
     /// Asks cargo.
     pub(crate) fn read(root: &Path) -> Result<Metadata, String> {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let answer = Command::new(cargo)
-            .args(["metadata", "--format-version", "1"])
+        let workspace = MetadataCommand::new()
             .current_dir(root)
-            .output()
-            .map_err(|error| format!("cargo metadata does not start: {error}"))?;
-        if !answer.status.success() {
-            return Err(format!(
-                "cargo metadata failed:\n{}",
-                String::from_utf8_lossy(&answer.stderr).trim()
-            ));
-        }
-        let value: Value = serde_json::from_slice(&answer.stdout).map_err(|error| {
-            format!("cargo metadata answered something else than JSON: {error}")
-        })?;
-        Metadata::parse(&value)
-    }
+            .exec()
+            .map_err(|error| error.to_string())?;
 
-    /// Takes what is needed from the answer.
-    pub(crate) fn parse(value: &Value) -> Result<Metadata, String> {
-        let text = |value: &Value, key: &str| value[key].as_str().map(str::to_owned);
-        let missing =
-            |what: &str| format!("cargo metadata has no `{what}`; its format has changed");
-        let root =
-            PathBuf::from(text(value, "workspace_root").ok_or_else(|| missing("workspace_root"))?);
-        let target = PathBuf::from(
-            text(value, "target_directory").ok_or_else(|| missing("target_directory"))?,
-        );
-        let members: Vec<&str> = value["workspace_members"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        let links = links(&value["resolve"]);
-        let mut packages = Vec::new();
-        for package in value["packages"]
-            .as_array()
-            .ok_or_else(|| missing("packages"))?
-        {
-            let id = package["id"].as_str().ok_or_else(|| missing("id"))?;
-            let member = members.contains(&id);
-            let manifest =
-                text(package, "manifest_path").ok_or_else(|| missing("manifest_path"))?;
-            let folder = match Path::new(&manifest)
-                .parent()
-                .map(|folder| folder.strip_prefix(&root))
-            {
-                Some(Ok(folder)) if member => folder.to_string_lossy().replace('\\', "/"),
-                _ => String::new(),
-            };
-            let dependencies = package["dependencies"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|dependency| {
-                    let name = text(dependency, "name")?;
-                    Some(Dependency {
-                        name,
-                        dev: dependency["kind"].as_str() == Some("dev"),
-                    })
-                })
-                .collect();
-            let linked = links.get(id).cloned().unwrap_or_default();
-            packages.push(Package {
-                id: id.to_owned(),
-                name: text(package, "name").ok_or_else(|| missing("name"))?,
-                version: text(package, "version").ok_or_else(|| missing("version"))?,
-                folder,
-                license: text(package, "license"),
-                is_publishable: package["publish"].is_null(),
-                dependencies,
-                linked,
-                member,
-            });
-        }
-        Ok(Metadata { packages, target })
+        let packages = workspace.packages.iter();
+        Ok(Metadata {
+            packages: packages
+                .map(|package| Package::new(&workspace, package))
+                .collect(),
+            target: workspace.target_directory.into(),
+        })
     }
 
     /// Names of everything compiled into a package, directly or not.
@@ -212,73 +192,34 @@ impl Metadata {
     }
 }
 
-/// Package id → ids of what is compiled into it, from the resolved graph, without what only tests need.
-fn links(resolve: &Value) -> BTreeMap<String, Vec<String>> {
-    let mut links = BTreeMap::new();
-    for node in resolve["nodes"].as_array().into_iter().flatten() {
-        let ids = node["deps"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|link| {
-                let kinds = link["dep_kinds"].as_array();
-                kinds.is_none_or(|kinds| {
-                    kinds
-                        .iter()
-                        .any(|kind| kind["kind"].as_str() != Some("dev"))
-                })
-            });
-        let ids = ids
-            .filter_map(|link| link["pkg"].as_str().map(str::to_owned))
-            .collect();
-        if let Some(id) = node["id"].as_str() {
-            links.insert(id.to_owned(), ids);
-        }
-    }
-    links
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn metadata_tells_members_folders_and_kinds_of_dependencies() {
-        let value = json!({
-            "workspace_root": "/w", "target_directory": "/w/target", "workspace_members": ["a 1"],
-            "packages": [
-                {"id": "a 1", "name": "a", "version": "1.0.0", "manifest_path": "/w/core/a/Cargo.toml", "license": null,
-                 "dependencies": [{"name": "b", "kind": null}, {"name": "c", "kind": "dev"}]},
-                {"id": "b 2", "name": "b", "version": "2.0.0", "manifest_path": "/elsewhere/b/Cargo.toml",
-                 "license": "MIT", "dependencies": []},
-                {"id": "c 3", "name": "c", "version": "3.0.0", "manifest_path": "/elsewhere/c/Cargo.toml",
-                 "license": "MIT", "dependencies": []},
-            ],
-            "resolve": {"nodes": [
-                {"id": "a 1", "deps": [{"pkg": "b 2", "dep_kinds": [{"kind": null}]}, {"pkg": "c 3", "dep_kinds": [{"kind": "dev"}]}]},
-                {"id": "b 2", "deps": []},
-            ]},
-        });
-        let metadata = Metadata::parse(&value).expect("all fields are there");
-        assert_eq!(
+        let metadata = Metadata::read(&root()).expect("this workspace");
+        let named = |name| {
             metadata
-                .members()
-                .map(|package| package.name.as_str())
-                .collect::<Vec<_>>(),
-            ["a"]
-        );
-        let a = &metadata.packages[0];
-        assert_eq!((a.folder.as_str(), a.license.as_deref()), ("core/a", None));
-        assert_eq!(
-            a.dependencies
+                .packages
                 .iter()
-                .map(|d| (d.name.as_str(), d.dev))
-                .collect::<Vec<_>>(),
-            [("b", false), ("c", true)]
-        );
-        assert_eq!(metadata.packages[1].folder, "");
-        assert_eq!(metadata.reach(a), BTreeSet::from(["b"]));
+                .find(|package| package.name == name)
+                .expect(name)
+        };
+
+        let queue = named("packhorse-queue");
+        let proptest = Dependency {
+            name: "proptest".into(),
+            dev: true,
+        };
+        assert!(queue.member);
+        assert_eq!(queue.folder, "core/queue");
+        assert!(queue.dependencies.contains(&proptest));
+        assert!(metadata.reach(queue).contains("bytes"));
+        assert!(!metadata.reach(queue).contains("proptest"));
+
+        assert!(!named("bytes").member);
+        assert_eq!(named("bytes").folder, "");
     }
 
     #[test]

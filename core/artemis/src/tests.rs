@@ -33,6 +33,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn any_fields_decode_stably_or_fail(fields in prop::collection::vec(prop_oneof![9 => Just(0), 1 => 0..16u8], 0..90)) {
         for code in 0..=u8::MAX {
             fuzz::check(&[&[0, 0, 0, fields.len() as u8 + 1, code], &fields[..]].concat());

@@ -508,6 +508,7 @@ fn hundred_turns(world: &mut World, messages: u64) -> [u64; 2] {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_message_from_its_bytes_to_its_acknowledgement_costs_no_allocation_of_its_own() {
     let mut world = World::new();
     let few = hundred_turns(&mut world, 64);

@@ -92,6 +92,7 @@ fn compare_maps<const N: usize>(seed: u64) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_map_behaves_like_a_b_tree() {
     for seed in 0..24 {
         compare_maps::<8>(seed);

@@ -878,6 +878,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "needs an optimized build"]
         fn a_list_is_a_sorted_map_however_long(steps in prop::collection::vec(any::<u32>(), 1..60)) {
             let mut pair = Pair::default();
             for step in steps {
@@ -948,6 +949,7 @@ mod tests {
     /// A few at a time, each into a chunk that is full or at its edge: chunks of one or two entries
     /// do not pile up.
     #[test]
+    #[ignore = "needs an optimized build"]
     fn entries_that_come_one_by_one_into_full_chunks_leave_no_small_ones_behind() {
         for step in [1, 2, 63, 126, 127, 128, 129, 255] {
             let mut pair = Pair::default();

@@ -6,14 +6,15 @@
 use super::background::Job;
 use super::{Context, Outcome};
 use crate::{command, crash, rustc_wrapper};
-use serde_json::Value;
+use cargo_metadata::Message;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The cargo profile of the test steps.
+pub(super) const PROFILE: &str = "optimized";
+
 /// The main build. The libraries have their test hooks, but the `packhorse` binary has no way to activate them.
-///
-/// `testing/failures` must turn on the same features of the core, or `cargo test` cannot share it.
 pub(super) const WORKSPACE: [&str; 3] = [
     "--workspace",
     "--features",
@@ -22,7 +23,8 @@ pub(super) const WORKSPACE: [&str; 3] = [
 ];
 
 /// Adds fault injection to the `packhorse` binary. No crate under `core/` has to be compiled again for it.
-const FAULT_INJECTION: [&str; 2] = ["--features", "packhorse/planted,packhorse/failpoints"];
+pub(super) const FAULT_INJECTION: [&str; 2] =
+    ["--features", "packhorse/planted,packhorse/failpoints"];
 
 /// Reports the lints that the test builds have found.
 pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
@@ -35,7 +37,7 @@ pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
     Ok(Outcome::one())
 }
 
-/// Lints the configurations that the test builds lack.
+/// Checks the configurations that the test builds lack: the release, and the benchmark's clients.
 pub(super) const CLIPPY_PLAIN: Job = Job {
     name: "clippy-plain",
     commands: |context| {
@@ -48,8 +50,7 @@ pub(super) const CLIPPY_PLAIN: Job = Job {
             cargo
         };
 
-        // `--examples` keeps the development dependencies selected.
-        let as_released = ["--workspace", "--bin", "packhorse", "--examples"];
+        let as_released = ["--release", "--locked", "--package", "packhorse"];
         let manifest = "testing/bench/clients/Cargo.toml";
         let benchmark_clients = ["--manifest-path", manifest, "--target-dir", "target"];
         Ok(vec![clippy(as_released), clippy(benchmark_clients)])
@@ -68,8 +69,6 @@ pub(super) fn clippy_plain(context: &mut Context) -> Result<Outcome, String> {
 
 /// The executables of one build.
 pub(super) struct Built {
-    /// Test executable → package name.
-    pub(super) tests: BTreeMap<PathBuf, String>,
     /// Name of a binary or example → its path and package name.
     programs: BTreeMap<String, (PathBuf, String)>,
     /// The diagnostics, if any crate has warnings. Cargo repeats those of unchanged crates.
@@ -100,56 +99,18 @@ impl Built {
         rustc_wrapper::enable(cargo, &context.metadata.target)?;
         cargo
             .args(WORKSPACE)
+            .args(["--profile", PROFILE])
             .arg("--message-format=json-render-diagnostics");
         let mut finished = command::run(cargo, &context.logs, log)?;
-        let packages: BTreeMap<&str, &str> = context
-            .metadata
-            .members()
-            .map(|package| (package.id.as_str(), package.name.as_str()))
-            .collect();
-        let built = Built::parse(&finished.output, &packages);
+        let programs = find_programs(context, &finished.output);
+
         finished.output = finished
             .output
             .split_inclusive('\n')
             .filter(|line| !line.starts_with('{') && !line.starts_with("   Compiling "))
             .collect();
         let warnings = has_warnings(&finished.output).then(|| finished.tail());
-        finished.succeeded().map(|_| Built { warnings, ..built })
-    }
-
-    /// Takes the artifacts out of cargo's JSON lines; `packages` maps ids to names.
-    fn parse(output: &str, packages: &BTreeMap<&str, &str>) -> Built {
-        let mut built = Built {
-            tests: BTreeMap::new(),
-            programs: BTreeMap::new(),
-            warnings: None,
-        };
-        for message in output
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        {
-            let (Some(id), Some(path), Some(name)) = (
-                message["package_id"].as_str(),
-                message["executable"].as_str(),
-                message["target"]["name"].as_str(),
-            ) else {
-                continue;
-            };
-            let Some(package) = packages.get(id) else {
-                continue;
-            };
-            if message["profile"]["test"].as_bool() == Some(true) {
-                built
-                    .tests
-                    .insert(PathBuf::from(path), (*package).to_owned());
-            } else {
-                built.programs.insert(
-                    name.to_owned(),
-                    (PathBuf::from(path), (*package).to_owned()),
-                );
-            }
-        }
-        built
+        finished.succeeded().map(|_| Built { programs, warnings })
     }
 
     pub(super) fn program(&self, name: &str) -> Result<(&Path, &str), String> {
@@ -159,6 +120,25 @@ impl Built {
             .ok_or_else(|| format!("the build made no program `{name}`"))?;
         Ok((path, package))
     }
+}
+
+/// Takes the binaries and examples out of cargo's JSON lines.
+fn find_programs(context: &Context, output: &str) -> BTreeMap<String, (PathBuf, String)> {
+    let mut programs = BTreeMap::new();
+    for message in Message::parse_stream(output.as_bytes()) {
+        let Ok(Message::CompilerArtifact(artifact)) = message else {
+            continue;
+        };
+
+        let mut members = context.metadata.members();
+        if !artifact.profile.test
+            && let Some(path) = artifact.executable
+            && let Some(package) = members.find(|package| package.id == artifact.package_id.repr)
+        {
+            programs.insert(artifact.target.name, (path.into(), package.name.clone()));
+        }
+    }
+    programs
 }
 
 /// Looks for cargo's count of a crate's warnings. Its own warnings, such as a repeated download, do not count.
@@ -180,25 +160,5 @@ mod tests {
         assert!(!has_warnings(
             "warning: spurious network error (3 tries remaining)\n"
         ));
-    }
-
-    #[test]
-    fn artifacts_are_sorted_into_tests_and_programs() {
-        let lines = r#"
-{"reason":"compiler-artifact","package_id":"p 1","target":{"name":"kill"},"profile":{"test":true},"executable":"/t/kill-77"}
-{"reason":"compiler-artifact","package_id":"p 1","target":{"name":"packhorse"},"profile":{"test":false},"executable":"/t/packhorse"}
-{"reason":"compiler-artifact","package_id":"p 1","target":{"name":"lib"},"profile":{"test":false},"executable":null}
-{"reason":"compiler-artifact","package_id":"other","target":{"name":"x"},"profile":{"test":false},"executable":"/t/x"}
-not json"#;
-        let built = Built::parse(lines, &BTreeMap::from([("p 1", "crash")]));
-        assert_eq!(
-            built.tests,
-            BTreeMap::from([(PathBuf::from("/t/kill-77"), "crash".to_owned())])
-        );
-        assert_eq!(
-            built.program("packhorse"),
-            Ok((Path::new("/t/packhorse"), "crash"))
-        );
-        assert!(built.program("x").is_err());
     }
 }

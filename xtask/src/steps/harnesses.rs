@@ -7,7 +7,6 @@ use crate::command::{self, Finished};
 use crate::{crash, interop, sim};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
 
 /// Returns the path of a built program and records that its package took part in the run.
@@ -32,7 +31,7 @@ fn print_table(finished: &Finished) {
 }
 
 /// Removes the output of an earlier run, so that it cannot stand in for this one.
-fn remove_stale(path: &Path) -> Result<(), String> {
+pub(super) fn remove_stale(path: &Path) -> Result<(), String> {
     let removed = if path.is_dir() {
         fs::remove_dir_all(path)
     } else {
@@ -123,11 +122,11 @@ pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
         .passed_on
         .iter()
         .any(|argument| argument == "--seed");
-    let mut seed = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
-        % 1_000_000_000;
+    let mut seed = if context.sample {
+        0
+    } else {
+        super::seed_from_clock()
+    };
     // Seeds that are 3 modulo 4 use foreign clients, so the first run always does.
     seed |= 3;
     let mut parts = Vec::new();

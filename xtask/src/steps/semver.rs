@@ -1,34 +1,15 @@
 //! Compares the public API of the publishable crates with the latest release.
 
 use super::{Context, Outcome};
-use crate::command;
+use crate::{command, tools};
 use std::process::Command;
 
 /// The commit of the latest release.
-const RELEASE: &str = "6516785";
-/// A version that reads the rustdoc output of this workspace's toolchain.
-const TOOL_VERSION: &str = "0.51.0";
+const RELEASE: &str = "4aa4a4e2";
 
 /// Installs `cargo-semver-checks` below the target directory, and fails on anything but an addition.
 pub(super) fn check(context: &mut Context) -> Result<Outcome, String> {
-    let tools = context.metadata.target.join("tools");
-    let mut install = command::cargo(&context.root);
-    // Optimizing the tool would take longer than it runs.
-    install.args([
-        "install",
-        "cargo-semver-checks",
-        "--locked",
-        "--debug",
-        "--version",
-        TOOL_VERSION,
-        "--root",
-    ]);
-    command::run(
-        install.arg(&tools).env("CARGO_PROFILE_DEV_DEBUG", "false"),
-        &context.logs,
-        "semver-install",
-    )?
-    .succeeded()?;
+    let program = tools::SEMVER_CHECKS.install(&context.metadata.target)?;
 
     let mut outcome = Outcome::default();
     for package in context
@@ -36,7 +17,7 @@ pub(super) fn check(context: &mut Context) -> Result<Outcome, String> {
         .members()
         .filter(|package| package.is_publishable)
     {
-        let mut check = Command::new(tools.join("bin/cargo-semver-checks"));
+        let mut check = Command::new(&program);
         check.args([
             "semver-checks",
             "--baseline-rev",

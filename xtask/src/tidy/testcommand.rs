@@ -3,7 +3,7 @@
 use super::{Finding, Tree};
 
 const COMMAND: &str = "cargo test";
-const BROKER: &str = "cargo run --release -- serve";
+const BROKER: &str = "cargo run -- serve";
 
 /// Compares README.md, `.ci/run`, the alias and this crate's own dependencies.
 pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {

@@ -232,6 +232,7 @@ fn order(result: &Result) -> Vec<(String, Vec<u64>)> {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn thousands_of_messages_arrive_once_and_in_order_however_the_bytes_are_cut() {
     let (whole, ..) = run(600, 42, 2000, Cut::Whole);
     assert_eq!(
@@ -252,6 +253,7 @@ fn thousands_of_messages_arrive_once_and_in_order_however_the_bytes_are_cut() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_byte_may_be_the_last_of_a_read() {
     let (whole, client_bytes, server_bytes) = run(4, 7, 900, Cut::Whole);
     for at in 1..client_bytes {

@@ -213,6 +213,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn two_engines_cause_no_protocol_errors(
         steps in prop::collection::vec(step(), 1..250),
         frames in (512u32..2000, 512u32..2000),

@@ -5,7 +5,7 @@ use crate::coordinator::{
     answer, ask, commit, controlled, declare, discharge, end, forget, prepare, recover, rollback,
     start,
 };
-use crate::world::{C, Msg, World, each, each_with, number};
+use crate::world::{C, Msg, World, each, each_with, in_all, number};
 use packhorse_amqp10::codec::{Modified, Outcome, Rejected};
 use packhorse_amqp10::transaction::{
     Request, XaCommit, XaPrepare, XaRecover, XaStart, XaXid, flags,
@@ -203,35 +203,38 @@ fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
     let never = std::cell::Cell::new(0);
     let written = std::cell::Cell::new(0);
 
-    each(|world| {
-        for seed in 0..12 {
-            let w = worked(world);
+    in_all(
+        |_| {},
+        |world| {
+            for seed in 0..12 {
+                let w = worked(world);
 
-            world.hold_store();
-            let request = XaPrepare {
-                format_id: 1,
-                global_id: X,
-                branch_qualifier: b"b",
-            };
-            let token = world[w.c].request(w.control, &Request::Prepare(request));
-            world.run();
-            assert_eq!(answer(world, w.c, w.control, token), "nothing");
+                world.hold_store();
+                let request = XaPrepare {
+                    format_id: 1,
+                    global_id: X,
+                    branch_qualifier: b"b",
+                };
+                let token = world[w.c].request(w.control, &Request::Prepare(request));
+                world.run();
+                assert_eq!(answer(world, w.c, w.control, token), "nothing");
 
-            world.crash(seed);
-            world.free_store();
+                world.crash(seed);
+                world.free_store();
 
-            let (m, control) = manager(world);
-            if recover(world, m, control).is_empty() {
-                assert_eq!(prepare(world, m, control, X), "xa -4");
-                never.set(never.get() + 1);
-            } else {
-                assert_eq!(prepare(world, m, control, X), "xa 0", "asked again");
-                assert_eq!(rollback(world, m, control, X), "xa 0");
-                written.set(written.get() + 1);
+                let (m, control) = manager(world);
+                if recover(world, m, control).is_empty() {
+                    assert_eq!(prepare(world, m, control, X), "xa -4");
+                    never.set(never.get() + 1);
+                } else {
+                    assert_eq!(prepare(world, m, control, X), "xa 0", "asked again");
+                    assert_eq!(rollback(world, m, control, X), "xa 0");
+                    written.set(written.get() + 1);
+                }
+                assert_eq!(numbers(world), [0, 1, 2, 3]);
             }
-            assert_eq!(numbers(world), [0, 1, 2, 3]);
-        }
-    });
+        },
+    );
 
     assert!(
         never.get() > 5 && written.get() > 5,
@@ -249,35 +252,38 @@ fn a_decision_whose_answer_is_missing_is_asked_for_again() {
     let open = std::cell::Cell::new(0);
     let decided = std::cell::Cell::new(0);
 
-    each(|world| {
-        for seed in 0..12 {
-            let w = prepared(world);
+    in_all(
+        |_| {},
+        |world| {
+            for seed in 0..12 {
+                let w = prepared(world);
 
-            world.hold_store();
-            let request = XaCommit {
-                format_id: 1,
-                global_id: X,
-                branch_qualifier: b"b",
-                one_phase: false,
-            };
-            let token = world[w.c].request(w.control, &Request::Commit(request));
-            world.run();
-            assert_eq!(answer(world, w.c, w.control, token), "nothing");
-            assert_eq!(browse(world), [2, 3], "nothing is seen before");
+                world.hold_store();
+                let request = XaCommit {
+                    format_id: 1,
+                    global_id: X,
+                    branch_qualifier: b"b",
+                    one_phase: false,
+                };
+                let token = world[w.c].request(w.control, &Request::Commit(request));
+                world.run();
+                assert_eq!(answer(world, w.c, w.control, token), "nothing");
+                assert_eq!(browse(world), [2, 3], "nothing is seen before");
 
-            world.crash(seed);
-            world.free_store();
+                world.crash(seed);
+                world.free_store();
 
-            let (m, control) = manager(world);
-            if recover(world, m, control).is_empty() {
-                decided.set(decided.get() + 1);
-            } else {
-                open.set(open.get() + 1);
+                let (m, control) = manager(world);
+                if recover(world, m, control).is_empty() {
+                    decided.set(decided.get() + 1);
+                } else {
+                    open.set(open.get() + 1);
+                }
+                assert_eq!(commit(world, m, control, X, false), "xa 0");
+                assert_eq!(numbers(world), [2, 3, 10, 11]);
             }
-            assert_eq!(commit(world, m, control, X, false), "xa 0");
-            assert_eq!(numbers(world), [2, 3, 10, 11]);
-        }
-    });
+        },
+    );
 
     assert!(
         open.get() > 5 && decided.get() > 5,

@@ -462,6 +462,7 @@ fn figures_count_what_is_where_it_is() {
 /// A list looks at a bounded number of branches in one turn: who wants few of many gets pages with
 /// few in them, or none.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_list_of_few_among_many_comes_in_slices() {
     let many = |config: &mut packhorse_broker::Config| {
         config.transactions.max_open_per_connection = 10_000

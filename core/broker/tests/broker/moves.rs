@@ -275,6 +275,7 @@ fn a_full_queue_takes_no_more_and_the_rest_stays_in_its_place() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_lost() {
     for turns in 0..6 {
         for victim in ["q", "to", ""] {

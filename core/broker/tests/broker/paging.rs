@@ -47,6 +47,7 @@ fn ask(world: &mut World, queue: &str, command: MessageCommand) -> MessageReply 
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_start_loads_nothing_and_readers_see_priority_order() {
     deep(|world| {
         send(
@@ -80,6 +81,7 @@ fn a_start_loads_nothing_and_readers_see_priority_order() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn transactional_and_non_persistent_backlogs_are_paged() {
     deep(|world| {
         let (c, control) = controlled(world, "c");
@@ -99,6 +101,7 @@ fn transactional_and_non_persistent_backlogs_are_paged() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn selectors_and_groups_pass_over_a_backlog() {
     deep(|world| {
         send(
@@ -129,6 +132,7 @@ fn selectors_and_groups_pass_over_a_backlog() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn delays_and_expiry_in_any_order_end_on_time() {
     deep(|world| {
         let seconds = |n: u64| 1 + n * 7 % 5;
@@ -250,6 +254,7 @@ fn many_queues_share_one_budget() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_shard_crowded_with_backlogs_pages_even_short_ones() {
     deep(|world| {
         world.keep_resident(1 << 20);
@@ -314,6 +319,7 @@ fn a_purge_or_move_is_answered_when_its_temporary_queue_ends() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
     deep(|world| {
         configure(world, "last_value_key", "x");

@@ -513,6 +513,7 @@ fn play(world: &mut World, seed: u64, steps: usize, crash_every: usize) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn nothing_is_lost_doubled_or_stuck() {
     for seed in 1..=12 {
         eprintln!("seed {seed}");
@@ -524,6 +525,7 @@ fn nothing_is_lost_doubled_or_stuck() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn nor_with_little_memory_and_output() {
     for seed in 201..=208 {
         eprintln!("seed {seed}");

@@ -389,6 +389,7 @@ fn a_subscription_is_replayed_without_the_others_of_its_topic() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_replay_spans_several_batches() {
     paged(
         |_| {},

@@ -328,6 +328,7 @@ fn a_list_outlives_its_queue_and_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn ids_are_found_across_merges_crashes_and_erasures() {
     paged(
         |_| {},

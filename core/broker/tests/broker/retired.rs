@@ -3,7 +3,7 @@
 
 use crate::coordinator::{controlled, declare, discharge};
 use crate::transactions::{raw, ready, received};
-use crate::world::{Msg, ReceiverTerms, World, each, each_with, number};
+use crate::world::{Msg, ReceiverTerms, World, each, in_all, number};
 use packhorse_amqp10::codec::{
     DeliveryState, Discharge, Modified, Outcome, ReceiverSettleMode, Rejected, SenderSettleMode,
     TransactionalState,
@@ -80,7 +80,7 @@ fn a_range_over_links_is_acknowledged_in_one_transaction() {
 fn a_range_that_is_refused_comes_back_and_is_one_line_in_the_log() {
     let told = std::cell::Cell::new(0);
 
-    each_with(
+    in_all(
         |config| config.transactions.max_staged_bytes = 64 << 10,
         |world| {
             let (c, control) = controlled(world, "c");

@@ -153,6 +153,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn commands_apply_once_and_a_current_node_has_every_acknowledged_change() {
     let mut acknowledged = 0;
     let mut withdrawn = 0;

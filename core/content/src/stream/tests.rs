@@ -107,6 +107,7 @@ fn decoded_body(content: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_openwire_body_streams_to_the_same_amqp_body() {
     let text = long_text();
     let long = Primitive::String(text.as_str().into());
@@ -163,6 +164,7 @@ fn every_openwire_body_streams_to_the_same_amqp_body() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_amqp_body_streams_to_the_same_openwire_body() {
     let text = long_text();
     let stated = |code| {

@@ -926,6 +926,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn a_correct_broker_causes_no_violations(seed in any::<u64>(), steps in 1usize..4_000) {
         let (report, _) = check(seed, steps, Fault::None);
         prop_assert!(report.is_clean(), "{report}");

@@ -382,6 +382,7 @@ fn start(run: u32) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
     let mut moved = 0;
     let mut noted = 0;

@@ -313,6 +313,7 @@ fn a_mostly_live_backlog_is_not_copied_while_it_grows_or_drains() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
     for (paged, queues) in [(false, 1), (true, 1), (false, 3), (true, 3)] {
         let rig = Rig::new(paged);

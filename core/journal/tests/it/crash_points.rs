@@ -6,6 +6,7 @@ use packhorse_journal::sim::{
 
 /// Tries every seventh operation. `cargo xtask test crash-points` tries all, which takes minutes.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     let mut recoveries = 0;
     let mut checkpoints = 0;
@@ -43,6 +44,7 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_crash_at_any_disk_operation_of_an_upgrade_loses_nothing() {
     let tally = crash_upgrades(1);
     assert_eq!(tally.failures.first(), None);
@@ -50,6 +52,7 @@ fn a_crash_at_any_disk_operation_of_an_upgrade_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_interrupted_salvage_never_opens_as_a_store() {
     let tally = crash_salvages(1);
     assert_eq!(tally.failures.first(), None);
@@ -57,6 +60,7 @@ fn an_interrupted_salvage_never_opens_as_a_store() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn backups_under_load_restore_a_durable_prefix_and_the_scrub_raises_no_false_alarm() {
     let tally = back_up_under_load(1);
     assert_eq!(tally.failures.first(), None);

@@ -107,6 +107,7 @@ fn damaged_versions(bytes: &[u8]) -> Vec<(String, Option<Vec<u8>>)> {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn damage_to_any_file_is_recovered_or_refused_by_name() {
     let mut cases = 0;
     let mut refused = 0;

@@ -383,6 +383,7 @@ fn a_store_without_a_head_file_has_all_but_its_last_segment_trimmed() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn crashes_on_a_tight_volume_leave_a_durable_prefix() {
     for workload in workloads()
         .iter()

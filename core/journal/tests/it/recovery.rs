@@ -217,6 +217,7 @@ fn damaged_metadata_of_a_confirmed_block_is_refused() {
 
 /// Fault scenario FS-63.
 #[test]
+#[ignore = "needs an optimized build"]
 fn one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
     let whole = crashed();
     let (name, at) = block(&whole, 11);

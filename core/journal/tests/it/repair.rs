@@ -132,6 +132,7 @@ fn position(disk: &SimDisk, text: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_sample_of_corruptions_loses_nothing_silently() {
     let all = corrupt(0..700);
     assert_eq!(

@@ -472,6 +472,7 @@ impl Model for Lane {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_interleaving_moves_each_message_exactly_once() {
     for (messages, epochs, faults) in [(2, 2, 2), (1, 3, 1)] {
         let lane = Lane {

@@ -514,6 +514,7 @@ fn check(bounds: Bounds) -> usize {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn three_messages_and_no_end_of_the_process() {
     let states = check(Bounds {
         messages: 3,
@@ -526,6 +527,7 @@ fn three_messages_and_no_end_of_the_process() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn two_messages_and_a_crash() {
     let states = check(Bounds {
         messages: 2,
@@ -538,6 +540,7 @@ fn two_messages_and_a_crash() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn one_message_and_three_crashes() {
     let states = check(Bounds {
         messages: 1,
@@ -572,6 +575,7 @@ fn counterexample(planted: Planted) -> Option<(&'static str, Vec<Action>)> {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_wrong_rule_is_found() {
     let (what, actions) = counterexample(Planted::StartForgetsMarks).expect("it is found");
     assert_eq!(what, FLAGGED);

@@ -434,6 +434,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn a_queue_with_lanes_follows_the_model(steps in prop::collection::vec(any::<[u8; 3]>(), 1..300)) {
 let mut node = Node::with_messages(0);
 let mut model = Model::default();

@@ -45,6 +45,7 @@ fn after_a_kill_all_in_flight_come_back_in_order_and_flagged_only_in_marked_rang
 
 /// Fault scenario FS-50.
 #[test]
+#[ignore = "needs an optimized build"]
 fn acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_flight() {
     let mut rig = Rig::new(10);
     let consumer = rig.subscribe(Q, 1);
@@ -129,6 +130,7 @@ fn a_cancel_between_slices_of_a_dispatch_leaves_each_message_available_once() {
 
 /// Fault scenario FS-52.
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
     let mut seed = 52;
     for _ in 0..100_000 {
@@ -183,6 +185,7 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
 
 /// Fault scenario FS-53.
 #[test]
+#[ignore = "needs an optimized build"]
 fn ten_thousand_returns_in_random_order_among_a_million() {
     let mut rig = Rig::new(0);
     let total = 1_000_000;
@@ -285,6 +288,7 @@ fn three_consumers_return_three_times_and_a_fourth_reads_in_order() {
 
 /// Fault scenario FS-55.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another_queue_flows() {
     const SLICE: u32 = 64;
     let mut rig = Rig::new(0);

@@ -403,6 +403,7 @@ proptest! {
     /// Runs each step to completion. Every return code and every `recover` result must match the
     /// model.
     #[test]
+    #[ignore = "needs an optimized build"]
     fn replies_match_the_model(steps in prop::collection::vec(step(), 1..120)) {
         let mut world = new_world();
         let mut model = Model { ms: 1_000, ..Model::default() };
@@ -470,6 +471,7 @@ proptest! {
     /// the log. This test checks that `recover` always matches the durable log, that confirmed
     /// local commits are in the log, and that nothing is left pending at the end.
     #[test]
+    #[ignore = "needs an optimized build"]
     fn no_reply_or_effect_precedes_its_durable_record(steps in prop::collection::vec(step(), 1..200)) {
         let mut world = new_world();
         world.open_session(1);

@@ -252,6 +252,7 @@ fn mutate(seeds: &[Vec<u8>], rounds: usize, target: impl Fn(&[u8])) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_million_mutated_frames_and_messages_cause_no_panic() {
     on_small_stack(|| {
         mutate(&bodies(), 600_000, fuzz::performative);

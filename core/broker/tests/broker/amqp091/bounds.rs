@@ -21,6 +21,7 @@ const BOUNDS: [&str; 5] = [
 ];
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_waiting_consumer_gets_all_of_a_commit() {
     for arguments in BOUNDS {
         each(|world| {

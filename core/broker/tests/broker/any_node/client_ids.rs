@@ -64,6 +64,7 @@ fn shared_holders_keep_out_a_stomp_client() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn one_of_simultaneous_claims_wins() {
     for turns in 0..6 {
         clusters(3, |mesh| {
@@ -135,6 +136,7 @@ fn a_minority_closes_its_holder_before_the_majority_grants_the_id() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_node_that_has_not_noticed_a_partition_closes_its_holder_in_time() {
     for restarted in [&[][..], &[B], &[B, C]] {
         clusters(3, |mesh| {
@@ -189,6 +191,7 @@ fn a_graceful_shutdown_frees_its_ids_at_once() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_client_that_has_failed_over_keeps_its_generated_id_when_the_nodes_meet() {
     for (nodes, apart_ms, policy) in [(2, 20_000, 0), (3, 100, 0), (3, 20_000, 0), (3, 20_000, 1)] {
         clusters(nodes, |mesh| {

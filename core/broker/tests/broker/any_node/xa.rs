@@ -224,6 +224,7 @@ fn pipelined_verbs_reach_an_unprepared_branch_in_order() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_unreachable_node_gives_rmfail_and_does_not_delay_new_branches() {
     clusters(3, |mesh| {
         let [a, b, _] = managers(mesh);
@@ -411,6 +412,7 @@ fn the_status_of_a_commit_comes_from_its_node() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn recover_does_without_a_node_that_has_stopped_with_no_prepared_branch() {
     for (nodes, is_prepared) in [(2, false), (3, false), (3, true)] {
         clusters(nodes, |mesh| {
@@ -442,6 +444,7 @@ fn recover_does_without_a_node_that_has_stopped_with_no_prepared_branch() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer() {
     for (next, crashes) in [(A, false), (A, true), (B, false), (C, true)] {
         clusters(3, |mesh| {

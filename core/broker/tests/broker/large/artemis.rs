@@ -113,6 +113,7 @@ fn senders_that_stop_within_a_message_have_it_on_disk_and_delay_nobody() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_kind_of_body_arrives_unchanged_however_it_is_sent() {
     for (index, sent) in messages_of_all_kinds().into_iter().enumerate() {
         in_one(
@@ -145,6 +146,7 @@ fn every_kind_of_body_arrives_unchanged_however_it_is_sent() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_compressed_body_is_inflated_in_bounded_steps() {
     let bomb = compressed(&CoreMessage {
         body: vec![0; 48 << 20],
@@ -227,6 +229,7 @@ fn a_complete_message_is_stored_although_its_connection_fails_during_the_convers
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_slow_consumer_holds_little_of_a_large_map_or_stream() {
     let text = "x".repeat(4 << 20);
     for (kind, body) in [

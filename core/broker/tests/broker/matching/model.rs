@@ -226,6 +226,7 @@ impl Model {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_consumer_with_credit_gets_the_first_message_that_it_may_have() {
     let seed = Cell::new(0);
     for memory_bytes in [4 << 10, 64 << 20].repeat(2) {

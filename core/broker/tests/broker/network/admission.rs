@@ -84,6 +84,7 @@ fn another_selector_keeps_a_broker_out_and_its_unsubscription_does_not_reach_the
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_lower_limit_on_either_side_keeps_a_broker_out_until_the_settings_agree() {
     for (limited, full) in [(A, C), (C, A)] {
         clusters(|mesh| {
@@ -492,6 +493,7 @@ fn a_wiped_node_with_an_old_users_file_brings_back_no_user() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
     let present = users(&[("ann", "admin")]);
     for (resolver, from) in [(A, "b"), (B, "a")] {
@@ -523,6 +525,7 @@ fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn the_first_use_on_a_node_that_is_cut_off_makes_nobody_the_owner_of_anothers_queue() {
     const RIGHTS: &str = "#=create,send,receive";
     let present = users(&[("ann", "admin"), ("owner", RIGHTS), ("other", RIGHTS)]);

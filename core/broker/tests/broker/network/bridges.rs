@@ -389,6 +389,7 @@ fn the_permissions_of_the_bridges_user_apply_live_at_the_peer() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn idle_lanes_cost_nothing_even_when_the_bridge_reconnects() {
     mesh(
         4,

@@ -136,6 +136,7 @@ fn a_change_is_acknowledged_when_every_reachable_node_has_stored_it() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_node_that_is_cut_off_changes_nothing_but_creates_queues_on_first_use() {
     meshes(3, |mesh| {
         join(mesh);
@@ -438,6 +439,7 @@ fn a_subscription_that_a_current_node_may_lack_is_refused_when_repeated() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_declaration_that_a_deletion_overtakes_claims_no_creation() {
     let refusals = std::cell::Cell::new(0);
     for delay_ms in (600..3_000).step_by(300) {

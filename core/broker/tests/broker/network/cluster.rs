@@ -176,6 +176,7 @@ fn a_silent_node_delays_only_the_first_poll() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
     clusters(|mesh| {
         mesh[A].fill("q", 0..1);

@@ -59,6 +59,7 @@ fn assert_all_arrive(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn messages_wait_through_a_restart_and_a_corrected_address() {
     with_far_subscriber(|mesh| {
         configure(mesh, A, NOWHERE);
@@ -72,6 +73,7 @@ fn messages_wait_through_a_restart_and_a_corrected_address() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn another_bridge_of_the_same_name_does_not_hide_it() {
     for node in [B, C] {
         with_far_subscriber(|mesh| {
@@ -84,6 +86,7 @@ fn another_bridge_of_the_same_name_does_not_hide_it() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_node_may_learn_of_the_first_connection_from_a_third() {
     for nodes in [&[A][..], &[A, B]] {
         with_far_subscriber(|mesh| {

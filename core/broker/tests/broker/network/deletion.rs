@@ -123,6 +123,7 @@ fn a_queue_and_its_bindings_go_together_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_late_node_drops_the_deleted_generation_and_leaves_its_successor_alone() {
     for restarts in [false, true] {
         clusters(|mesh| {
@@ -153,6 +154,7 @@ fn a_late_node_drops_the_deleted_generation_and_leaves_its_successor_alone() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn what_a_node_confirms_without_knowing_of_the_deletion_becomes_dead_letters() {
     for restarts in [false, true] {
         clusters(|mesh| {
@@ -320,6 +322,7 @@ fn a_provisional_queue_does_not_pass_to_the_successor_of_its_virtual_host() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn deleting_an_unused_queue_makes_dead_letters_on_a_node_that_could_not_be_asked() {
     clusters(|mesh| {
         mesh.execute(A, declaration("dead", "max_messages=2 full=reject"));
@@ -378,6 +381,7 @@ fn the_late_messages_of_an_exclusive_queue_stay_private() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn either_a_conditional_deletion_or_a_racing_send_fails() {
     clusters(|mesh| {
         let c = mesh[B].client("producer");
@@ -418,6 +422,7 @@ fn either_a_conditional_deletion_or_a_racing_send_fails() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn either_a_conditional_deletion_or_a_racing_commit_fails() {
     clusters(|mesh| {
         for turns in 0..30 {
@@ -491,6 +496,7 @@ fn a_deletion_with_a_reason_rolls_back_prepared_work_on_another_node() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn prepared_work_in_a_deleted_queue_can_still_be_decided() {
     for (decision, letters) in [(COMMIT, vec![1]), (ROLLBACK, vec![])] {
         clusters(|mesh| {

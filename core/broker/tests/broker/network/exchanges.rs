@@ -219,6 +219,7 @@ fn a_virtual_host_spans_the_nodes() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_consumer_on_another_node_gets_a_burst_that_exceeds_the_limits() {
     for arguments in [
         "x-max-length=2",
@@ -237,6 +238,7 @@ fn a_consumer_on_another_node_gets_a_burst_that_exceeds_the_limits() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_single_active_consumer_on_any_node_gets_a_burst_that_exceeds_the_limits() {
     let limits = [
         "x-max-length=2",

@@ -12,6 +12,7 @@ pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
     for (priority, selector) in [(9, ""), (4, ""), (9, "x = 1"), (4, "x = 1")] {
         clusters(|mesh| {
@@ -60,6 +61,7 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
     let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
 
@@ -120,6 +122,7 @@ fn messages_go_round_a_broken_link() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_relay_crashes() {
     for (address, turns) in ["q", "topic://t"]
         .into_iter()
@@ -223,6 +226,7 @@ fn messages_that_go_round_a_broken_link_pass_a_backlog() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_drain_moves_delayed_messages_with_their_due_time_even_if_it_is_interrupted() {
     for turns in [0, 4, 6, 8, 10, 12, 16] {
         clusters(|mesh| {

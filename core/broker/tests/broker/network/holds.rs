@@ -31,6 +31,7 @@ fn hold(mesh: &mut Mesh, node: usize, step: HoldStep) -> Result<u64, &'static st
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn nodes_that_are_copied_at_different_times_restore_each_message_once() {
     for order in [[A, B, C], [B, A, C]] {
         cluster(|mesh| {

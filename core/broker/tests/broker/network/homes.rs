@@ -133,6 +133,7 @@ fn one_exclusive_consumer_gets_everything_and_its_successor_continues_in_order()
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
     for (home, address) in [
         ("", "q"),
@@ -229,6 +230,7 @@ fn a_partition_makes_no_second_owner() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn later_messages_wait_for_those_on_a_node_that_is_down() {
     for (home, address, restarts_sender) in [
         ("", "q", false),
@@ -271,6 +273,7 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_group_keeps_its_order_if_a_node_crashes_while_it_returns() {
     for (turns, node) in (0..20)
         .step_by(3)
@@ -536,6 +539,7 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
     for (length, crashes) in [(100, false), (100, true), (1_100_000, false)] {
         clusters(|mesh| {
@@ -680,6 +684,7 @@ fn the_first_stored_format_of_marks_still_opens() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
     for turns in (0..40).step_by(8) {
         clusters(|mesh| {
@@ -773,6 +778,7 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
     for (node, credit) in [(B, 4), (B, 15), (C, 4), (C, 15)] {
         clusters(|mesh| {
@@ -805,6 +811,7 @@ fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_crash_during_a_handover_keeps_the_order() {
     for (turns, node) in (2..40)
         .step_by(5)

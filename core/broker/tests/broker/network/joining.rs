@@ -125,6 +125,7 @@ fn a_node_that_has_joined_is_ready_after_a_restart_while_its_seed_is_down() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
     let ready = |mesh: &mut Mesh| {
         mesh.pass(20_000);
@@ -150,6 +151,7 @@ fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
     const D: usize = 3;
 
@@ -214,6 +216,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
     let node = |number: u128, name: u8| OtherNode {
         broker: BrokerId((number << 64 | number).to_be_bytes()),

@@ -89,6 +89,7 @@ fn a_leaving_node_that_disconnects_counts_as_lost_only_after_a_while() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
     for at in [A, B] {
         meshes(5, |mesh| {
@@ -263,6 +264,7 @@ fn a_bridge_cannot_be_changed_without_a_majority() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_stalled_removal_of_a_bridge_times_out_and_undoes_no_later_change() {
     for is_added_again in [false, true] {
         meshes(4, |mesh| {

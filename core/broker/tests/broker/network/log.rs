@@ -103,6 +103,7 @@ fn lanes_work_between_nodes_that_cannot_catch_up() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn short_lived_exclusive_queues_leave_nothing_behind_while_a_node_is_down() {
     let scenario = |mesh: &mut Mesh| {
         for node in [A, B, C] {

@@ -161,6 +161,7 @@ fn a_home_drops_no_copy_as_a_duplicate_and_pushes_none_out() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_deletion_is_undone_also_on_a_node_that_was_down() {
     for restores_early in [false, true] {
         clusters(|mesh| {
@@ -232,6 +233,7 @@ fn a_message_whose_confirm_is_late_at_a_deletion_is_restored_once() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn messages_in_transit_to_a_lost_node_are_restored_once_whether_or_not_they_arrived() {
     for restores_early in [false, true] {
         one_cluster(|mesh| {
@@ -393,6 +395,7 @@ fn delete_on_c(mesh: &mut Mesh) -> Command {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn messages_that_another_node_had_prefetched_are_restored_in_their_places() {
     for (settings, turns) in [
         ("", [A, B, C]),
@@ -461,6 +464,7 @@ fn a_repeated_restore_takes_prefetched_messages_from_a_node_that_was_down() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn prefetched_messages_wait_for_a_node_that_was_down_at_the_deletion() {
     for settings in ["", "home=a"] {
         one_cluster(|mesh| {
@@ -504,6 +508,7 @@ fn messages_prefetched_from_an_abandoned_node_are_restored_where_they_are() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_permanent_deletion_leaves_nothing_on_a_node_that_was_down() {
     one_cluster(|mesh| {
         mesh.pass(1_000);
@@ -579,6 +584,7 @@ fn check_without_c(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_drain_waits_for_a_replay_and_takes_retained_messages_along() {
     clusters(|mesh| {
         retain_on_c(mesh);
@@ -614,6 +620,7 @@ fn a_copy_is_recognized_after_a_drain_has_moved_its_original() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_replay_on_a_draining_node_keeps_its_order_in_a_small_target() {
     for is_canceled in [false, true] {
         one_cluster(|mesh| {
@@ -638,6 +645,7 @@ fn a_replay_on_a_draining_node_keeps_its_order_in_a_small_target() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_drain_moves_each_retained_message_once_despite_a_crash_at_any_step() {
     for victim in [A, C] {
         let is_complete = Cell::new(false);

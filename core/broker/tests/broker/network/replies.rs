@@ -55,6 +55,7 @@ fn replies_return_against_the_direction_of_bridges_without_a_write() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn many_and_large_replies_cross_a_cluster_and_a_bridge() {
     mesh(
         3,
@@ -136,6 +137,7 @@ fn a_bridge_can_exclude_replies() {
 
 /// Fault scenario FS-81.
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
     mesh(
         4,

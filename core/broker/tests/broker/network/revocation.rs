@@ -90,6 +90,7 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Nodes<'
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_restored_node_learns_of_the_revocations_that_it_made_itself() {
     for restarts in [false, true] {
         check_restore(B, restarts, |_| {});
@@ -97,6 +98,7 @@ fn a_restored_node_learns_of_the_revocations_that_it_made_itself() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn revocations_outlast_many_later_deletions() {
     let churn = |nodes: &mut Nodes<'_>| {
         let before = nodes.users(A);
@@ -116,6 +118,7 @@ fn revocations_outlast_many_later_deletions() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_offline_edit_in_a_backup_is_not_made_again() {
     for is_synced in [false, true] {
         with_nodes(|nodes| {

@@ -267,6 +267,7 @@ fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
     let old = Sub {
         selector: URGENT,

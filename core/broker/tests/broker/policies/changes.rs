@@ -14,6 +14,7 @@ fn limit_now(world: &mut World, name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn queues_answer_while_a_change_is_applied_and_its_reply_waits_for_the_last() {
     with_shards(2, |world| {
         let queues = String::from_iter((0..1_000).map(|number| format!("queue q{number};")));

@@ -405,6 +405,7 @@ fn check_subscription(world: &mut World) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_subscription_survives_a_crash_at_any_step_of_its_deletion_or_restore() {
     let delete_topic = Command::Topics(TopicCommand::Delete {
         name: "t".into(),
@@ -428,6 +429,7 @@ fn a_subscription_survives_a_crash_at_any_step_of_its_deletion_or_restore() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_queue_survives_a_crash_at_any_step_of_its_removal_or_restore() {
     let fill = |world: &mut World| {
         Rabbit::connect(world).expect(world, "queue q; bind amq.direct q k", "");

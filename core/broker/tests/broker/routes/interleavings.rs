@@ -31,6 +31,7 @@ const ADDRESSES: [&str; 7] = [EXCHANGE, TOPIC, "a", "b", "c", "d", "e"];
 type Deliveries = BTreeMap<&'static str, Vec<u64>>;
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn every_send_is_answered_and_delivered_in_order() {
     for_each_seed(|world, mut workload| {
         let consumers = attach_consumers(world);
@@ -58,6 +59,7 @@ fn every_send_is_answered_and_delivered_in_order() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_crash_keeps_confirmed_messages_in_all_targets() {
     for_each_seed(|world, mut workload| {
         world.hold_store();
@@ -85,6 +87,7 @@ fn a_crash_keeps_confirmed_messages_in_all_targets() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_id_that_all_shards_send_at_once_is_stored_once() {
     for_each_seed(|world, mut workload| {
         let consumers = attach_consumers(world);

@@ -224,6 +224,7 @@ fn a_new_subscription_does_not_overtake_the_removal_of_its_predecessor() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() {
     four_shards(|world| {
         for turns in 0..14 {

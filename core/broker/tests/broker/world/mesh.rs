@@ -36,13 +36,14 @@ pub(crate) fn address(node: usize) -> HostPort {
     HostPort::new(char::from(b'a' + node as u8), 5672)
 }
 
-/// Runs a test in each kind of world, and checks that nothing is left once the nodes are
-/// disconnected. `PACKHORSE_WORLD_KIND` selects one kind, for debugging.
+/// Runs a test in one kind of world, or in a thorough run in each, and checks that nothing is left
+/// once the nodes are disconnected. `PACKHORSE_WORLD_KIND` selects the kind.
 pub(crate) fn meshes(nodes: usize, test: impl Fn(&mut Mesh)) {
     #[expect(clippy::disallowed_methods, reason = "a developer selects the kind")]
     let kinds = match std::env::var("PACKHORSE_WORLD_KIND") {
         Ok(kind) => vec![kind.parse().expect("PACKHORSE_WORLD_KIND is a number")],
-        Err(_) => Vec::from_iter(0..KINDS.len()),
+        Err(_) if super::is_thorough() => Vec::from_iter(0..KINDS.len()),
+        Err(_) => vec![0],
     };
 
     for kind in kinds {

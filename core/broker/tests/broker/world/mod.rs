@@ -178,13 +178,28 @@ const KINDS: [Kind; 6] = [
     },
 ];
 
-/// Runs a test in every kind of world, and looks at each world when it is done.
+/// Returns whether tests repeat in every kind of world, which needs an optimized build.
+#[expect(clippy::disallowed_methods, reason = "`cargo xtask test` sets it")]
+pub(crate) fn is_thorough() -> bool {
+    std::env::var_os("PACKHORSE_THOROUGH").is_some()
+}
+
+/// Runs a test in one kind of world, or in a thorough run in each, and audits the world afterwards.
 pub(crate) fn each(test: impl Fn(&mut World)) {
     each_with(|_| {}, test);
 }
 
 /// The same with other settings.
 pub(crate) fn each_with(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
+    if is_thorough() {
+        in_all(settings, test);
+    } else {
+        in_one(settings, test);
+    }
+}
+
+/// Runs a test in every kind of world, for a test that compares their results.
+pub(crate) fn in_all(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
     for kind in KINDS {
         run_in(kind, &settings, &test);
     }
@@ -217,7 +232,7 @@ fn with_small_window(mut options: packhorse_broker::Options) -> packhorse_broker
     options
 }
 
-fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World)) {
+fn run_in(kind: Kind, settings: &dyn Fn(&mut Config), test: &dyn Fn(&mut World)) {
     eprintln!("in {kind:?}");
     let mut config = Config {
         broker_name: "broker".into(),

@@ -217,6 +217,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn the_queue_is_what_the_model_says(
         start in 0u64..600,
         scarce in any::<bool>(),

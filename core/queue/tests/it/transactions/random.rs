@@ -362,6 +362,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn transactions_are_whole_whatever_happens(steps in prop::collection::vec(any::<u32>(), 1..80)) {
         let mut world = World::new();
         for step in steps {
@@ -371,6 +372,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "needs an optimized build"]
     fn transactions_are_whole_in_paged_queues(steps in prop::collection::vec(any::<u32>(), 1..80)) {
         let mut world = World::new();
         world.rig.set_paged();

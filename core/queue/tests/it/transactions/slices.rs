@@ -128,6 +128,7 @@ fn content(buffer: u64) -> Content {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_million_removes_come_back_in_slices() {
     let mut slices = Slices::new();
     let consumer = ConsumerId(1);
@@ -187,6 +188,7 @@ fn a_million_removes_come_back_in_slices() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_million_adds_appear_in_slices_among_others() {
     let mut slices = Slices::new();
     for _ in 0..ALL {

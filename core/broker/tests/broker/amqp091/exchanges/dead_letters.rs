@@ -59,6 +59,7 @@ fn publish_again(world: &mut World, client: &Rabbit, key: &str) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn letters_that_are_rejected_just_before_their_queue_ends_arrive() {
     let rejections = String::from_iter((1..=200).map(|tag| format!("reject {tag};")));
     let bodies = ["x"; 200].join(" ");
@@ -492,6 +493,7 @@ fn a_commit_rejects_messages_in_the_order_of_their_delivery() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn retries_for_a_full_target_have_a_limited_rate_and_all_arrive() {
     const LETTERS: u64 = 2_000;
 

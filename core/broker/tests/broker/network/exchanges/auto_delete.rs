@@ -17,6 +17,7 @@ fn shut_down(mesh: &mut Mesh, node: usize) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_queue_ends_with_the_node_of_its_last_consumer() {
     for end in [shut_down, restart, isolate] {
         cluster(|mesh| {
@@ -83,6 +84,7 @@ fn a_declaration_after_the_last_consumer_gets_a_new_queue_that_stays() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding() {
     cluster(|mesh| {
         let [mut consumer, mut declarer] = [A, B].map(|node| Client::connect(mesh, node));
@@ -116,6 +118,7 @@ fn a_dismissed_consumer_finds_its_backlog_at_another_node() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_backlog_becomes_dead_letters_after_the_node_of_its_last_consumer() {
     for end in [shut_down, restart, isolate] {
         for arguments in ["", "x-consumer-timeout=1000"] {

@@ -14,6 +14,7 @@ fn one_of_three_concurrent_exclusive_consumers_succeeds() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn either_an_exclusive_consumer_or_its_rival_fails() {
     cluster(|mesh| {
         run(mesh, A, "queue q", "");
@@ -67,6 +68,7 @@ fn a_queue_is_free_as_soon_as_its_exclusive_consumer_has_ended() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_exclusive_consumer_that_is_cut_off_is_closed_before_the_next_one_starts() {
     cluster(|mesh| {
         let [mut old, mut new] = [C, A].map(|node| Client::connect(mesh, node));

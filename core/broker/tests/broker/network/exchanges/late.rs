@@ -15,6 +15,7 @@ fn stall(mesh: &mut Mesh, removal: &str) -> Client {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_removal_that_has_timed_out_undoes_no_later_declaration() {
     for removal in REMOVALS {
         cluster(|mesh| {
@@ -36,6 +37,7 @@ fn a_removal_that_has_timed_out_undoes_no_later_declaration() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn the_removal_of_a_lost_node_undoes_no_immediate_declaration() {
     for removal in REMOVALS {
         cluster(|mesh| {

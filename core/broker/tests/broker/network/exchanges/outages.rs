@@ -168,6 +168,7 @@ fn messages_wait_for_the_bindings_that_their_node_has_missed() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn messages_of_other_protocols_wait_in_order_and_then_are_refused() {
     for (outage_ms, expected) in [(1_000, &[0, 1, 2][..]), (11_000, &[])] {
         cluster(|mesh| {
@@ -220,6 +221,7 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
     for (option, depths, first) in [
         ("x-expires=2000", [0, 0, 1], "late"),
@@ -248,6 +250,7 @@ fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_rule_that_a_node_has_missed_loses_no_confirmed_message() {
     for (source, holder) in [("topic://t", "target"), ("q", "q")] {
         cluster(|mesh| {
@@ -368,6 +371,7 @@ fn the_removal_of_a_node_uses_no_delivery_attempt() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn no_message_goes_to_a_node_that_has_fallen_silent() {
     for arguments in ["", "x-single-active-consumer=true"] {
         cluster(|mesh| {

@@ -17,6 +17,7 @@ fn cut_off_c(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn expired_and_rejected_messages_take_the_route_that_the_cluster_has_by_then() {
     for (adds_route, expected) in [(true, 3), (false, 0)] {
         for restarts in [false, true] {
@@ -46,6 +47,7 @@ fn expired_and_rejected_messages_take_the_route_that_the_cluster_has_by_then() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_length_limit_drops_messages_only_if_it_still_exists() {
     for limit in ["max-length=1", "max-length-bytes=1"] {
         for (is_deleted, expected) in [(true, 3), (false, 1)] {
@@ -99,6 +101,7 @@ fn a_queue_keeps_its_own_limit_and_reports_the_configured_one() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_deleted_time_to_live_removes_no_message() {
     for ttl in ["message-ttl=1000", "ttl_ms=10000"] {
         clusters(|mesh| {
@@ -169,6 +172,7 @@ fn a_message_from_a_network_connector_does_not_get_a_deleted_retry_delay() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_last_value_key_removes_messages_only_if_it_still_exists() {
     for (is_deleted, expected) in [(true, 3), (false, 1)] {
         clusters(|mesh| {
@@ -190,6 +194,7 @@ fn a_last_value_key_removes_messages_only_if_it_still_exists() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn letters_and_limits_wait_for_the_last_slice_of_a_catch_up() {
     clusters(|mesh| {
         let others = String::from_iter((0..130).map(|number| format!("queue n{number};")));

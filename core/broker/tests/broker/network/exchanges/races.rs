@@ -73,6 +73,7 @@ fn a_binding_does_not_outlive_a_concurrent_deletion() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_auto_delete_queue_can_move_to_another_node_at_any_moment() {
     const SUBSCRIBE: &str = "queue q +auto-delete; bind amq.direct q k; consume q +no-ack";
 

@@ -15,6 +15,7 @@ fn delete_host() -> Command {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_node_that_misses_the_deletion_of_a_host_keeps_its_late_messages_from_the_successor() {
     for restarts in [false, true] {
         cluster(|mesh| {

@@ -24,6 +24,7 @@ fn set_up(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_consumer_on_any_node_gets_the_bridged_messages_in_order() {
     for node in [A, B, C] {
         for source in ["q", EXCLUSIVE] {

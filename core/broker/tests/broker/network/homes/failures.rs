@@ -77,6 +77,7 @@ fn duplicate_ids_leave_a_node_that_shuts_down() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn an_empty_home_moves_after_a_crash() {
     for (home, producer) in [("", B), ("a", C)] {
         clusters(|mesh| {
@@ -102,6 +103,7 @@ fn an_empty_home_moves_after_a_crash() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn no_message_overtakes_another_whenever_an_empty_home_falls_silent() {
     // The home falls silent before its lease, under it, or while the next message ends it.
     let moments = (0..24).step_by(3).map(|turns| (1_000, turns));
@@ -137,6 +139,7 @@ fn no_message_overtakes_another_whenever_an_empty_home_falls_silent() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn two_nodes_that_shut_down_at_once_leave_the_home_to_a_third() {
     for turns in (0..24).step_by(3) {
         clusters(|mesh| {
@@ -166,6 +169,7 @@ fn two_nodes_that_shut_down_at_once_leave_the_home_to_a_third() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_home_with_a_confirmed_message_never_moves() {
     for (producer, is_graceful) in [(A, false), (B, false), (B, true)] {
         clusters(|mesh| {
@@ -225,6 +229,7 @@ fn a_queue_gets_a_home_while_the_oldest_node_is_down() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_home_that_crashes_while_it_yields_does_not_serve_beside_its_successor() {
     for turns in (0..30).step_by(2) {
         clusters(|mesh| {
@@ -250,6 +255,7 @@ fn a_home_that_crashes_while_it_yields_does_not_serve_beside_its_successor() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_last_value_is_confirmed_only_when_the_home_has_it() {
     for is_silent in [false, true] {
         clusters(|mesh| {

@@ -170,6 +170,7 @@ fn wipe_behind_partition(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_wiped_first_node_routes_nothing_while_its_other_seeds_are_unreachable() {
     meshes(3, |mesh| {
         wipe_behind_partition(mesh);

@@ -182,6 +182,7 @@ fn the_only_node_of_a_cluster_is_ready_after_a_restore() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_refounding_that_is_interrupted_at_any_turn_leaves_one_log() {
     for turns in 0..12 {
         meshes(3, |mesh| {

@@ -87,6 +87,7 @@ fn all_protocols_see_all_nodes_by_priority_and_arrival() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_long_queue_is_read_only_as_far_as_the_credit_and_continues_round_a_broken_link() {
     clusters(|mesh| {
         send(mesh, A, (0..600).map(|n| Msg::new(n).length(2_000)));
@@ -190,6 +191,7 @@ fn a_message_between_two_nodes_is_seen() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_browser_goes_on_without_an_unreachable_node() {
     clusters(|mesh| {
         [A, B]

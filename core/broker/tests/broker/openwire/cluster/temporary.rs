@@ -170,6 +170,7 @@ fn replies_go_round_a_broken_link() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_partition_holds_replies_and_denies_no_destination() {
     clusters(|mesh| {
         let mut owner = requester(mesh, A, NAME, None);

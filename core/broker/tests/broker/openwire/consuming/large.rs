@@ -146,6 +146,7 @@ fn subscribe(
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocols() {
     const LENGTH: usize = 12 << 20;
     let body = body(LENGTH);

@@ -33,6 +33,7 @@ fn commit(mesh: &mut Mesh, node: usize, jms: &mut Jms) -> String {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_branch_with_work_on_both_sides_of_a_partition_commits_on_neither() {
     for (nodes, cut_off) in [(2, 0), (3, 0), (3, 1)] {
         clusters(nodes, |mesh| {
@@ -49,6 +50,7 @@ fn a_branch_with_work_on_both_sides_of_a_partition_commits_on_neither() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_cut_off_owner_does_not_commit_without_the_work_of_a_client_that_has_failed_over() {
     for decision in [Prepare, CommitOnePhase] {
         clusters(3, |mesh| {
@@ -67,6 +69,7 @@ fn a_cut_off_owner_does_not_commit_without_the_work_of_a_client_that_has_failed_
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_client_that_has_failed_over_to_a_cut_off_node_waits_for_its_end() {
     for nodes in [2, 3] {
         clusters(nodes, |mesh| {
@@ -82,6 +85,7 @@ fn a_client_that_has_failed_over_to_a_cut_off_node_waits_for_its_end() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn the_third_node_stops_a_commit_when_the_node_that_dropped_work_is_gone() {
     for committer in [0, 2] {
         clusters(3, |mesh| {
@@ -102,6 +106,7 @@ fn the_third_node_stops_a_commit_when_the_node_that_dropped_work_is_gone() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_cut_off_node_does_not_repeat_a_branch_that_the_others_have_committed() {
     clusters(3, |mesh| {
         isolate(mesh, 1);
@@ -123,6 +128,7 @@ fn a_cut_off_node_does_not_repeat_a_branch_that_the_others_have_committed() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_replay_does_not_repeat_the_branch_of_a_cut_off_owner() {
     for is_cut_off_first in [false, true] {
         clusters(3, |mesh| {
@@ -221,6 +227,7 @@ fn of_two_nodes_on_one_database_only_a_sole_survivor_works_alone() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_witness_that_has_restarted_does_not_let_a_branch_begin_twice() {
     clusters(3, |mesh| {
         let [mut first, _, mut third] = pool(mesh);

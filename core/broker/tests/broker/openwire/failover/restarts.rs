@@ -85,6 +85,7 @@ fn the_starts_of_other_clients_wait_for_no_flush() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_join_fails_after_all_nodes_have_restarted() {
     for (node, is_owner_down) in [(0, false), (1, false), (1, true)] {
         clusters(3, |mesh| {
@@ -108,6 +109,7 @@ fn a_join_fails_after_all_nodes_have_restarted() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_restarted_witness_does_not_repeat_the_branch_of_a_stopped_owner() {
     for nodes in [2, 3] {
         clusters(nodes, |mesh| {
@@ -262,6 +264,7 @@ fn assert_witness_has_caught_up(mesh: &mut Mesh) {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_restored_witness_copies_the_starts_that_it_has_lost() {
     with_lost_branch(|mesh, backup| {
         restore_witness(mesh, backup);
@@ -270,6 +273,7 @@ fn a_restored_witness_copies_the_starts_that_it_has_lost() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_wiped_witness_copies_the_starts_of_its_predecessor() {
     with_lost_branch(|mesh, _| {
         let empty = Memory::new(mesh[1].kind.shards, true);
@@ -285,6 +289,7 @@ fn a_wiped_witness_copies_the_starts_of_its_predecessor() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_replaced_node_does_not_count_even_before_it_is_abandoned() {
     with_lost_branch(|mesh, _| {
         let empty = Memory::new(mesh[1].kind.shards, true);
@@ -296,6 +301,7 @@ fn a_replaced_node_does_not_count_even_before_it_is_abandoned() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_restored_node_is_no_witness_until_it_can_copy() {
     with_lost_branch(|mesh, backup| {
         isolate(mesh, 0);
@@ -310,6 +316,7 @@ fn a_restored_node_is_no_witness_until_it_can_copy() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn a_witness_whose_disk_was_rolled_back_copies_the_starts_too() {
     with_lost_branch(|mesh, snapshot| {
         mesh.start_on(1, snapshot);
