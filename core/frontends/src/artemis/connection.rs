@@ -475,7 +475,8 @@ impl Frontend for Connection {
                     self.grants.on_capacity(shared, tag);
                 }
             }
-            Event::Link(_, Answer::Rejected { tag, .. }) if tag >= Grants::FIRST_TAG => {
+            Event::Link(_, Answer::Rejected { tag, error }) if tag >= Grants::FIRST_TAG => {
+                shared.session.txns.transmission.on_credit_refused(&error);
                 self.grants.on_rejected(shared, tag)
             }
             Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {

@@ -426,6 +426,8 @@ impl Subscriber {
     /// Returns all deliveries to the queue, because the client has emptied its buffer.
     pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         self.settle_deferred(broker, shared);
+        shared.session.txns.transmission.on_rollback();
+
         self.held.sort_unstable();
         let was_seen = |delivery: DeliveryId| self.held.binary_search(&delivery).is_ok();
         self.pump.take_back(broker, &shared.session.txns, &was_seen);

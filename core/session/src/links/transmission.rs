@@ -13,6 +13,8 @@ pub struct Transmission {
     discarded: u64,
     /// The bytes that were written when a full queue last refused a send.
     written_at_refusal: Option<u64>,
+    /// The client will fail one of its later sends by itself.
+    is_refusal_deferred: bool,
 }
 
 impl Transmission {
@@ -30,7 +32,20 @@ impl Transmission {
     /// Records that a send of this connection has failed.
     #[cold]
     pub fn on_refused(&mut self, error: &Error) {
-        if error.kind == ErrorKind::Full && !error.never_fits {
+        if is_lack_of_room(error) {
+            self.on_full_queue();
+        }
+    }
+
+    /// Records a refusal that the client applies to its next send. It concerns all deliveries until
+    /// [`Transmission::on_rollback`].
+    pub fn on_credit_refused(&mut self, error: &Error) {
+        self.is_refusal_deferred |= is_lack_of_room(error);
+    }
+
+    /// Takes a rollback for the reaction to a deferred refusal, so that later ones count again.
+    pub fn on_rollback(&mut self) {
+        if std::mem::take(&mut self.is_refusal_deferred) {
             self.on_full_queue();
         }
     }
@@ -50,7 +65,14 @@ impl Transmission {
     }
 
     pub(super) fn precedes_refusal(&self, offset: u64) -> bool {
+        if self.is_refusal_deferred {
+            return offset <= self.written;
+        }
         self.written_at_refusal
             .is_some_and(|written| offset <= written)
     }
+}
+
+fn is_lack_of_room(error: &Error) -> bool {
+    error.kind == ErrorKind::Full && !error.never_fits
 }

@@ -1,6 +1,6 @@
 //! A transaction that fails for its target's sake charges nothing that it has received.
 
-use crate::artemis::client::peek;
+use crate::artemis::client::{Core, Mode, peek};
 use crate::coordinator::{controlled, declare, discharge};
 use crate::world::{World, each_with, number};
 use packhorse_amqp10::codec::Outcome;
@@ -101,4 +101,36 @@ fn a_mover_that_exits_after_a_refused_commit_is_not_charged_for_its_prefetch() {
             assert_eq!(peek(world, "q"), "1* 2*");
         },
     );
+}
+
+#[test]
+fn refused_core_credit_excuses_one_later_failure() {
+    for (rollbacks, dead) in [(0, ""), (2, "1")] {
+        each_with(
+            |config| config.delivery_limit = 1,
+            |world| {
+                fill_target(world);
+                world.declare("DLQ");
+                world.fill("q", [1]);
+                let mut mover = Core::connect_in(world, Mode::Transacted);
+                mover.request_credit(world, "target", 100);
+                let answer = format!("{:?}", mover.response(world));
+                assert!(answer.contains("ProducerCreditRefused"), "{answer}");
+                let consumer = mover.consume(world, "q");
+
+                for _ in 0..rollbacks {
+                    assert_eq!(world.queue("q").counters.depth, 1);
+                    mover.acknowledge(world, 1);
+                    mover.roll_back(world).ok();
+                }
+                if rollbacks == 0 {
+                    mover.acknowledge(world, 1);
+                }
+                mover.close_consumer(world, consumer).ok();
+                mover.close(world);
+
+                assert_eq!(peek(world, "DLQ"), dead);
+            },
+        );
+    }
 }
