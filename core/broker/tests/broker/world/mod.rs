@@ -181,7 +181,7 @@ const KINDS: [Kind; 6] = [
 /// Returns whether tests repeat in every kind of world, which needs an optimized build.
 #[expect(clippy::disallowed_methods, reason = "`cargo xtask test` sets it")]
 pub(crate) fn is_thorough() -> bool {
-    std::env::var_os("PACKHORSE_THOROUGH").is_some()
+    std::env::var("PACKHORSE_THOROUGH").is_ok()
 }
 
 /// Runs a test in one kind of world, or in a thorough run in each, and audits the world afterwards.
