@@ -1,5 +1,8 @@
+import jakarta.jms.Connection;
 import jakarta.jms.JMSException;
 import jakarta.jms.Session;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import org.apache.camel.Exchange;
 import org.apache.camel.builder.RouteBuilder;
 import org.apache.camel.component.jms.JmsComponent;
@@ -7,11 +10,11 @@ import org.apache.camel.component.jms.JmsMessage;
 import org.apache.camel.component.sjms.SjmsComponent;
 import org.apache.camel.component.sjms.SjmsMessage;
 import org.apache.camel.impl.DefaultCamelContext;
+import org.springframework.jms.connection.DelegatingConnectionFactory;
+import org.springframework.jms.support.JmsUtils;
 
 /** A Camel route that reads from camel-jms or camel-sjms. */
 final class CamelRoute extends JmsApplication {
-    private static final int SHUTDOWN_SECONDS = 600;
-
     private final boolean isSjms = instance.is("framework", "camel-sjms");
 
     CamelRoute(Instance instance) throws ReflectiveOperationException {
@@ -20,14 +23,10 @@ final class CamelRoute extends JmsApplication {
 
     @Override
     public void consume() throws Exception {
-        try (var context = new DefaultCamelContext()) {
-            // A slow route can need more than the default 45 s to stop. Camel then gives up and leaves its
-            // connection open, and this JVM, unlike that of a real application, does not exit.
-            context.getShutdownStrategy().setTimeout(SHUTDOWN_SECONDS);
-
+        try (var connections = new TrackingFactory(); var context = new DefaultCamelContext()) {
             if (isSjms) {
                 var component = new SjmsComponent();
-                component.setConnectionFactory(factory);
+                component.setConnectionFactory(connections);
                 // The application restarts the route, because the component's recovery is unreliable: after two
                 // exceptions it can reconnect without consumers, and it reconnects even when it has been stopped.
                 component.setExceptionListener(this::onError);
@@ -73,6 +72,27 @@ final class CamelRoute extends JmsApplication {
         } else {
             var message = (JmsMessage) exchange.getIn();
             handle(message.getJmsMessage(), message.getJmsSession());
+        }
+    }
+
+    /** Closes what camel-sjms 3 leaves open, as the exit of a real application does. All runs share this JVM. */
+    private final class TrackingFactory extends DelegatingConnectionFactory implements AutoCloseable {
+        private final Queue<Connection> connections = new ConcurrentLinkedQueue<>();
+
+        TrackingFactory() {
+            setTargetConnectionFactory(factory);
+        }
+
+        @Override
+        public Connection createConnection() throws JMSException {
+            Connection connection = super.createConnection();
+            connections.add(connection);
+            return connection;
+        }
+
+        @Override
+        public void close() {
+            connections.forEach(JmsUtils::closeConnection);
         }
     }
 }
