@@ -15,6 +15,8 @@ import org.springframework.jms.support.JmsUtils;
 
 /** A Camel route that reads from camel-jms or camel-sjms. */
 final class CamelRoute extends JmsApplication {
+    private static final int SHUTDOWN_SECONDS = 600;
+
     private final boolean isSjms = instance.is("framework", "camel-sjms");
 
     CamelRoute(Instance instance) throws ReflectiveOperationException {
@@ -24,6 +26,10 @@ final class CamelRoute extends JmsApplication {
     @Override
     public void consume() throws Exception {
         try (var connections = new TrackingFactory(); var context = new DefaultCamelContext()) {
+            // camel-sjms goes on consuming while it stops. After the default 45 s, Camel fails each further
+            // message, and the component still acknowledges it.
+            context.getShutdownStrategy().setTimeout(SHUTDOWN_SECONDS);
+
             if (isSjms) {
                 var component = new SjmsComponent();
                 component.setConnectionFactory(connections);
