@@ -6,8 +6,11 @@ import threading
 import time
 from contextlib import suppress
 
+from billiard import active_children
 from celery import Celery, current_task, signals
 from instance import POLL_SECONDS, Instance
+
+GRACE_SECONDS = 20
 
 instance = Instance()
 app = Celery("ledger", broker=instance.settings["url"])
@@ -51,6 +54,13 @@ def shut_down_on_request() -> None:
     while instance.has_work():
         time.sleep(POLL_SECONDS)
     os.kill(os.getpid(), signal.SIGTERM)
+
+    # A shutdown can abandon a large task halfway through the pipe to a pool process.
+    # That process then waits for the rest, and the worker waits for that process.
+    time.sleep(GRACE_SECONDS)
+    for child in active_children():
+        instance.record("error", "a pool process did not stop")
+        os.kill(child.pid, signal.SIGKILL)
 
 
 if __name__ == "__main__":
