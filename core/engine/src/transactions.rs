@@ -256,7 +256,7 @@ impl Transactions {
                 .push((control, handle));
         } else {
             let by = match self.home.rollback_of(txn) {
-                Resolution::Interrupted => DecidedBy::Interruption,
+                Resolution::Interrupted | Resolution::Lost => DecidedBy::Interruption,
                 _ => DecidedBy::Earlier,
             };
             cx.outbox.answer_txn(TxnAnswer::Decided {

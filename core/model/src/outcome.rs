@@ -21,8 +21,8 @@ pub enum Outcome {
     /// Requeues the entry after an abrupt disconnect, and counts a delivery
     /// (`docs/getting-started/guarantees.md`).
     ReturnLost {
-        /// Also counts a failed attempt, because the application was probably processing the
-        /// message.
+        /// The application may have crashed on this message, so the queue may count a failed
+        /// attempt.
         attempted: bool,
     },
     /// Requeues the entry with its counts unchanged, and applies the consumer's modifications.

@@ -85,6 +85,9 @@ pub struct Policy {
     /// The time to live may be outdated, so no confirmed message may get it for now. Operators
     /// cannot set this.
     pub has_provisional_ttl: bool,
+    /// Nobody has chosen the delivery limit, so lost consumers alone cannot reach it. Operators
+    /// cannot set this.
+    pub has_default_delivery_limit: bool,
 }
 
 impl Default for Policy {
@@ -117,6 +120,7 @@ impl Default for Policy {
             queue_type: None,
             keeps_superseded: false,
             has_provisional_ttl: false,
+            has_default_delivery_limit: false,
         }
     }
 }

@@ -90,4 +90,6 @@ pub enum Resolution {
     Rollback,
     /// As `Rollback`, for a cause that is no message's fault. It uses no delivery attempt.
     Interrupted,
+    /// As `Rollback`, because the client is lost or has timed out. A message may be at fault.
+    Lost,
 }

@@ -51,6 +51,8 @@ pub(crate) struct History {
     /// A delivery has failed, so the redelivery delay starts when the entry is ready again. For a
     /// consumer that retains the entry, that can be much later.
     pub(crate) owes_backoff: bool,
+    /// The lost consumers that have used no attempt, since the last failure that has used one.
+    pub(crate) waived_losses: u8,
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 
@@ -74,7 +76,10 @@ impl History {
         self.crashes = 0;
         self.passed = 0;
 
-        self.owes_backoff |= transition.attempts > 0;
+        if transition.attempts > 0 {
+            self.owes_backoff = true;
+            self.waived_losses = 0;
+        }
     }
 
     /// Returns whether the history differs from that of an entry that was never delivered.

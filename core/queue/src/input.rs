@@ -516,6 +516,13 @@ pub enum Effect {
     Gathered(Box<Gathered>),
     /// Delete the file of a large message whose transaction will never commit.
     Discard(LargeId),
+    /// An entry has lost so many consumers that it waits, and later entries pass it.
+    Postponed {
+        /// The entry's sequence number.
+        sequence: Sequence,
+        /// How long it waits.
+        delay_ms: u64,
+    },
     /// An entry's body cannot be read. The next entry is delivered.
     Damaged {
         /// The entry's priority level.

@@ -67,6 +67,7 @@ mod lanes;
 mod latency;
 mod limits;
 mod list;
+mod losses;
 mod marks;
 mod matching;
 mod operator;

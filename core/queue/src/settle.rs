@@ -13,6 +13,7 @@ use crate::footprint::Lazy;
 use crate::history::{NOBODY, NONE};
 use crate::input::DeliveryKey;
 use crate::list::Place;
+use crate::losses;
 use crate::relocate::{Cause, Relocations};
 use crate::slot::Flag;
 use crate::suspects::Suspects;
@@ -89,7 +90,14 @@ impl Settlement<'_, '_> {
 
     /// Applies an outcome whose meaning may depend on the queue's settings.
     #[inline(never)]
-    fn apply_verdict(&mut self, key: DeliveryKey, place: Place, outcome: Outcome) {
+    fn apply_verdict(&mut self, key: DeliveryKey, place: Place, mut outcome: Outcome) {
+        if let Outcome::ReturnLost { attempted } = &mut outcome
+            && *attempted
+        {
+            let history = self.cx.entries.slot(key.level, place).packed.history;
+            *attempted = !losses::waive_attempt(&mut self.cx, history);
+        }
+
         match self.verdict(outcome) {
             Verdict::Acknowledged => self.acknowledge(key.level, place),
             Verdict::Back(back) => self.return_delivery(key, place, back),
@@ -409,13 +417,14 @@ impl Settlement<'_, '_> {
 
     /// Requeues the oldest delivery of a consumer that has left.
     ///
-    /// Only a lost consumer's oldest delivery counts as a failed attempt, because its application
-    /// was processing that one.
+    /// Only a lost consumer's oldest delivery can count as a failed attempt, because a sequential
+    /// application was processing that one.
     #[inline]
     fn return_oldest(&mut self, index: u32) {
         let consumer = self.cx.entries.consumers().get(index);
         let leaving = consumer.leaving.expect("it is leaving");
-        let history = self.cx.entries.history(consumer.chain.first);
+        let oldest = consumer.chain.first;
+        let history = self.cx.entries.history(oldest);
         let key = DeliveryKey {
             sequence: history.sequence,
             epoch: history.epoch,
@@ -423,7 +432,7 @@ impl Settlement<'_, '_> {
         };
         let event = if !leaving.lost {
             Event::ReturnUnseen
-        } else if leaving.is_oldest_requeued {
+        } else if leaving.is_oldest_requeued || losses::waive_attempt(&mut self.cx, oldest) {
             Event::ReturnLost
         } else {
             Event::ReturnSeen

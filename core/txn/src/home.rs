@@ -604,6 +604,7 @@ impl<P> Home<P> {
                     self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out);
                 }
             } else if associated && txn.state != State::Committing {
+                self.record_failure(id, Cause::Lost);
                 self.drop_local(id, out);
             }
         }
@@ -785,6 +786,7 @@ impl<P> Txn<P> {
 fn rollback_for(cause: Option<Cause>) -> Resolution {
     match cause {
         Some(cause) if cause.is_interruption() => Resolution::Interrupted,
+        Some(Cause::Lost | Cause::Timeout) => Resolution::Lost,
         _ => Resolution::Rollback,
     }
 }

@@ -1,5 +1,6 @@
 //! Ends of links, sessions and connections: what was said before counts, what is held goes back.
 
+use crate::address_settings::declare;
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::{DeliveryState, Error, TransactionalState};
 
@@ -143,6 +144,8 @@ fn everything_before_a_fin_counts() {
 #[test]
 fn after_an_abrupt_disconnect_deliveries_count_and_attempts_for_the_oldest() {
     each(|world| {
+        declare(world, "q", "max_deliveries=10");
+
         // Of a window of three, the one it was working on is the one to blame.
         let c = world.client("filler");
         let s = world[c].sender("q");

@@ -4,5 +4,5 @@
 mod delivery_limits;
 mod dismissals;
 mod failed_transactions;
-mod lost_consumers;
+pub(crate) mod lost_consumers;
 mod stomp_acks;

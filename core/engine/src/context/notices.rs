@@ -22,6 +22,8 @@ pub(crate) enum Notice {
     DeadLettered(Reason),
     /// An expired message cannot leave its queue.
     ExpiryBlocked,
+    /// A message waits, because too many of its consumers were lost.
+    Postponed,
     Duplicate,
     Rejected,
     /// A pre-settled message was refused, which its producer cannot be told.
@@ -292,6 +294,7 @@ fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &s
         }
         Notice::ExpiryBlocked => (Level::Warn, "an expired message could not be moved"),
         Notice::DeadLettered(_) => (Level::Warn, "a message was dead-lettered"),
+        Notice::Postponed => (Level::Warn, "a message keeps losing its consumer"),
         Notice::Duplicate => (Level::Info, "a duplicate message was dropped"),
         Notice::Rejected => (Level::Warn, "a message was rejected"),
         Notice::Dropped => (Level::Warn, "a settled message was dropped"),

@@ -9,7 +9,7 @@ use super::slots::Slots;
 use super::staged::Staged;
 use super::subscribers::Subscribers;
 use super::topics::Source;
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::io::Level;
 use crate::mail::CommandStep;
 use crate::per_slot::PerSlot;
@@ -195,6 +195,15 @@ impl Driver {
                         .hand_over(cx, queue.id(), *part, self.sources.get_mut(slot))
                 }
 
+                Effect::Postponed { sequence, delay_ms } => {
+                    cx.record_notice(Some(queue.name()), Notice::Postponed, || {
+                        let seconds = delay_ms / 1_000;
+                        format!(
+                            "entry {sequence} waits for {seconds} s; \
+                             set max_deliveries on the queue to dead-letter such messages"
+                        )
+                    });
+                }
                 Effect::Damaged { sequence, .. } => {
                     let text = format!(
                         "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",

@@ -13,7 +13,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::TxnHandle;
 use packhorse_model::Xid;
 use packhorse_session::cluster::ClusterXa;
-use packhorse_session::links::{Asker, Broker, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
+use packhorse_session::links::{Asker, Broker, RETURN_LOST, TxnMark, TxnRequest, TxnResponse};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code};
 
@@ -164,7 +164,7 @@ impl Transactor<'_, '_> {
     fn pass_acks(&mut self, of: Option<i64>) {
         let (txn, outcome) = match self.work.state {
             State::Local(handle) | State::Branch(_, handle) => (Some(handle), None),
-            State::Interrupted => (None, Some(RETURN_SEEN)),
+            State::Interrupted => (None, Some(RETURN_LOST)),
             State::Idle | State::Starting(_) => (None, None),
         };
 
@@ -360,7 +360,7 @@ impl Transactor<'_, '_> {
     /// Returns all deliveries to their queues after an XA rollback. The client empties its
     /// consumers' buffers when it rolls back any branch, even if the rollback fails.
     fn end_rollback(&mut self) {
-        if let State::Branch(..) = self.work.state {
+        if let State::Branch(..) | State::Interrupted = self.work.state {
             self.pass_acks(None);
         }
         self.consumers

@@ -17,7 +17,8 @@ use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, Message
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use packhorse_session::links::{
-    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, RETURN_SEEN, Settlement, TopicSpec, Watch,
+    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, RETURN_LOST, RETURN_SEEN, Settlement,
+    TopicSpec, Watch,
 };
 use packhorse_session::session::Link;
 use std::collections::VecDeque;
@@ -595,7 +596,7 @@ impl Connection {
             }
 
             // A delivery without an outcome is left to the link's close or to its transaction.
-            let outcome = match delivery.state {
+            let mut outcome = match delivery.state {
                 State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
                 State::Interrupted | State::Excused => RETURN_FLAGGED,
                 State::Seen if is_clients_doing && !delivery.may_be_acked => RETURN_SEEN,
@@ -604,6 +605,9 @@ impl Connection {
                 }
                 State::Enlisted(_) => return None,
             };
+            if is_lost && outcome == RETURN_SEEN {
+                outcome = RETURN_LOST;
+            }
 
             let settlement = Settlement {
                 delivery: delivery.id,

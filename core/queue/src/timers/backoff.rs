@@ -7,6 +7,7 @@ use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::input::Turn;
 use crate::list::Place;
+use crate::losses;
 use crate::paging::Pager;
 use crate::slot::Slot;
 use bytes::Bytes;
@@ -56,9 +57,10 @@ impl Timers {
         slot: &Slot,
         turn: &mut Turn<'_>,
     ) -> Option<u64> {
-        let mut delay_ms = entries
-            .policy()
-            .backoff_ms(entries.histories().get(slot.packed.history).attempts);
+        let policy = entries.policy();
+        let history = entries.histories().get(slot.packed.history);
+        let configured_ms = policy.backoff_ms(history.attempts);
+        let mut delay_ms = configured_ms.max(losses::delay_ms(policy, history));
         if delay_ms == 0 {
             return None;
         }

@@ -8,6 +8,7 @@ use super::{Parts, Transactions};
 use crate::entries::Entries;
 use crate::entry::Event;
 use crate::input::Effect;
+use crate::losses;
 use crate::relocate::Cause;
 use crate::slot::{Flag, Slot};
 use alloc::string::String;
@@ -22,6 +23,7 @@ pub(super) struct Ending {
     pub(super) part: Part,
     commit: bool,
     is_interrupted: bool,
+    is_lost: bool,
     /// How many of its adds, and then of its removes, are done.
     done: usize,
 }
@@ -32,6 +34,7 @@ impl Ending {
             part,
             commit: resolution == Resolution::Commit,
             is_interrupted: resolution == Resolution::Interrupted,
+            is_lost: resolution == Resolution::Lost,
             done: 0,
         }
     }
@@ -271,6 +274,11 @@ impl Parts<'_, '_> {
             return;
         }
 
+        if !is_prepared && ending.is_lost && losses::waive_attempt(&mut self.cx, history) {
+            self.cx.transition(level, place, Event::ReturnLost);
+            return;
+        }
+
         if self.settlement().is_last_attempt(history) {
             let cause = Cause::DeadLetter {
                 reason: Reason::DeliveryLimit,
@@ -296,13 +304,7 @@ impl Parts<'_, '_> {
     #[cold]
     pub(super) fn restore_retained(&mut self, part: &mut Part, resolution: Resolution) {
         let is_interrupted = resolution == Resolution::Interrupted;
-        let event = if part.prepared {
-            Event::DecideRetain
-        } else if is_interrupted {
-            Event::RetainInterrupted
-        } else {
-            Event::Retain
-        };
+        let is_lost = resolution == Resolution::Lost;
 
         part.removes.retain(|remove| {
             let Remove {
@@ -320,6 +322,14 @@ impl Parts<'_, '_> {
                 .find(level, sequence)
                 .expect("an entry that is being removed is in its list");
             let history = self.cx.entries.slot(level, place).packed.history;
+
+            let event = if part.prepared {
+                Event::DecideRetain
+            } else if is_interrupted || (is_lost && losses::waive_attempt(&mut self.cx, history)) {
+                Event::RetainInterrupted
+            } else {
+                Event::Retain
+            };
             self.cx.entries.history_mut(history).owes_backoff |= is_interrupted;
             self.cx.transition(level, place, event);
             let (consumers, histories) = self.cx.entries.split_consumers();

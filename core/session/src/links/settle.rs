@@ -4,6 +4,7 @@
 //! returns the message to the queue as seen, and the delivery is over for this link even if the
 //! peer has not settled it.
 
+use super::transact::TxnEnd;
 use super::txn_work::{Pending, TransactedDelivery};
 use super::unsettled::Enlisted;
 use super::{Broker, Consumer, DeliveryId, TxnWork};
@@ -18,6 +19,8 @@ use packhorse_txn::{Cause, Control, NoWork, Part};
 /// The prefix of the rejection detail for a message that cannot be converted to its consumer's
 /// protocol.
 pub(crate) const UNCONVERTIBLE: &str = "cannot be converted";
+/// The outcome of a delivery that the client may have seen before it was lost or timed out.
+pub const RETURN_LOST: Outcome = Outcome::ReturnLost { attempted: true };
 /// The outcome that puts a delivery back in its queue unchanged, after the client may have seen it.
 pub const RETURN_SEEN: Outcome = Outcome::ReturnSeen {
     undeliverable_here: false,
@@ -145,7 +148,7 @@ impl Consumer {
             return false;
         }
 
-        if *outcome == RETURN_SEEN {
+        if *outcome == RETURN_SEEN || *outcome == RETURN_LOST {
             return sent.deliveries >= self.max_doubtful_attempts(broker);
         }
         matches!(outcome, Outcome::Fail { .. })
@@ -372,6 +375,8 @@ impl Consumer {
     fn return_refused(&self, broker: &mut Broker<'_>, key: DeliveryKey, why: &NoWork) {
         if matches!(why, NoWork::RolledBack(cause) if cause.is_interruption()) {
             broker.request(self.queue, Request::Input(Input::ReturnInterrupted { key }));
+        } else if matches!(why, NoWork::RolledBack(Cause::Lost | Cause::Timeout)) {
+            self.settle_key(broker, key, RETURN_LOST, None);
         } else {
             self.settle_key(broker, key, RETURN_SEEN, None);
         }
@@ -385,7 +390,7 @@ impl Consumer {
         &mut self,
         broker: &mut Broker<'_>,
         delivery: TransactedDelivery,
-        committed: bool,
+        end: TxnEnd,
         is_sending: bool,
     ) -> Result<Settling, Error> {
         let TransactedDelivery {
@@ -405,6 +410,12 @@ impl Consumer {
                 .get(&id)
                 .is_some_and(|enlisted| enlisted.outcome.is_none());
 
+        let committed = end == TxnEnd::Committed;
+        let failure = if end == TxnEnd::RolledBack {
+            RETURN_SEEN
+        } else {
+            RETURN_LOST
+        };
         let outcome = match pending {
             Pending::Acquired if !only_acquired => return Ok(Settling::Silent),
             // The delivery stays with the link, outside any transaction.
@@ -421,10 +432,10 @@ impl Consumer {
             // the stale key.
             Pending::Acquired => {
                 self.unsettled.enlisted.remove(&id);
-                return Ok(self.settle_key(broker, key, RETURN_SEEN, None));
+                return Ok(self.settle_key(broker, key, failure, None));
             }
             Pending::Late(outcome) if committed => Some(outcome),
-            Pending::Late(_) => Some(RETURN_SEEN),
+            Pending::Late(_) => Some(failure),
             Pending::Staged => None,
         };
 

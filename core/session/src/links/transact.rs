@@ -7,7 +7,9 @@ use crate::cluster::xa::{ClusterXa, spans_nodes};
 use packhorse_access::Role;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::{Effect, Forward, Level};
-use packhorse_engine::mail::{LinkRef, TxnAnswer, TxnHandle, XaMail, XaQuery, XaRequest};
+use packhorse_engine::mail::{
+    DecidedBy, LinkRef, TxnAnswer, TxnHandle, XaMail, XaQuery, XaRequest,
+};
 use packhorse_model::{ClientSession, ConnectionId, Token, TxnId, Xid};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{
@@ -131,7 +133,18 @@ pub enum TxnMark {
 #[derive(Debug, Default)]
 pub struct Ended {
     pub(crate) deliveries: Vec<TransactedDelivery>,
-    pub(crate) committed: bool,
+    pub(crate) end: TxnEnd,
+}
+
+/// How a transaction has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TxnEnd {
+    Committed,
+    /// The client has asked for the rollback.
+    RolledBack,
+    /// It was rolled back without the client's request.
+    #[default]
+    Aborted,
 }
 
 /// A request that waits for its answer.
@@ -445,11 +458,21 @@ impl TxnWork {
                 .remove(&to.question)
                 .map(|question| (question.asker, TxnResponse::Failed(error))),
             TxnAnswer::Decided {
-                handle, committed, ..
+                handle,
+                committed,
+                by,
+                ..
             } => {
+                let end = if committed {
+                    TxnEnd::Committed
+                } else if matches!(by, DecidedBy::Client) {
+                    TxnEnd::RolledBack
+                } else {
+                    TxnEnd::Aborted
+                };
                 ended = Ended {
                     deliveries: self.remove(handle),
-                    committed,
+                    end,
                 };
                 None
             }
@@ -534,7 +557,7 @@ impl TxnWork {
         (
             Ended {
                 deliveries,
-                committed: false,
+                end: TxnEnd::Aborted,
             },
             abandoned,
         )
@@ -631,9 +654,16 @@ fn respond(
             let succeeded = reply.code() == Code::Ok;
             let rolled_back = matches!(reply, Reply::RolledBack(_))
                 || ROLLBACK_CODES.contains(&reply.code().wire());
+            let end = if fail {
+                TxnEnd::RolledBack
+            } else if succeeded {
+                TxnEnd::Committed
+            } else {
+                TxnEnd::Aborted
+            };
             *ended = Ended {
                 deliveries: txns.remove(handle),
-                committed: succeeded && !fail,
+                end,
             };
 
             if succeeded || (fail && rolled_back) {

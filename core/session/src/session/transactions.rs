@@ -139,7 +139,7 @@ impl Session {
         let mut concluded = Concluded::default();
         let Ended {
             deliveries,
-            committed,
+            end: txn_end,
         } = match event {
             TxnEvent::Answer(answer) => {
                 let (ended, response) = self.txns.on_txn_answer(broker, answer);
@@ -169,7 +169,7 @@ impl Session {
             match end
                 .pump
                 .consumer
-                .complete_transacted(broker, delivery, committed, end.is_sending)
+                .complete_transacted(broker, delivery, txn_end, end.is_sending)
             {
                 Ok(settling) => links.on_completed(link, settling),
                 Err(error) => concluded.failed.push((link, error)),

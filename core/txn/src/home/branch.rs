@@ -323,6 +323,8 @@ impl<P> Home<P> {
                     }
                 }
                 if step.deed == Deed::Undo {
+                    // The queues get the first cause, and the client gets the latest.
+                    txn.cause = txn.cause.or(rollback_cause(verb));
                     undo(id, txn, out);
                     txn.cause = rollback_cause(verb).or(txn.cause);
                 }

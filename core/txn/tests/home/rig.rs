@@ -317,7 +317,7 @@ impl World {
                     "committed what was refused"
                 );
             }
-            Resolution::Rollback | Resolution::Interrupted => {
+            Resolution::Rollback | Resolution::Interrupted | Resolution::Lost => {
                 let is_durable_rollback = decided == Some((Decision::Rollback, true));
                 assert!(
                     is_durable_rollback || decided.is_none() && !has_prepare_record,
@@ -726,7 +726,12 @@ impl World {
             .iter()
             .filter(|(other, ..)| *other == txn)
             .map(|(_, _, outcome, _)| *outcome);
-        let is_undone = |outcome| matches!(outcome, Resolution::Rollback | Resolution::Interrupted);
+        let is_undone = |outcome| {
+            matches!(
+                outcome,
+                Resolution::Rollback | Resolution::Interrupted | Resolution::Lost
+            )
+        };
         outcomes.next().is_some_and(is_undone) && outcomes.all(is_undone)
     }
 

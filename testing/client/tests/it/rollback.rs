@@ -244,17 +244,20 @@ fn a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
     }
 }
 
+/// Crashes reach only a delivery limit that differs from the default.
+const CRASH_LIMIT: u32 = 9;
+
 /// `crash` receives one message with a prefetch of 100 and dies. It returns the message's number.
 async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> Result<()> {
     world.fill(0..100).await?;
     for round in 1..=12 {
-        assert_eq!(crash().await?, u32::from(round > 10));
+        assert_eq!(crash().await?, u32::from(round > CRASH_LIMIT));
         world
-            .await_ready(QUEUE, if round < 10 { 100 } else { 99 })
+            .await_ready(QUEUE, if round < CRASH_LIMIT { 100 } else { 99 })
             .await?;
         // Fewer than all may have been dispatched, so the count alone does not show that the broker has noticed.
         world
-            .await_ready(DEAD_LETTERS, usize::from(round >= 10))
+            .await_ready(DEAD_LETTERS, usize::from(round >= CRASH_LIMIT))
             .await?;
     }
     assert_eq!(
@@ -268,7 +271,7 @@ async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> 
 #[test]
 fn a_crashing_client_dead_letters_only_the_message_in_hand() {
     let setup = Setup {
-        delivery_limit: 10,
+        delivery_limit: CRASH_LIMIT,
         ..Setup::default()
     };
     setup.simulated(async |world| {

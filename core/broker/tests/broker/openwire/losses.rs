@@ -4,6 +4,7 @@ use super::client::*;
 use super::consuming::consuming;
 use super::failover::reconnect;
 use crate::address_settings::declare;
+use crate::removals::lost_consumers::assert_losses_only_delay;
 use crate::world::{World, each};
 use packhorse_openwire::TransactionOperation::*;
 use packhorse_openwire::*;
@@ -188,4 +189,29 @@ fn an_optimized_poison_ack_rejects_only_its_last_message() {
         assert_eq!(jms.events(world), "1* 2*");
         assert_eq!(peek(world, "DLQ"), "3");
     });
+}
+
+#[test]
+fn losses_never_reach_the_default_limit() {
+    for kind in [AckKind::Delivered, AckKind::Standard] {
+        each(|world| {
+            Jms::connect(world, "p").fill(world, "q", 1..=2);
+
+            assert_losses_only_delay(world, |world| {
+                let in_transaction = MessageAck {
+                    transaction_id: local(1),
+                    ..ack(kind, 1, 1)
+                };
+
+                let mut jms = Jms::connect(world, "c");
+                jms.ok(world, consume("q", 9));
+                jms.tell(world, txn(Begin, local(1)));
+                jms.tell(world, in_transaction);
+                jms.cut(world);
+            });
+
+            // The client dead-letters a message that it gets with more than six redeliveries.
+            assert_eq!(peek(world, "q"), "1****** 2*");
+        });
+    }
 }

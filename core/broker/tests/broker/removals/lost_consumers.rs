@@ -1,9 +1,10 @@
 //! Which message is charged when a consumer's connection is lost.
 
+use crate::address_settings;
 use crate::amqp091::client::Rabbit;
 use crate::artemis::client::{Core, peek};
 use crate::coordinator::{controlled, declare, discharge};
-use crate::world::{World, each_with};
+use crate::world::{World, each, each_with};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_broker::Lost;
 
@@ -40,16 +41,7 @@ fn a_crash_in_a_transaction_charges_no_prefetched_message() {
 fn a_crash_in_a_stomp_transaction_charges_no_prefetched_message() {
     with_one_attempt(|world| {
         world.fill("q", 1..=3);
-        let client = world.stomp("");
-        let received = client.exchange(world, "SUBSCRIBE id:0 destination:q ack:client");
-
-        let id = received[0].get("ack");
-        client.exchange(
-            world,
-            &format!("BEGIN transaction:t; ACK id:{id} transaction:t"),
-        );
-        client.hang_up(world, "");
-        world.run();
+        lose_stomp_transaction(world);
 
         assert_eq!(peek(world, "q"), "2* 3*");
         assert_eq!(peek(world, "DLQ"), "1");
@@ -146,7 +138,7 @@ const SUBSCRIBERS: [fn(&mut World) -> usize; 4] = [
     },
     |world| {
         let mut client = Rabbit::connect(world);
-        client.expect(world, "consume q", "");
+        client.exchange(world, "consume q");
         client.pipe
     },
     |world| {
@@ -214,5 +206,118 @@ fn lose_consumer(world: &mut World, id: &str, is_transacted: bool) {
     }
 
     world.kill(client);
+    world.run();
+}
+
+/// Cuts the connection of a consumer that has prefetched the messages of `q`.
+fn lose_subscriber(world: &mut World, subscribe: fn(&mut World) -> usize) {
+    let pipe = subscribe(world);
+    world.run();
+
+    world.cut_pipe(pipe, Lost::Eof);
+    world.run();
+}
+
+/// Checks that repeated calls of `lose` delay the first message of `q`, and never dead-letter it.
+pub(crate) fn assert_losses_only_delay(world: &mut World, mut lose: impl FnMut(&mut World)) {
+    world.declare("DLQ");
+
+    for _ in 0..9 {
+        lose(world);
+    }
+    assert_eq!(world.queue("q").counters.scheduled, 0);
+
+    for max_delay_ms in [20_000, 40_000, 80_000] {
+        lose(world);
+        world.pass(max_delay_ms / 2 - 1_000);
+        assert_eq!(world.queue("q").counters.scheduled, 1);
+
+        world.pass(max_delay_ms / 2 + 1_000);
+        assert_eq!(world.queue("q").counters.scheduled, 0);
+    }
+
+    assert_eq!(world.queue("q").counters.depth, 2);
+    assert_eq!(peek(world, "DLQ"), "");
+    assert!(world.logged("set max_deliveries on the queue"));
+}
+
+#[test]
+fn losses_never_reach_the_default_limit() {
+    for subscribe in SUBSCRIBERS {
+        each(|world| {
+            world.fill("q", 1..=2);
+
+            assert_losses_only_delay(world, |world| lose_subscriber(world, subscribe));
+        });
+    }
+}
+
+#[test]
+fn lost_transactions_never_reach_the_default_limit() {
+    let over_amqp = |world: &mut World| lose_consumer(world, "app", true);
+
+    for lose in [over_amqp, lose_stomp_transaction] {
+        each(|world| {
+            world.fill("q", 1..=2);
+
+            assert_losses_only_delay(world, lose);
+        });
+    }
+}
+
+#[test]
+fn transaction_timeouts_never_reach_the_default_limit() {
+    for work_before_ack_ms in [0, 200] {
+        let time_out = |world: &mut World| {
+            let (client, control) = controlled(world, "app");
+            let link = world[client].receiver("q", 1);
+            let txn = declare(world, client, control);
+
+            world.pass(work_before_ack_ms);
+            world[client].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
+            world.run();
+            world.pass(200);
+
+            discharge(world, client, control, &txn, false);
+            world[client].close();
+            world.run();
+        };
+
+        each_with(
+            |config| config.transactions.local_timeout_ms = 100,
+            |world| {
+                world.fill("q", 1..=2);
+
+                assert_losses_only_delay(world, time_out);
+            },
+        );
+    }
+}
+
+#[test]
+fn losses_reach_a_chosen_limit_that_equals_the_default() {
+    each(|world| {
+        address_settings::declare(world, "q", "max_deliveries=10");
+        world.fill("q", 1..=2);
+
+        for _ in 0..10 {
+            lose_consumer(world, "app", false);
+        }
+
+        assert_eq!(peek(world, "q"), "2*");
+        assert_eq!(world.queue("DLQ").counters.depth, 1);
+    });
+}
+
+fn lose_stomp_transaction(world: &mut World) {
+    let client = world.stomp("");
+    let received = client.exchange(world, "SUBSCRIBE id:0 destination:q ack:client");
+
+    let id = received[0].get("ack");
+    client.exchange(
+        world,
+        &format!("BEGIN transaction:t; ACK id:{id} transaction:t"),
+    );
+    client.hang_up(world, "");
     world.run();
 }

@@ -41,6 +41,16 @@ impl Layers<'_> {
             .collect()
     }
 
+    /// Returns whether any layer has a value for `setting`.
+    pub(super) fn has(&self, setting: &str) -> bool {
+        let mut rules = self.rules.iter();
+        let mut contributions = self.contributions().into_iter();
+
+        self.own.get(setting).is_some()
+            || rules.any(|rule| rule.settings.get(setting).is_some())
+            || contributions.any(|found| found.setting.name == setting)
+    }
+
     pub(super) fn apply_to(&self, defaults: Policy) -> Policy {
         let default_expiry = defaults.expiry.clone();
         let mut policy = defaults;

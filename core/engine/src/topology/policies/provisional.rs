@@ -92,6 +92,7 @@ fn lift_removals(policy: &mut Policy, base: &Policy) {
     lift_ttl(policy, base);
     policy.queue.delivery_limit =
         higher_limit(policy.queue.delivery_limit, base.queue.delivery_limit);
+    policy.has_default_delivery_limit |= base.has_default_delivery_limit;
     policy.discard_expired &= base.discard_expired;
 
     // The key itself stays, because it also makes messages pass through the queue's home node.

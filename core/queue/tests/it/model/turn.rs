@@ -174,6 +174,7 @@ impl World {
                     assert_eq!((token, count), (expected, purged));
                 }
                 Effect::Moved { token, count } => self.move_done(token, count),
+                Effect::Postponed { .. } => panic!("these tests choose their delivery limit"),
                 Effect::Damaged { level, sequence } => {
                     // A purge may have taken it in the same turn.
                     assert!(self.entries.get(&sequence).is_none_or(|e| e.level == level));

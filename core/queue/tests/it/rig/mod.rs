@@ -365,6 +365,7 @@ impl Rig {
                         );
                     }
                 }
+                Effect::Postponed { .. } => panic!("these tests choose their delivery limit"),
                 Effect::Damaged { sequence, .. } => self.damaged.push(sequence),
                 Effect::Ahead(ops) => self.go_ahead(*ops),
                 Effect::Gathered(gathered) => {
