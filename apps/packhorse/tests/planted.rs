@@ -7,6 +7,25 @@ use std::process::Command;
 /// The binary that was built with the same features as this test.
 const BIN: &str = env!("CARGO_BIN_EXE_packhorse");
 
+/// Texts that only a build with planted faults has.
+const FAULT_NAMES: [&str; 4] = [
+    "drop-last-record",
+    "forget-acknowledgement",
+    "redeliver-unflagged",
+    "PACKHORSE_PLANTED",
+];
+
+/// Uses `grep`, because unoptimized code needs seconds for one pass over the binary.
+fn binary_contains(text: &str) -> bool {
+    let status = Command::new("grep")
+        .args(["-qF", text, BIN])
+        .status()
+        .unwrap();
+    assert!(matches!(status.code(), Some(0 | 1)), "grep: {status}");
+
+    status.success()
+}
+
 fn packhorse() -> Command {
     clean_command(BIN.as_ref())
 }
@@ -39,18 +58,8 @@ fn an_ordinary_build_has_no_planted_fault() {
 
     // The names are in a build that can do it (`a_build_for_tests_has_all_names`), so their absence
     // says something.
-    let binary = std::fs::read(BIN).unwrap();
-    for name in [
-        &b"drop-last-record"[..],
-        b"forget-acknowledgement",
-        b"redeliver-unflagged",
-        b"PACKHORSE_PLANTED",
-    ] {
-        assert!(
-            !binary.windows(name.len()).any(|bytes| bytes == name),
-            "{}",
-            String::from_utf8_lossy(name)
-        );
+    for name in FAULT_NAMES {
+        assert!(!binary_contains(name), "{name}");
     }
 
     // And nobody can choose one.
@@ -82,18 +91,9 @@ mod with {
         for said in versions() {
             assert!(said.contains("PLANTED FAULTS"), "{said}");
         }
-        let binary = std::fs::read(BIN).unwrap();
-        for name in [
-            &b"drop-last-record"[..],
-            b"forget-acknowledgement",
-            b"redeliver-unflagged",
-            b"PACKHORSE_PLANTED",
-        ] {
-            assert!(
-                binary.windows(name.len()).any(|bytes| bytes == name),
-                "{}",
-                String::from_utf8_lossy(name)
-            );
+
+        for name in FAULT_NAMES {
+            assert!(binary_contains(name), "{name}");
         }
     }
 
