@@ -90,7 +90,8 @@ impl Plan {
                 50 + random.below(500)
             ));
         }
-        let delivery_limit = [2, 4, 10][random.below(3)];
+        // Under the default limit, a lost consumer can delay a message beyond the end of a run.
+        let delivery_limit = [2, 4, 9][random.below(3)];
         // In these runs, most messages cross shards.
         if seed.is_multiple_of(2) {
             settings.push("broker.moved_connections_per_queue=0".into());
