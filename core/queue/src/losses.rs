@@ -2,13 +2,17 @@
 //!
 //! A loss can be a crash on that message, a crash on another one, or a network fault. So it leads
 //! to the dead-letter queue only under a delivery limit that someone has chosen. Under the default
-//! limit, losses use half of the attempts at most. A message whose losses reach that limit stays
+//! limit, losses use only the first few attempts. A message whose losses reach that limit stays
 //! in its queue, and waits after each of them so that later messages can pass.
 
 use crate::context::Context;
 use crate::history::History;
 use crate::input::Effect;
 use packhorse_model::Policy;
+
+/// The OpenWire client gives a message up at its seventh delivery. With these attempts and one
+/// interruption in the delivery count, its application still gets three tries.
+const MAX_CHARGED: u32 = 3;
 
 const FIRST_DELAY_MS: u64 = 10_000;
 /// The longest delay must outlast a supervisor's wait before it restarts a crashed process.
@@ -22,7 +26,7 @@ pub(crate) fn waive_attempt(cx: &mut Context<'_, '_>, index: u32) -> bool {
     let policy = cx.entries.policy();
     if !policy.has_default_delivery_limit
         || cx.entries.base.dead_letters()
-        || cx.entries.history(index).attempts < policy.queue.delivery_limit / 2
+        || cx.entries.history(index).attempts < MAX_CHARGED
     {
         return false;
     }

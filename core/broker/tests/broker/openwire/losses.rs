@@ -210,8 +210,8 @@ fn losses_never_reach_the_default_limit() {
                 jms.cut(world);
             });
 
-            // The client dead-letters a message that it gets with more than six redeliveries.
-            assert_eq!(peek(world, "q"), "1****** 2*");
+            // The client allows six redeliveries, so its listener may still throw twice.
+            assert_eq!(peek(world, "q"), "1**** 2*");
         });
     }
 }
