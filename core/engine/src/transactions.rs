@@ -256,7 +256,8 @@ impl Transactions {
                 .push((control, handle));
         } else {
             let by = match self.home.rollback_of(txn) {
-                Resolution::Interrupted | Resolution::Lost => DecidedBy::Interruption,
+                Resolution::Interrupted => DecidedBy::Interruption,
+                Resolution::Lost => DecidedBy::EarlierLoss,
                 _ => DecidedBy::Earlier,
             };
             cx.outbox.answer_txn(TxnAnswer::Decided {

@@ -251,6 +251,8 @@ pub enum DecidedBy {
     Interruption,
     /// The transaction was rolled back before the watch began.
     Earlier,
+    /// As `Earlier`, because of a timeout or a lost connection.
+    EarlierLoss,
 }
 
 /// A message about a transaction, for a connection.

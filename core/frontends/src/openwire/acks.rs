@@ -393,6 +393,14 @@ impl Connection {
                 match by {
                     // The rollback came before the ack, so it has not counted this attempt.
                     DecidedBy::Earlier => Some(State::Seen),
+                    DecidedBy::EarlierLoss => {
+                        let consumer = &sources.get(&delivery.link)?.pump.consumer;
+                        if consumer.has_default_delivery_limit(broker) {
+                            Some(State::Interrupted)
+                        } else {
+                            Some(State::Seen)
+                        }
+                    }
                     DecidedBy::Interruption => Some(State::Interrupted),
                     DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
                 }

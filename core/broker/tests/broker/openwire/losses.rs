@@ -5,7 +5,7 @@ use super::consuming::consuming;
 use super::failover::reconnect;
 use crate::address_settings::declare;
 use crate::removals::lost_consumers::assert_losses_only_delay;
-use crate::world::{World, each};
+use crate::world::{World, each, each_with};
 use packhorse_openwire::TransactionOperation::*;
 use packhorse_openwire::*;
 
@@ -213,5 +213,29 @@ fn losses_never_reach_the_default_limit() {
             // The client allows six redeliveries, so its listener may still throw twice.
             assert_eq!(peek(world, "q"), "1**** 2*");
         });
+    }
+}
+
+#[test]
+fn a_poison_ack_after_a_timeout_counts_only_under_a_chosen_limit() {
+    for (settings, dead) in [("max_messages=9", ""), ("max_deliveries=10", "1")] {
+        each_with(
+            |config| config.transactions.local_timeout_ms = 100,
+            |world| {
+                declare(world, "q", settings);
+                let mut jms = consuming(world, 1, 9);
+                jms.tell(world, txn(Begin, local(1)));
+                world.pass(200);
+
+                let too_late = MessageAck {
+                    transaction_id: local(1),
+                    ..ack(AckKind::Standard, 1, 1)
+                };
+                jms.tell(world, too_late);
+                jms.tell(world, ack(AckKind::Poison, 1, 1));
+
+                assert_eq!(peek(world, "DLQ"), dead);
+            },
+        );
     }
 }
