@@ -225,6 +225,7 @@ fn a_poison_ack_after_a_timeout_counts_only_under_a_chosen_limit() {
                 declare(world, "q", settings);
                 let mut jms = consuming(world, 1, 9);
                 jms.tell(world, txn(Begin, local(1)));
+                world.run();
                 world.pass(200);
 
                 let too_late = MessageAck {
@@ -232,7 +233,10 @@ fn a_poison_ack_after_a_timeout_counts_only_under_a_chosen_limit() {
                     ..ack(AckKind::Standard, 1, 1)
                 };
                 jms.tell(world, too_late);
+                world.run();
+
                 jms.tell(world, ack(AckKind::Poison, 1, 1));
+                world.run();
 
                 assert_eq!(peek(world, "DLQ"), dead);
             },

@@ -13,6 +13,7 @@ const XA_RBOTHER: i32 = 104;
 const XAER_RMFAIL: i32 = -7;
 
 pub(super) const DIFFERENCES: &[Intended] = &[
+    avoided("Ten consumers are lost while they hold a message, and no limit is set"),
     explained(
         "A restart while a consumer holds messages",
         restart_used_no_attempt,
