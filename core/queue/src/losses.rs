@@ -52,10 +52,30 @@ pub(crate) fn delay_ms(policy: &Policy, history: &History) -> u64 {
     let failures = history
         .attempts
         .saturating_add(history.waived_losses.into());
-    if !policy.has_default_delivery_limit || history.waived_losses == 0 || failures < limit {
+    let has_reached_limit = limit != 0 && failures >= limit;
+    if !policy.has_default_delivery_limit || history.waived_losses == 0 || !has_reached_limit {
         return 0;
     }
 
     let delay_ms = FIRST_DELAY_MS << (failures - limit).min(MAX_DOUBLINGS);
     delay_ms + delay_ms * (history.sequence % SPREAD) / SPREAD
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_delay_nothing_without_a_delivery_limit() {
+        let mut history = History::default();
+        history.attempts = 3;
+        history.waived_losses = 7;
+
+        let mut policy = Policy::default();
+        policy.has_default_delivery_limit = true;
+        assert_eq!(delay_ms(&policy, &history), FIRST_DELAY_MS);
+
+        policy.queue.delivery_limit = 0;
+        assert_eq!(delay_ms(&policy, &history), 0);
+    }
 }
