@@ -1,6 +1,7 @@
 //! `packhorse bench` against a real broker: what it counts, what it finds wrong, how it ends.
 
 use crate::common::{Broker, packhorse};
+use packhorse_test_support::{Log, serve};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
@@ -39,6 +40,28 @@ fn both_sides_agree_on_every_message() {
     }
     for queue in ["a", "b-0", "b-1", "b-2", "c", "d", "e"] {
         assert_eq!(broker.queue(queue)["depth"], 0, "{queue}");
+    }
+}
+
+#[test]
+fn only_an_unoptimized_broker_warns_at_its_start_and_in_a_load_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("broker.log");
+    let ready_file = dir.path().join("ready.json");
+
+    let mut command = serve(dir.path(), &["--log-level", "warn"]);
+    command.arg("--ready-file").arg(&ready_file);
+    let broker = Broker::spawn_logging(&mut command, &ready_file, Log::File(log.clone()));
+
+    let run = broker.run(&["bench", "--count", "10", "--connections", "2"]);
+    assert!(run.status.success());
+
+    let logged = std::fs::read_to_string(log).unwrap();
+    let printed = String::from_utf8(run.stderr).unwrap();
+    let expected = usize::from(packhorse_runtime::IS_UNOPTIMIZED);
+    for text in [logged, printed] {
+        let warnings = text.matches("broker is unoptimized").count();
+        assert_eq!(warnings, expected, "{text}");
     }
 }
 
