@@ -167,6 +167,12 @@ pub(crate) const STEPS: &[Step] = &[
         quick: false,
         run: console::chart,
     },
+    Step {
+        name: "bench-clients",
+        what: "lints of the benchmark's clients",
+        quick: false,
+        run: build::bench_clients,
+    },
     // A complete run begins the following steps early, in the background.
     Step {
         name: "unit",

@@ -21,7 +21,7 @@ cargo xtask test [--quick] [--all] [STEP…] [-- ARGS…]
 Without STEP, runs every test and a short sample of each harness. A named step runs its harness at a larger size.
 
   --quick   only the steps up to readme, and unit, clippy-plain and crash-points
-  --all     also packages, console, chart and instructions, even if their files are unchanged
+  --all     also packages, console, chart, bench-clients and instructions, even if their files are unchanged
   --list    list the steps
   ARGS      arguments for the program of a single named step, such as a test filter for `unit`
 

@@ -19,10 +19,11 @@ pub(super) const WORKSPACE: [&str; 3] = [
     "--workspace",
     "--features",
     "packhorse-journal/sim,packhorse-journal/planted,packhorse-queue/planted,packhorse-sim/planted,\
-     packhorse-sim/coverage,packhorse-crash/failpoints,packhorse-client-tests/failpoints",
+     packhorse-sim/coverage,packhorse-crash/failpoints,packhorse-client-tests/failpoints,\
+     packhorse-disk/failpoints,packhorse-http/failpoints",
 ];
 
-/// Adds fault injection to the `packhorse` binary. No crate under `core/` has to be compiled again for it.
+/// Adds fault injection to the `packhorse` binary. Only it and `shell/runtime` are compiled again.
 pub(super) const FAULT_INJECTION: [&str; 2] =
     ["--features", "packhorse/planted,packhorse/failpoints"];
 
@@ -37,31 +38,48 @@ pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
     Ok(Outcome::one())
 }
 
-/// Checks the configurations that the test builds lack: the release, and the benchmark's clients.
+/// Checks the release configuration, which has neither debug assertions nor test hooks.
 pub(super) const CLIPPY_PLAIN: Job = Job {
     name: "clippy-plain",
     commands: |context| {
-        let clippy = |targets: [&str; 4]| {
-            let mut cargo = command::cargo(&context.root);
-            cargo
-                .args(["clippy", "--quiet"])
-                .args(targets)
-                .args(["--", "-D", "warnings"]);
-            cargo
-        };
-
         let as_released = ["--release", "--locked", "--package", "packhorse"];
+        Ok(vec![clippy_command(context, &as_released)])
+    },
+};
+
+/// Checks the benchmark's clients, which are a workspace of their own.
+const BENCH_CLIENTS: Job = Job {
+    name: "bench-clients",
+    commands: |context| {
         let manifest = "testing/bench/clients/Cargo.toml";
-        let benchmark_clients = ["--manifest-path", manifest, "--target-dir", "target"];
-        Ok(vec![clippy(as_released), clippy(benchmark_clients)])
+        let targets = ["--manifest-path", manifest, "--target-dir", "target"];
+        Ok(vec![clippy_command(context, &targets)])
     },
 };
 
 pub(super) fn clippy_plain(context: &mut Context) -> Result<Outcome, String> {
+    finish_clippy(&CLIPPY_PLAIN, context)
+}
+
+pub(super) fn bench_clients(context: &mut Context) -> Result<Outcome, String> {
+    finish_clippy(&BENCH_CLIENTS, context)
+}
+
+fn clippy_command(context: &Context, targets: &[&str]) -> Command {
+    let mut cargo = command::cargo(&context.root);
+    cargo
+        .args(["clippy", "--quiet"])
+        .args(targets)
+        .args(["--", "-D", "warnings"]);
+    cargo
+}
+
+fn finish_clippy(job: &Job, context: &mut Context) -> Result<Outcome, String> {
     if !rustc_wrapper::can_lint() {
         return context.missing("clippy", "rustup component add clippy");
     }
-    for finished in CLIPPY_PLAIN.finish(context)? {
+
+    for finished in job.finish(context)? {
         finished.succeeded()?;
     }
     Ok(Outcome::one())

@@ -33,6 +33,7 @@ fn inputs_of(step: &str) -> Option<&'static [&'static str]> {
             "testing/console/",
             "xtask/src/steps/console",
         ]),
+        "bench-clients" => Some(&["testing/bench/clients/", "clients/rust/", "core/client/"]),
         "instructions" => Some(&["core/", "testing/bench/instructions/", "Cargo."]),
         _ => None,
     }
