@@ -41,7 +41,19 @@ pub(crate) fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
             .iter()
             .all(|node| is_ready(node) && sees_all(&api(node, "status")["cluster"]))
     });
+    for node in &nodes {
+        await_voters(node, N);
+    }
     (dir, nodes.try_into().ok().unwrap())
+}
+
+/// Waits until a node knows `count` voters. A node that joins can be ready before it has its vote.
+pub(crate) fn await_voters(node: &Broker, count: usize) {
+    until("the voters", || {
+        let status = api(node, "cluster");
+        let members = status["log"]["members"].as_array().into_iter().flatten();
+        members.filter(|member| member["voter"] == true).count() == count
+    });
 }
 
 fn api(node: &Broker, path: &str) -> Value {
@@ -196,6 +208,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
         &run(&b, "queue move orders old --cluster"),
         "node a: done, 9 messages",
     );
+    await_queue(&b, "old");
     has(
         &fail(&b, "queue delete old --cluster"),
         "holds 9 messages and has 0 consumers on node a",

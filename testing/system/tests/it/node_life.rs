@@ -1,5 +1,6 @@
 //! Users, readiness and removal in a cluster of journal nodes.
 
+use crate::cluster_view::await_voters;
 use crate::common::{Broker, get, packhorse, refused};
 use packhorse_test_support::until;
 use std::io::{BufRead, BufReader, Write};
@@ -288,6 +289,7 @@ fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
     let (dir, stomp) = (tempfile::tempdir().unwrap(), ["--stomp", "127.0.0.1:0"]);
     let a = joined(dir.path(), "a", None, &stomp);
     let b = joined(dir.path(), "b", Some(&a), &stomp);
+    await_voters(&b, 2);
     let connect = |node: &Broker| {
         let mut socket = TcpStream::connect(node.facts["stomp"][0].as_str().unwrap()).unwrap();
         socket
@@ -309,6 +311,7 @@ fn queues_get_homes_while_the_oldest_node_is_shut_down() {
     let dir = tempfile::tempdir().unwrap();
     let a = joined(dir.path(), "a", None, &[]);
     let b = joined(dir.path(), "b", Some(&a), &[]);
+    await_voters(&b, 2);
     a.done(&["queue", "create", "known-to-both"]);
     a.signal(rustix::process::Signal::TERM);
     assert_eq!(a.wait(), Some(0));

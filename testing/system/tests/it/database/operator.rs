@@ -84,6 +84,9 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
     super::until("the adopted node's messages", || {
         survivor.queue("orders")["cluster"]["depth"] == 3
     });
+    super::until("the queue on the survivor", || {
+        get(&url, "/api/v1/queues/orders?cluster=false")["name"] == "orders"
+    });
     assert!(survivor.done(&["queue", "list"]).contains("b=0 a=3"));
     assert!(get_text(&url, "/metrics").contains("packhorse_cluster_node_depth{node=\"a\"} 3"));
     assert!(
