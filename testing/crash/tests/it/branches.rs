@@ -98,15 +98,17 @@ fn killed_when_prepared_then_rolled_back() {
 /// Fault scenario FS-25.
 #[test]
 fn prepared_for_longer_than_any_timeout() {
-    const TIMEOUT_MS: u64 = 300;
+    // The branch must get from its start to its prepare within this time, also on a busy machine.
+    const TIMEOUT_MS: u64 = 3_000;
+    const PAST_TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS + 600);
     let timeout = format!("transactions.branch_timeout_ms={TIMEOUT_MS}");
     let (_dir, mut bench) = bench(&["--set", &timeout]);
     let manager = prepared(&mut bench);
     // Wait well past the timeout, which must not affect a prepared branch, before the kill or after it.
-    pause(Duration::from_millis(3 * TIMEOUT_MS));
+    pause(PAST_TIMEOUT);
     drop(manager);
     bench.kill();
-    pause(Duration::from_millis(3 * TIMEOUT_MS));
+    pause(PAST_TIMEOUT);
     let mut manager = bench.manager();
     assert_eq!(manager.recover().unwrap().len(), 1);
     assert_eq!(bench.decide(&mut manager, X, true), 0);

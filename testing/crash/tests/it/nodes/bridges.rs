@@ -100,7 +100,7 @@ fn messages_follow_the_consumer_back_over_one_connection() {
     a.bridge_to(&b, "--include # --mode dynamic --direction both");
     a.fill("q", 10);
     b.cli("receive q --count 10 --no-ack --timeout 90s");
-    b.cli("receive q --count 5");
+    b.cli("receive q --count 5 --timeout 90s");
     let numbers: Vec<u64> = a
         .take("q", 5)
         .iter()

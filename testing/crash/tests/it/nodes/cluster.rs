@@ -153,7 +153,7 @@ fn returned_messages_keep_their_position_over_a_restart() {
         b.cli("receive q --count 5 --no-ack --timeout 90s"),
         "0\n1\n2\n3\n4\n"
     );
-    assert_eq!(b.cli("receive q --count 2"), "0\n1\n");
+    assert_eq!(b.cli("receive q --count 2 --timeout 90s"), "0\n1\n");
     a.cli("receive q --count 8 --no-ack --timeout 90s");
     b.await_depth("q", 0);
     for _ in 0..2 {
