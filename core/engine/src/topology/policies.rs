@@ -327,10 +327,6 @@ impl Topology {
         let mut policy = layers.apply_to(self.default_policy(config, stored));
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
 
-        let default_limit = QueueSettings::default().delivery_limit;
-        policy.has_default_delivery_limit =
-            policy.queue.delivery_limit == default_limit && !layers.has("max_deliveries");
-
         // Only stored queues and topics are deleted automatically.
         let is_queue_or_topic = matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic);
         if !is_queue_or_topic || queue.id.is_transient() {

@@ -3,7 +3,7 @@
 use super::templates;
 use crate::command::PolicyId;
 use crate::topology::policies::stored::{Contribution, Selection};
-use packhorse_model::{AddressRule, Policy, PolicyPatch};
+use packhorse_model::{AddressRule, Policy, PolicyPatch, QueueSettings};
 
 const TARGETS: [&str; 2] = ["dead_letter", "expiry"];
 
@@ -42,7 +42,7 @@ impl Layers<'_> {
     }
 
     /// Returns whether any layer has a value for `setting`.
-    pub(super) fn has(&self, setting: &str) -> bool {
+    fn has(&self, setting: &str) -> bool {
         let mut rules = self.rules.iter();
         let mut contributions = self.contributions().into_iter();
 
@@ -52,6 +52,15 @@ impl Layers<'_> {
     }
 
     pub(super) fn apply_to(&self, defaults: Policy) -> Policy {
+        let mut policy = self.override_settings(defaults);
+
+        let default_limit = QueueSettings::default().delivery_limit;
+        policy.has_default_delivery_limit =
+            policy.queue.delivery_limit == default_limit && !self.has("max_deliveries");
+        policy
+    }
+
+    fn override_settings(&self, defaults: Policy) -> Policy {
         let default_expiry = defaults.expiry.clone();
         let mut policy = defaults;
         for rule in &self.rules {
