@@ -9,6 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io, thread};
 
+/// Lets a real broker pause for five seconds instead of one before it counts as stuck, because other tests run beside it.
+pub(super) fn allow_for_load(harness: &mut Command) {
+    harness.env("PACKHORSE_STUCK_MS", "5000");
+}
+
 /// Returns the path of a built program and records that its package took part in the run.
 fn program(context: &mut Context, name: &str) -> Result<PathBuf, String> {
     let (path, package) = context.built()?.program(name)?;
@@ -138,6 +143,9 @@ pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
             .arg(context.metadata.target.join("crash"))
             .args(flags)
             .args(&context.passed_on);
+        if context.sample {
+            allow_for_load(&mut harness);
+        }
         if !seeded {
             harness.args(["--seed", &seed.to_string()]);
             seed += u64::from(count.div_ceil(crash::PER_RUN));

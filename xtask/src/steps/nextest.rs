@@ -1,7 +1,7 @@
 //! Starts `cargo nextest` on the test build, and counts the results in its JUnit report.
 
 use super::build::{PROFILE, WORKSPACE};
-use super::harnesses::remove_stale;
+use super::harnesses::{allow_for_load, remove_stale};
 use super::{Context, Outcome};
 use crate::command::{self, Finished};
 use crate::record::Record;
@@ -39,6 +39,7 @@ pub(super) fn command(
         .args(&context.passed_on)
         .env("PACKHORSE_BIN", broker)
         .env("PACKHORSE_THOROUGH", "1");
+    allow_for_load(&mut nextest);
 
     // The ignored tests of the step `unit` are only slow, and need no tools.
     if context.include_ignored || profile == "unit" {

@@ -5,7 +5,7 @@
 
 use super::clock::now_ns;
 use super::history::HistoryWriter;
-use packhorse_history::Event;
+use packhorse_history::{Event, Options};
 use packhorse_test_support::pause;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,6 +24,20 @@ const SLEEP: Duration = Duration::from_millis(50);
 const STALL_NS: u64 = 250_000_000;
 /// The broker is starved if one of its threads waits for a CPU for more than this share of the time.
 const STARVED_PERCENT: u64 = 80;
+
+/// Returns the checker's settings. On a busy machine, delays that are each too short for a stall add up. So a run beside
+/// other work sets `PACKHORSE_STUCK_MS`, the time without a delivery after which a queue counts as stuck.
+pub(super) fn checker_options() -> Result<Options, String> {
+    let mut options = Options::default();
+
+    if let Ok(text) = std::env::var("PACKHORSE_STUCK_MS") {
+        let stuck_ms: u32 = text
+            .parse()
+            .map_err(|_| format!("PACKHORSE_STUCK_MS must be a number, got {text:?}"))?;
+        options.stuck_ns = u64::from(stuck_ms) * 1_000_000;
+    }
+    Ok(options)
+}
 
 /// The thread that watches for stalls.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! One run: clients work on one data directory while the broker is killed and restarted. Then all queues are drained
 //! and counted, and the histories are checked.
 
-use super::canary::Canary;
+use super::canary::{Canary, checker_options};
 use super::checkpoints::Checkpoints;
 use super::clock::now_ns;
 use super::dead_letters;
@@ -15,7 +15,7 @@ use super::retention::{self, Retention};
 use super::tally::Tally;
 use super::topics::TopicLoad;
 use crate::Random;
-use packhorse_history::{BrokerChange, Counters, Event, Invariant, Options, Report, check_files};
+use packhorse_history::{BrokerChange, Counters, Event, Invariant, Report, check_files};
 use packhorse_test_support::{log_tail, pause};
 use rustix::process::Signal;
 use std::fs::{self, File};
@@ -255,7 +255,7 @@ fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<
     let sources = sources
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| format!("cannot read a history: {e}"))?;
-    match check_files(sources, &Options::default()) {
+    match check_files(sources, &checker_options()?) {
         Ok(report) => outcome.report = Some(report),
         Err(error) => outcome
             .broken

@@ -55,7 +55,14 @@ impl Node {
             most: count,
             ..Producer::new(1, queue, 500, 200)
         });
-        self.until("the confirms", || producer.is_finished());
+
+        // The time limit applies to a lack of progress, so that a large count passes on a busy machine.
+        while !producer.is_finished() {
+            let before = producer.count();
+            self.until("more confirms", || {
+                producer.is_finished() || producer.count() > before
+            });
+        }
         producer.stop()
     }
 

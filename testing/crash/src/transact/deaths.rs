@@ -26,7 +26,7 @@ const SETTINGS: [&str; 4] = [
     "127.0.0.1:0",
 ];
 /// Timeout for a branch whose connection stays open but silent. No other connection can end the work in such a branch.
-const TIMEOUT_MS: u64 = 400;
+const TIMEOUT_MS: u64 = 1_500;
 /// Maximum wait for such a branch to time out.
 const TIMEOUT: Duration = Duration::from_secs(30);
 

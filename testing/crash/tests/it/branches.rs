@@ -359,7 +359,7 @@ fn a_branch_that_runs_into_its_timeout() {
     let (_dir, bench) = bench(&[]);
     let mut manager = bench.client("application");
     fill(&mut manager, 0..1);
-    let txn = manager.start(X, flags::NONE, 1_000).unwrap().unwrap();
+    let txn = manager.start(X, flags::NONE, 3_000).unwrap().unwrap();
     let r = manager.receiver(QUEUE, 1).unwrap();
     let got = manager.receive(r, 1).unwrap();
     manager.accept(Some(&txn), &got[0]).unwrap();

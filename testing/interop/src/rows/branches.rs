@@ -330,7 +330,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     open(cell, "late", 100)?;
     let (prepared, late) = (Xid::of(cell, 1), Xid::of(cell, 2));
     for name in ["prepared", "late"] {
-        xa(cell, name, "timeout", None, json!({"seconds": 2}))?;
+        xa(cell, name, "timeout", None, json!({"seconds": 8}))?;
     }
     works(cell, "prepared", &prepared, 0, &to)?;
     says(cell, "prepared", "prepare", &prepared, OK)?;

@@ -1,6 +1,7 @@
 //! One run: kills the broker, the feeder and the transformers at random until all messages are forwarded. Then drains
 //! the output queue, counts the origins and checks the histories.
 
+use super::super::canary::checker_options;
 use super::super::clock::now_ns;
 use super::super::dead_letters;
 use super::super::fleet::histories;
@@ -11,7 +12,7 @@ use super::worker::Role;
 use super::{IN, OUT, sink};
 use crate::Random;
 use crate::transact::Figures;
-use packhorse_history::{BrokerChange, Event, Options, Report, Source, check_files};
+use packhorse_history::{BrokerChange, Event, Report, Source, check_files};
 use packhorse_test_support::{log_tail, pause};
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
@@ -410,7 +411,7 @@ impl Run<'_> {
         let sources = sources
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| format!("cannot read a history: {e}"))?;
-        let report: Report = check_files(sources, &Options::default())
+        let report: Report = check_files(sources, &checker_options()?)
             .map_err(|e| format!("not to be judged: {e}"))?;
         for violation in report.violations().iter().take(10) {
             self.figures.found.push(violation.to_string());

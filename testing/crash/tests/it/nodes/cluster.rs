@@ -130,9 +130,9 @@ fn a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
         .started();
     let sent = a.fill("q", COUNT);
     let consumer = b.consume(Consumer::new("q", 5_000));
-    for share in 1..=10 {
-        b.until("another tenth of the messages", || {
-            consumer.count() >= (COUNT / 10 * share) as u64
+    for share in 1..=100 {
+        b.until("another hundredth of the messages", || {
+            consumer.count() >= (COUNT / 100 * share) as u64
         });
     }
     assert_eq!(judge([&sent], consumer.stop().received), NONE);
