@@ -133,6 +133,8 @@ fn work(
             .check_alive()
             .and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0))
     })?;
+
+    let mut random = fastrand::Rng::with_seed(1);
     for kill in 0..kills {
         let done = count("orders")?;
         let new: Vec<_> = (orders..done + BACKLOG)
@@ -140,7 +142,7 @@ fn work(
             .collect();
         import(broker, "orders", &new)?;
         orders += new.len();
-        let target = done + fastrand::usize(20..BACKLOG / 4);
+        let target = done + random.usize(20..BACKLOG / 4);
         until("progress", || {
             application
                 .check_alive()
