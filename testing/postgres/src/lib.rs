@@ -10,6 +10,7 @@ mod patroni;
 mod pgbouncer;
 mod proxy;
 mod sandbox;
+mod template;
 
 pub use packhorse_test_support::ReservedPort;
 pub use patroni::Patroni;
@@ -62,18 +63,8 @@ impl Postgres {
             programs: sandbox::find("initdb")?,
             sandbox: Sandbox::new(parent),
         };
-        server.run(
-            "initdb",
-            &[
-                "-U",
-                "postgres",
-                "--auth-local=trust",
-                "--auth-host=scram-sha-256",
-                "-E",
-                "UTF8",
-                "--no-sync",
-            ],
-        );
+        template::initialize(&server);
+
         server
             .sandbox
             .write("data/postgresql.conf", &settings.join("\n"));

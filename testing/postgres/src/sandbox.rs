@@ -50,6 +50,17 @@ impl Sandbox {
         path
     }
 
+    /// Gives a directory and its contents to the server's user.
+    pub(crate) fn take_ownership(&self, path: &Path) {
+        chown(path, self.owner, self.owner).unwrap();
+
+        if path.is_dir() {
+            for entry in fs::read_dir(path).unwrap() {
+                self.take_ownership(&entry.unwrap().path());
+            }
+        }
+    }
+
     pub(crate) fn log(&self) -> String {
         read_log(&self.path().join("log"))
     }

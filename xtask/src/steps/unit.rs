@@ -5,6 +5,7 @@
 
 use super::background::Job;
 use super::build::{Built, FAULT_INJECTION, PROFILE, WORKSPACE};
+use super::harnesses::remove_stale;
 use super::{Context, Outcome, count_before, joined, nextest};
 use crate::command::{self, Finished};
 use crate::workspace::Package;
@@ -124,6 +125,10 @@ fn broker_with_failpoints(context: &Context) -> Result<PathBuf, String> {
 }
 
 fn run(context: &mut Context, profile: &str, tests: &mut Command) -> Result<Outcome, String> {
+    let template = context.metadata.target.join("xtask/postgres-template");
+    remove_stale(&template)?;
+    tests.env("PACKHORSE_POSTGRES_TEMPLATE", template);
+
     let finished = command::run(tests, &context.logs, profile)?;
     nextest::outcome(context, profile, &finished)
 }
