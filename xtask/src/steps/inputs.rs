@@ -33,7 +33,15 @@ fn inputs_of(step: &str) -> Option<&'static [&'static str]> {
             "testing/console/",
             "xtask/src/steps/console",
         ]),
-        "bench-clients" => Some(&["testing/bench/clients/", "clients/rust/", "core/client/"]),
+        "bench-clients" => Some(&[
+            "testing/bench/clients/",
+            "clients/rust/",
+            "core/client/",
+            "core/amqp10/",
+            "core/sasl/",
+            "Cargo.toml",
+            "clippy.toml",
+        ]),
         "instructions" => Some(&["core/", "testing/bench/instructions/", "Cargo."]),
         _ => None,
     }
