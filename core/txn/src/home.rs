@@ -259,7 +259,10 @@ impl<P> Home<P> {
                 start,
             } => self.on_xa_verb(to, xid, verb, start, turn, out),
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
-            Input::Work(work) => self.work(work, out),
+            Input::Work(work) => {
+                self.start_local_timeout(work.txn, turn);
+                self.work(work, out);
+            }
             Input::Failed { txn, cause } => self.record_failure(txn, cause),
             Input::WorkDropped { xid } => self.record_dropped_work(xid, turn),
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
@@ -407,7 +410,10 @@ impl<P> Home<P> {
     #[must_use]
     pub fn takes(&mut self, work: &Work, mono_us: u64) -> bool {
         let has_due_timeout = self.deadlines.first().is_some_and(|(at, _)| *at <= mono_us);
-        !has_due_timeout && !self.has_store_failed && self.try_count_work(work)
+        if has_due_timeout || self.has_store_failed || self.lacks_local_timeout(work.txn) {
+            return false;
+        }
+        self.try_count_work(work)
     }
 
     /// Adds work to its transaction's part. Returns false, and changes nothing, if the work must be

@@ -191,7 +191,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "transactions.max_memory_bytes", Kind::Bytes(1 << 20, 1 << 40), memory_budget(transactions().max_memory_bytes, packhorse_os::memory_limit()), "Memory for message bodies in all open transactions; at least 1 MiB per shard";
     "transactions.max_open_per_connection", Kind::Count(1, 1 << 20), Value::Number(transactions().max_open_per_connection.into()), "Maximum open local transactions and XA branches per connection";
     "transactions.max_branches", Kind::Count(1, 1 << 24), Value::Number(transactions().max_branches.into()), "Maximum XA branches, including those in doubt";
-    "transactions.local_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(transactions().local_timeout_ms), "Time before an open local transaction is rolled back; 0 for no timeout";
+    "transactions.local_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(transactions().local_timeout_ms), "Time from the first work of a local transaction until it is rolled back; 0 for no timeout";
     "transactions.branch_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(transactions().branch_timeout_ms), "Default time before an unprepared XA branch is rolled back; 0 for no timeout";
     "transactions.max_branch_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(transactions().max_branch_timeout_ms), "Maximum timeout that an XA branch can request; 0 for no limit";
     "transactions.remember_ms", Kind::Millis(1000, 7 * DAY_MS), Value::Number(transactions().remember_ms), "How long the outcome of a completed XA branch is kept for retries by the transaction manager";

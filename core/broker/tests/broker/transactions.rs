@@ -307,6 +307,26 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
 }
 
 #[test]
+fn the_wait_for_a_first_message_is_not_part_of_the_timeout() {
+    each_with(
+        |config| config.transactions.local_timeout_ms = 1_000,
+        |world| {
+            let (client, control) = controlled(world, "c");
+            let txn = declare(world, client, control);
+            world.pass(5_000);
+
+            let link = received(world, client, "a", 1..=1, 1);
+            world[client].decide_in(&txn, link, 0, ACCEPTED, true);
+            world.run();
+            world.pass(900);
+
+            assert_eq!(discharge(world, client, control, &txn, false), "accepted");
+            assert_eq!(world.queue("a").counters.depth, 0);
+        },
+    );
+}
+
+#[test]
 fn one_that_takes_too_long_is_undone_at_once_and_says_so_at_its_end() {
     each_with(
         |config| config.transactions.local_timeout_ms = 1_000,
@@ -319,6 +339,7 @@ fn one_that_takes_too_long_is_undone_at_once_and_says_so_at_its_end() {
             let txn = declare(world, c, control);
             world[c].send_in(&txn, s, number(1), false);
             world[c].decide_in(&txn, r, 0, ACCEPTED, true);
+            world.run();
             world.pass(999);
             assert_eq!(ready(world, &["a"]), [0]);
 

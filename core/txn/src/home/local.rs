@@ -29,11 +29,37 @@ impl<P> Home<P> {
             turn.now.wall_ms,
             turn.broker_ms,
         );
-        let id = self.open(txn, to.control, self.config.local_timeout_ms, turn);
+        let no_timeout = 0;
+        let id = self.open(txn, to.control, no_timeout, turn);
         out.push(Effect::Reply {
             to,
             reply: Reply::Declared(id),
         });
+    }
+
+    /// Returns whether `id` is an open local transaction whose timeout has yet to start.
+    #[inline]
+    pub(super) fn lacks_local_timeout(&self, id: TxnId) -> bool {
+        if self.config.local_timeout_ms == 0 {
+            return false;
+        }
+
+        self.txns.get(&id).is_some_and(|txn| {
+            txn.is_local() && txn.state == State::Associated && txn.deadline.is_none()
+        })
+    }
+
+    /// Starts a local transaction's timeout at its first work. Some clients declare a transaction
+    /// as soon as the previous one ends, and then wait for a message for any length of time.
+    pub(super) fn start_local_timeout(&mut self, id: TxnId, turn: &Turn) {
+        if self.lacks_local_timeout(id)
+            && let Some(txn) = self.txns.get_mut(&id)
+        {
+            let timeout_us = self.config.local_timeout_ms.saturating_mul(1000);
+            let at = turn.now.mono_us.saturating_add(timeout_us);
+            txn.deadline = Some(at);
+            self.deadlines.insert((at, id));
+        }
     }
 
     /// Commits or rolls back a transaction that the caller is actively associated with.

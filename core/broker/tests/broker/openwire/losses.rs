@@ -224,8 +224,12 @@ fn a_poison_ack_after_a_timeout_counts_only_under_a_chosen_limit() {
             |world| {
                 declare(world, "q", settings);
                 let mut jms = consuming(world, 1, 9);
+                let first_work = Message {
+                    transaction_id: local(1),
+                    ..message("out", 9)
+                };
                 jms.tell(world, txn(Begin, local(1)));
-                world.run();
+                jms.ok(world, first_work);
                 world.pass(200);
 
                 let too_late = MessageAck {

@@ -4,7 +4,7 @@ use crate::address_settings;
 use crate::amqp091::client::Rabbit;
 use crate::artemis::client::{Core, peek};
 use crate::coordinator::{controlled, declare, discharge};
-use crate::world::{World, each, each_with};
+use crate::world::{World, each, each_with, number};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_broker::Lost;
 
@@ -271,8 +271,11 @@ fn transaction_timeouts_never_reach_the_default_limit() {
         let time_out = |world: &mut World| {
             let (client, control) = controlled(world, "app");
             let link = world[client].receiver("q", 1);
+            let sender = world[client].sender("out");
             let txn = declare(world, client, control);
 
+            world[client].send_in(&txn, sender, number(9), false);
+            world.run();
             world.pass(work_before_ack_ms);
             world[client].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
             world.run();
