@@ -311,6 +311,9 @@ impl Session {
             Event::ClientId(event) => {
                 self.peer.has_reconnected |= matches!(event, ClientIdEvent::Reconnected);
                 self.survival.has_survived |= matches!(event, ClientIdEvent::Survived);
+                if let ClientIdEvent::Recovering { until_ms } = event {
+                    self.txns.recovery.extend(*until_ms);
+                }
                 self.admission.on_client_id(*event, broker.mono_ms())
             }
             Event::ProducerOpened { producer, .. } => {
@@ -351,6 +354,7 @@ impl Session {
     /// Recognizes the client's process, if its library has generated `id`. Call it after the login.
     pub fn identify_process(&mut self, broker: &mut Broker<'_>, id: &str) {
         self.survival.identify(broker, &self.peer, id);
+        self.txns.recovery.process = self.survival.process();
     }
 
     /// Prepares to close the links of a lost connection, and returns the reason to close its
@@ -379,6 +383,12 @@ impl Session {
             Link::Opening(link) => broker.cancel_open(link),
             Link::Consumer(pump) => {
                 self.survival.on_consumer_closed(broker);
+
+                // Some protocols end an orderly close as `Stolen`, to flag its deliveries.
+                let may_be_orderly = matches!(reason, CloseReason::Clean | CloseReason::Stolen);
+                if self.survival.is_lost || !may_be_orderly {
+                    self.txns.recovery.begin(broker);
+                }
                 pump.close(broker, &mut self.txns, reason);
             }
             Link::Producer(producer) => {

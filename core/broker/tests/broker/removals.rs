@@ -5,4 +5,5 @@ mod delivery_limits;
 mod dismissals;
 mod failed_transactions;
 pub(crate) mod lost_consumers;
+mod recovering_clients;
 mod stomp_acks;

@@ -27,6 +27,10 @@ pub enum ClientIdMail {
     Release(ConnectionId),
     /// The id names a client process that has lost a consumer with its connection.
     ProcessLost,
+    /// The id names a client process that recovers from an error until this monotonic time.
+    ProcessRecovering {
+        until_ms: u64,
+    },
     /// The id names the client process of a new connection.
     ProcessConnected {
         connection: ConnectionId,
@@ -42,6 +46,10 @@ pub enum ClientIdEvent {
     Reconnected,
     /// The client's process has outlived the loss of an earlier connection.
     Survived,
+    /// The client's process recovers from an error until this monotonic time.
+    Recovering {
+        until_ms: u64,
+    },
     /// Another connection has the id. The claim stays pending, and is granted if that connection
     /// ends before the claim is released.
     InUse,

@@ -418,6 +418,7 @@ impl Connection {
         let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
                     the messages have returned to their queues, so reconnect to receive them again";
         self.session.interrupt_transactions(broker);
+        self.session.txns.recovery.begin(broker);
         self.fail(broker, &Error::new(ErrorKind::RolledBack, text));
     }
 }

@@ -586,6 +586,7 @@ impl Connection {
         }
 
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
+        let counts_as_lost = is_lost || self.session.txns.recovery.is_active(broker);
         let mut links_with_deliveries = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
             links_with_deliveries.insert(delivery.link);
@@ -605,7 +606,7 @@ impl Connection {
                 }
                 State::Enlisted(_) => return None,
             };
-            if is_lost && outcome == RETURN_SEEN {
+            if counts_as_lost && outcome == RETURN_SEEN {
                 outcome = RETURN_LOST;
             }
 

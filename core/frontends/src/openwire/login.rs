@@ -96,6 +96,9 @@ impl Connection {
             Ok(LoginStep::Accepted(..)) => {
                 self.session
                     .identify_process(broker, &self.output.connection_id);
+                if self.client.has_reconnected {
+                    self.session.txns.recovery.begin(broker);
+                }
 
                 // The prefix keeps connection ids apart from client ids.
                 let id = format!("\0{}", self.output.connection_id).into();

@@ -39,6 +39,8 @@ pub(crate) struct ClientIds {
     /// The generated ids whose connections have ended.
     departed: DepartedIds,
     lost_processes: DepartedIds,
+    /// When the latest recovery of each process ends, in monotonic milliseconds.
+    recovering_processes: DepartedIds<u64>,
     last_serial: u64,
 }
 
@@ -57,11 +59,20 @@ impl ClientIds {
         match mail {
             ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
             ClientIdMail::ProcessLost => self.lost_processes.add(&id),
+            ClientIdMail::ProcessRecovering { until_ms } => {
+                self.recovering_processes.set(&id, until_ms);
+            }
             ClientIdMail::ProcessConnected { connection, shard } => {
-                if self.lost_processes.contains(&id) {
-                    let event = ClientIdEvent::Survived;
+                let mut tell = |event| {
                     let mail = LinksMail::ClientId { connection, event };
                     cx.outbox.send(shard, Body::Links(mail));
+                };
+
+                if self.lost_processes.contains(&id) {
+                    tell(ClientIdEvent::Survived);
+                }
+                if let Some(&until_ms) = self.recovering_processes.get(&id) {
+                    tell(ClientIdEvent::Recovering { until_ms });
                 }
             }
             ClientIdMail::Release(connection) => {

@@ -241,6 +241,9 @@ impl Consumer {
         let Some(key) = key else {
             return txns.fail_txn(broker, handle, Cause::Stale);
         };
+        if txns.recovery.is_active(broker) {
+            txns.note_message(handle, self.queue, key.sequence);
+        }
 
         let pending = match txns.consume_in(handle, offset) {
             // The transaction takes no more work. The outcome is applied afterwards, if it commits.
@@ -297,6 +300,12 @@ impl Consumer {
             return 0;
         };
         self.last_txn = Some(handle);
+
+        if txns.recovery.is_active(broker)
+            && let Some(key) = deliveries.peek().and_then(|id| self.unsettled.get(*id))
+        {
+            txns.note_message(handle, self.queue, key.sequence);
+        }
 
         let keys = txns.key_buffer();
         let removed = deliveries.map_while(|id| self.unsettled.sent.try_remove(id.0));

@@ -205,6 +205,7 @@ impl TxnWork {
                 };
                 if fail {
                     self.excuse_rollback(broker, handle);
+                    self.doubt_rollback(broker, handle);
                 }
 
                 self.deactivate(handle);
@@ -437,6 +438,10 @@ impl TxnWork {
             answer = due;
         }
 
+        if reports_unrequested_rollback(&answer) {
+            self.recovery.begin(broker);
+        }
+
         let response = match answer {
             TxnAnswer::Reply { to, reply } => match self.questions.remove(&to.question) {
                 Some(question) => {
@@ -493,6 +498,14 @@ impl TxnWork {
     fn excuse_rollback(&self, broker: &mut Broker<'_>, handle: TxnHandle) {
         if self.has_met_refusal(handle) {
             self.fail_txn(broker, handle, Cause::Full);
+        }
+    }
+
+    /// Makes the coming rollback count as a loss, if the client's recovery may have caused it.
+    fn doubt_rollback(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
+        let first_message = self.first_message(handle);
+        if self.recovery.explains_rollback(broker, first_message) {
+            self.fail_txn(broker, handle, Cause::Lost);
         }
     }
 
@@ -601,6 +614,16 @@ impl TxnWork {
         broker
             .transactions
             .on_connection_closed(broker.cx, broker.queues, connection);
+    }
+}
+
+fn reports_unrequested_rollback(answer: &TxnAnswer) -> bool {
+    match answer {
+        TxnAnswer::Reply {
+            reply: Reply::RolledBack(cause),
+            ..
+        } => *cause != Cause::Asked,
+        _ => false,
     }
 }
 

@@ -2,12 +2,15 @@
 //! which is called its *home*.
 
 use super::received_letters::ReceivedLetters;
+use super::recovery::MessageKey;
 use super::transact::Question;
 use super::txn_dependencies::Source;
-use super::{DeliveryId, Transmission, XaMode};
+use super::{DeliveryId, Recovery, Transmission, XaMode};
 use packhorse_access::Permit;
 use packhorse_engine::mail::{LinkRef, Principal, TxnHandle};
-use packhorse_model::{ClientSession, Outcome, QueueId, SortedMap, SortedSet, TxnId, Xid};
+use packhorse_model::{
+    ClientSession, Outcome, QueueId, Sequence, SortedMap, SortedSet, TxnId, Xid,
+};
 use packhorse_queue::{DeliveryKey, OpenWork};
 use packhorse_txn::Control;
 use std::sync::Arc;
@@ -47,6 +50,9 @@ struct Association {
     has_consumed: bool,
     /// Where the earliest delivery that was settled in it ends in the connection's output.
     consumed_offset: u64,
+    /// The first message that was settled in it while the client was recovering. A client that
+    /// retains its deliveries limits their retries itself, so those do not count.
+    first_message: Option<MessageKey>,
     /// Messages of the transaction that wait in producers' backlogs.
     backlog: isize,
     /// Queues with limits that the transaction has sent to without credit.
@@ -98,6 +104,8 @@ pub struct TxnWork {
     pub(crate) delivered: u64,
     /// The progress of the connection's output.
     pub transmission: Transmission,
+    /// The recovery of the client's process from an error.
+    pub recovery: Recovery,
     pub(crate) received_letters: ReceivedLetters,
     keys: Vec<DeliveryKey>,
 }
@@ -109,6 +117,7 @@ impl TxnWork {
             last_handle: self.last_handle,
             last_question: self.last_question,
             transmission: self.transmission,
+            recovery: std::mem::take(&mut self.recovery),
             ..TxnWork::default()
         };
     }
@@ -143,6 +152,7 @@ impl TxnWork {
             has_work: false,
             has_consumed: false,
             consumed_offset: u64::MAX,
+            first_message: None,
             backlog: 0,
             limited: SortedSet::new(),
             exchanges: SortedSet::new(),
@@ -224,6 +234,20 @@ impl TxnWork {
         association.has_consumed = true;
         association.consumed_offset = association.consumed_offset.min(offset);
         Some((association.txn, association.control))
+    }
+
+    /// Records a message that a recovering client settles in a transaction.
+    #[cold]
+    pub(super) fn note_message(&mut self, handle: TxnHandle, queue: QueueId, sequence: Sequence) {
+        if let Some(association) = self.associations.get_mut(&handle) {
+            association
+                .first_message
+                .get_or_insert(MessageKey { queue, sequence });
+        }
+    }
+
+    pub(super) fn first_message(&self, handle: TxnHandle) -> Option<MessageKey> {
+        self.associations.get(&handle)?.first_message
     }
 
     /// Returns whether a local transaction has settled a delivery that the client held when a full

@@ -36,6 +36,10 @@ impl Survival {
         self.process = Some(process);
     }
 
+    pub(super) fn process(&self) -> Option<Arc<str>> {
+        self.process.clone()
+    }
+
     /// Reports a loss. One without a consumer does not count, because some clients end every
     /// connection by closing its socket.
     pub(super) fn on_consumer_closed(&mut self, broker: &mut Broker<'_>) {

@@ -247,3 +247,59 @@ fn a_poison_ack_after_a_timeout_counts_only_under_a_chosen_limit() {
         );
     }
 }
+
+const FIRST_CONNECTION: &str = "ID:app-40001-1700000000000-1:1";
+const LATER_CONNECTION: &str = "ID:app-40001-1700000000000-1:2";
+
+fn fail_over_and_close(world: &mut World) {
+    let info = ConnectionInfo {
+        fault_tolerant: true,
+        failover_reconnect: true,
+        ..login(FIRST_CONNECTION)
+    };
+    Jms::connect_with(world, FIRST_CONNECTION, info).close(world);
+}
+
+/// Sends what `Connection.close()` sends while a transacted listener has the first message.
+fn close_under_listener(world: &mut World) {
+    let in_transaction = MessageAck {
+        transaction_id: local(1),
+        ..ack(AckKind::Standard, 1, 1)
+    };
+
+    let mut jms = Jms::connect(world, LATER_CONNECTION);
+    jms.ok(world, consume("q", 1));
+    jms.tell(world, txn(Begin, local(1)));
+    jms.tell(world, in_transaction);
+    jms.ok(world, txn(Rollback, local(1)));
+    jms.tell(world, ack(AckKind::Redelivered, 1, 1));
+    jms.close(world);
+}
+
+#[test]
+fn closes_after_a_failover_never_reach_the_default_limit() {
+    each(|world| {
+        Jms::connect(world, "p").fill(world, "q", 1..=2);
+
+        assert_losses_only_delay(world, |world| {
+            fail_over_and_close(world);
+            close_under_listener(world);
+        });
+
+        // The client gives a message up after six redeliveries.
+        assert!(peek(world, "q").starts_with("1**** "));
+    });
+}
+
+#[test]
+fn closes_without_an_earlier_error_reach_the_default_limit() {
+    each(|world| {
+        Jms::connect(world, "p").fill(world, "q", [1]);
+
+        for _ in 0..10 {
+            close_under_listener(world);
+        }
+
+        assert_eq!(peek(world, "DLQ"), "1");
+    });
+}

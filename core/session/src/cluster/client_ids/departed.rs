@@ -1,21 +1,31 @@
 //! A bounded memory of ids, for recognizing a client that returns.
 
-use packhorse_model::{DuplicateId, SortedSet};
+use packhorse_model::{DuplicateId, SortedMap};
 use std::collections::VecDeque;
 
 const MAX_REMEMBERED: usize = 16_384;
 
-/// The digests of the latest ids.
+/// The digests of the latest ids, each with a value.
 #[derive(Debug, Default)]
-pub(super) struct DepartedIds {
-    digests: SortedSet<DuplicateId>,
+pub(super) struct DepartedIds<T = ()> {
+    digests: SortedMap<DuplicateId, T>,
     oldest_first: VecDeque<DuplicateId>,
 }
 
 impl DepartedIds {
     pub(super) fn add(&mut self, id: &str) {
+        self.set(id, ());
+    }
+
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.get(id).is_some()
+    }
+}
+
+impl<T> DepartedIds<T> {
+    pub(super) fn set(&mut self, id: &str, value: T) {
         let digest = DuplicateId::of(id.as_bytes());
-        if self.digests.insert(digest) {
+        if self.digests.insert(digest, value).is_none() {
             self.oldest_first.push_back(digest);
         }
 
@@ -26,8 +36,8 @@ impl DepartedIds {
         }
     }
 
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.digests.contains(&DuplicateId::of(id.as_bytes()))
+    pub(super) fn get(&self, id: &str) -> Option<&T> {
+        self.digests.get(&DuplicateId::of(id.as_bytes()))
     }
 }
 
@@ -37,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_oldest_id_gives_way_at_the_limit() {
-        let mut ids = DepartedIds::default();
+        let mut ids = DepartedIds::<()>::default();
         for number in 0..=MAX_REMEMBERED {
             ids.add(&number.to_string());
         }
