@@ -130,6 +130,8 @@ impl Worker {
             let next = match self.step().await {
                 Ok(next) => next,
                 Err(error) if error.is_transient() => {
+                    let is_full = error.kind == ErrorKind::Full;
+                    self.lease.set_log_lacks_space(is_full);
                     self.report_status(Some(&error));
                     sleep(RETRY_INTERVAL).await;
                     continue;
@@ -137,6 +139,7 @@ impl Worker {
                 Err(error) => return self.lease.fail(error),
             };
 
+            self.lease.set_log_lacks_space(false);
             self.table.connection.probe_early();
             self.report_status(None);
             if let Next::OnRequest = next

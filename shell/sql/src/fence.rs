@@ -5,8 +5,10 @@
 //! confirms a block, along with all earlier ones.
 
 pub(crate) mod replica;
+mod restores;
 mod space;
 
+pub(crate) use restores::{PendingRestore, Restores, is_undo};
 pub(crate) use space::Reclaimer;
 
 use crate::lease::{RETRY_INTERVAL, Task};
@@ -91,7 +93,14 @@ impl Fence {
     /// Holds back the space that the reclaimer will need. Call it between two blocks.
     pub(crate) async fn keep_reserve(&mut self) {
         if let Some(reclaimer) = &mut self.reclaimer {
-            reclaimer.keep_reserve(&mut self.connection).await;
+            reclaimer.keep_reserve().await;
+        }
+    }
+
+    /// Lets retained messages give way to the catalog's log. Call it between two blocks.
+    pub(crate) async fn make_room_for_log(&mut self) {
+        if let Some(reclaimer) = &mut self.reclaimer {
+            reclaimer.make_room_for_log().await;
         }
     }
 
@@ -155,7 +164,7 @@ impl Fence {
 
             self.failures += 1;
             if error.kind == ErrorKind::Full {
-                let has_made_room = match &self.reclaimer {
+                let has_made_room = match &mut self.reclaimer {
                     Some(reclaimer) => reclaimer.make_room(&mut reclaimed).await,
                     None => false,
                 };

@@ -58,6 +58,8 @@ struct Shared {
     confirmed: AtomicI64,
     /// A block has begun and is not confirmed.
     has_open_block: AtomicBool,
+    /// The last attempt to append to the catalog's log has found the disk full.
+    log_lacks_space: AtomicBool,
     last_write: AtomicI64,
     valid_until: AtomicU64,
     /// When the database last answered a poll of the relay.
@@ -315,6 +317,15 @@ impl Lease {
                 None => tracing::info!("able to {action} again"),
             }
         }
+    }
+
+    /// Records whether the last attempt to append to the catalog's log has found the disk full.
+    pub(crate) fn set_log_lacks_space(&self, lacks_space: bool) {
+        self.0.log_lacks_space.store(lacks_space, SeqCst);
+    }
+
+    pub(crate) fn log_lacks_space(&self) -> bool {
+        self.0.log_lacks_space.load(SeqCst)
     }
 
     /// Restarts or stops the timer by which a slow or stuck block is noticed.

@@ -9,8 +9,9 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 /// The tables that hold a node's contents.
-const NODE_TABLES: [&str; 14] = [
+const NODE_TABLES: [&str; 15] = [
     "ref",
+    "moved",
     "body",
     "chunk",
     "garbage",

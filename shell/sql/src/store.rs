@@ -23,6 +23,7 @@ mod writer;
 pub use maintenance::Alarms;
 
 use crate::connection::runtime;
+use crate::fence::Restores;
 use crate::{Error, ErrorKind, Lease};
 use loader::Read;
 use packhorse_model::{BrokerClock, BrokerId, ShardId, TxnId};
@@ -102,6 +103,7 @@ impl SqlStore {
     ) -> Result<(SqlStore, Vec<ShardStore>, u64), Error> {
         let shared = Arc::new(Shared::new(options.shards, wake));
         let alarms = Alarms::default();
+        let restores = Restores::default();
         let (writes, write_queue) = unbounded_channel();
         let (reads, read_queue) = unbounded_channel();
         let (outbox, outbox_queue) = unbounded_channel();
@@ -111,6 +113,7 @@ impl SqlStore {
             options,
             shared: Arc::clone(&shared),
             alarms: alarms.clone(),
+            restores: restores.clone(),
             writes: writes.clone(),
         };
 
@@ -148,6 +151,7 @@ impl SqlStore {
                 writes: writes.clone(),
                 reads: reads.clone(),
                 outbox: outbox.clone(),
+                restores: restores.clone(),
                 shard: ShardId(shard),
                 next_ticket: Ticket(1),
                 recovery,
@@ -202,6 +206,7 @@ struct Tasks {
     options: OpenOptions,
     shared: Arc<Shared>,
     alarms: Alarms,
+    restores: Restores,
     writes: UnboundedSender<Write>,
 }
 
@@ -239,6 +244,7 @@ pub struct ShardStore {
     writes: UnboundedSender<Write>,
     reads: UnboundedSender<(ShardId, Read)>,
     outbox: UnboundedSender<(Arc<str>, OutboxRequest)>,
+    restores: Restores,
     shard: ShardId,
     next_ticket: Ticket,
     recovery: ShardRecovery,
@@ -273,6 +279,7 @@ impl Store for ShardStore {
         let submitted = Submitted {
             shard: self.shard,
             ticket,
+            restores: self.restores.begin_batch(batch.ops()),
             batch,
         };
 

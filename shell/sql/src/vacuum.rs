@@ -1,9 +1,9 @@
 //! Makes the space of deleted rows usable at once, also on a full disk.
 //!
 //! Vacuum itself needs a little space, for visibility maps. The table `reserve` holds that back. It
-//! has no rows, and any broker may create or empty it.
+//! has no rows, and any broker may create or drop it.
 
-use crate::{Connection, Error, Lease};
+use crate::{Connection, Error, ErrorKind};
 use tokio_postgres::types::Type;
 
 /// Names what has the oldest transaction id or snapshot, and that id. Only its own role can see
@@ -20,9 +20,11 @@ pub(crate) const OLDEST_SNAPSHOT: &str = "
     ) holders WHERE id IS NOT NULL ORDER BY age(id) DESC, only_reads, holder LIMIT 1";
 
 /// The size of a full reserve. As visibility maps, these pages cover over 100 GiB.
-pub(crate) const RESERVE_PAGES: i64 = 512;
-/// What each vacuum leaves of the reserve to the small tables, which may have to grow.
+const RESERVE_PAGES: i64 = 512;
+/// What the reserve gives up at a time, for tables that must grow although others have free space.
 const RELEASED_PAGES: i64 = 16;
+/// The reserve keeps this much, for a login and for new maps of free space and visibility.
+const MIN_RESERVE_PAGES: i64 = 64;
 
 const CREATE_RESERVE: &str = "
     CREATE TABLE IF NOT EXISTS packhorse.reserve (filler varchar(450))
@@ -35,107 +37,100 @@ const FILL_RESERVE: &str = "
 
 const MEASURE_RESERVE: &str =
     "SELECT coalesce(pg_relation_size(to_regclass('packhorse.reserve')) / 8192, 0)";
-const EMPTY_RESERVE: &str = "SET LOCAL lock_timeout = '1s'; TRUNCATE packhorse.reserve";
+/// Unlike `TRUNCATE`, this writes no row to the server's catalogs, so it needs no space.
+const DROP_RESERVE: &str = "SET LOCAL lock_timeout = '1s'; DROP TABLE IF EXISTS packhorse.reserve";
 
 /// Truncation lets one table use the space that another has freed.
-const VACUUM_MESSAGES: &str =
-    "VACUUM (TRUNCATE true, INDEX_CLEANUP on) packhorse.body, packhorse.chunk, packhorse.ref";
+const VACUUM_MESSAGES: &str = "VACUUM (TRUNCATE true, INDEX_CLEANUP on) packhorse.body, packhorse.chunk, packhorse.ref, packhorse.moved";
 
 const VACUUM_OTHERS: &str = "
     VACUUM packhorse.tip, packhorse.mark, packhorse.queue, packhorse.definition, packhorse.page, packhorse.work,
         packhorse.producer, packhorse.duplicate, packhorse.session, packhorse.prepared, packhorse.completed,
-        packhorse.lane";
+        packhorse.lane, packhorse.garbage, packhorse.node, packhorse.catalog_entry, packhorse.catalog_snapshot";
 
-/// The fewest moved rows that are worth a vacuum.
-const MIN_MOVED_ROWS: u64 = 4096;
-/// A vacuum reads whole indexes, so one pass over a large table gets only this many.
-const VACUUMS_PER_TABLE: u64 = 32;
-
-const DESCRIBE_REFS: &str = "
-    SELECT greatest(reltuples, 0)::int8 AS rows, pg_has_role(relowner, 'USAGE') AS may_vacuum
-    FROM pg_class WHERE oid = 'packhorse.ref'::regclass";
-const VACUUM_REFS: &str = "VACUUM (SKIP_LOCKED, PROCESS_TOAST false) packhorse.ref";
-
-/// Vacuums during a large removal, so that the rows that are kept for undo take the space of those
-/// before them. Autovacuum would come only after the table has doubled.
-#[derive(Default)]
-pub(crate) struct UndoVacuum {
-    /// The rows that have moved since the last vacuum.
-    moved_rows: u64,
-    /// The server's latest estimate.
-    table_rows: u64,
+/// What becomes of the reserve after a vacuum.
+#[derive(Clone, Copy)]
+pub(crate) enum Refill {
+    /// It gets its former size.
+    Whole,
+    /// It leaves [`RELEASED_PAGES`] to the other tables.
+    Smaller,
 }
 
-impl UndoVacuum {
-    /// Counts the rows that a durable block has moved, and vacuums if that is due.
-    pub(crate) async fn after_block(&mut self, lease: &Lease, moved_rows: u64) {
-        self.moved_rows += moved_rows;
-        if !self.is_due() {
-            return;
+impl Refill {
+    fn pages(self, former: i64) -> i64 {
+        match self {
+            Refill::Whole => former,
+            Refill::Smaller => (former - RELEASED_PAGES).max(former.min(MIN_RESERVE_PAGES)),
         }
-
-        // A long vacuum must raise the alarm for a slow block.
-        lease.set_writing(true);
-        if let Err(error) = self.run(lease).await {
-            self.moved_rows = 0;
-            tracing::debug!("cannot vacuum during a removal: {error}");
-        }
-        lease.set_writing(false);
-    }
-
-    fn is_due(&self) -> bool {
-        self.moved_rows >= MIN_MOVED_ROWS.max(self.table_rows / VACUUMS_PER_TABLE)
-    }
-
-    async fn run(&mut self, lease: &Lease) -> Result<(), Error> {
-        let mut connection = Connection::new(lease.database(), "vacuum");
-        let table = connection.query_one(DESCRIBE_REFS, &[]).await?;
-        self.table_rows = table.get::<_, i64>("rows") as u64;
-        if !self.is_due() {
-            return Ok(());
-        }
-        self.moved_rows = 0;
-
-        let may_vacuum: bool = table.get("may_vacuum");
-        if may_vacuum {
-            connection.batch(VACUUM_REFS).await?;
-        }
-        Ok(())
     }
 }
 
-/// Extends the reserve to `pages`, as far as the disk and the role's rights allow.
-pub(crate) async fn fill_reserve(connection: &mut Connection, pages: i64) {
+/// Fills the reserve, as far as the disk and the role's rights allow. Leaves `connection` open.
+pub(crate) async fn fill_reserve(connection: &mut Connection) {
     let fill = async {
         connection.begin().await?;
-        connection.batch(CREATE_RESERVE).await?;
         connection.commit().await?;
 
-        // The rows are rolled back, and their pages stay.
-        connection.begin().await?;
-        connection.batch("SAVEPOINT unfilled").await?;
-        connection
-            .query(FILL_RESERVE, &[(&pages, Type::INT8)])
-            .await?;
-        connection.batch("ROLLBACK TO unfilled").await?;
-        connection.commit().await
+        let filler = &mut another(connection);
+        match extend_reserve(filler, RESERVE_PAGES).await {
+            // The reserve has taken the disk's last page, which blocks need too.
+            Err(error) if error.kind == ErrorKind::Full => {
+                let pages = release_reserve(connection).await?;
+                extend_reserve(filler, Refill::Smaller.pages(pages)).await
+            }
+            result => result,
+        }
     };
     if let Err(error) = fill.await {
         tracing::debug!("cannot reserve space for vacuum: {error}");
     }
 }
 
-/// Vacuums the tables that blocks write, with the space of the reserve.
-pub(crate) async fn reclaim(connection: &mut Connection) -> Result<(), Error> {
+/// Returns a connection for statements that need space. Their failure closes it, and the caller's
+/// own must survive a full disk.
+fn another(connection: &Connection) -> Connection {
+    Connection::new(connection.database(), "vacuum")
+}
+
+async fn extend_reserve(connection: &mut Connection, pages: i64) -> Result<(), Error> {
+    connection.begin().await?;
+    connection.batch(CREATE_RESERVE).await?;
+    connection.commit().await?;
+
+    // The rows are rolled back, and their pages stay.
+    connection.begin().await?;
+    connection.batch("SAVEPOINT unfilled").await?;
+    connection
+        .query(FILL_RESERVE, &[(&pages, Type::INT8)])
+        .await?;
+    connection.batch("ROLLBACK TO unfilled").await?;
+    connection.commit().await
+}
+
+/// Returns the reserve's space to the disk. Returns how many pages it had.
+async fn release_reserve(connection: &mut Connection) -> Result<i64, Error> {
     let pages: i64 = connection.query_one(MEASURE_RESERVE, &[]).await?.get(0);
     if pages > 0 {
         connection.begin().await?;
-        connection.batch(EMPTY_RESERVE).await?;
+        connection.batch(DROP_RESERVE).await?;
         connection.commit().await?;
     }
+    Ok(pages)
+}
 
-    let result = vacuum(connection).await;
-    fill_reserve(connection, pages - RELEASED_PAGES).await;
+/// Vacuums the tables that blocks write, with the space of the reserve.
+pub(crate) async fn reclaim(connection: &mut Connection, refill: Refill) -> Result<(), Error> {
+    let pages = release_reserve(connection).await?;
+
+    let worker = &mut another(connection);
+    let result = vacuum(worker).await;
+
+    // If others have taken some of the reserve's space, this vacuum may have returned it.
+    let pages = refill.pages(pages).max(MIN_RESERVE_PAGES);
+    if let Err(error) = extend_reserve(worker, pages).await {
+        tracing::debug!("cannot reserve space for the next vacuum: {error}");
+    }
     result
 }
 

@@ -124,6 +124,28 @@ fn a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finishe
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_migration_takes_moved_messages_from_where_they_are() {
+    let _serial = SERIAL.lock();
+    let server = Postgres::start().expect("needs PostgreSQL");
+    let dir = tempfile::tempdir().unwrap();
+    let journal = Location::Journal(dir.path().into());
+    let postgres = node(&server, "a");
+    let write = |store: &mut dyn Store, settle: &dyn Fn()| sample::write_with_moved(store, settle);
+    serve(&postgres, write).unwrap();
+
+    migrate(&postgres, &journal, &mut drop).unwrap();
+    migrate(&journal, &postgres, &mut drop).unwrap();
+
+    let check = |store: &mut dyn Store, settle: &dyn Fn()| {
+        sample::check_against(store, settle, |model| {
+            sample::write_with_moved(model, || {})
+        });
+    };
+    serve(&postgres, check).unwrap();
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
     let _serial = SERIAL.lock();
     let server = Postgres::start().expect("needs PostgreSQL");

@@ -2,7 +2,9 @@
 //!
 //! The shards cannot do that, because their batches wait behind the block. They are told afterwards.
 
-use crate::{Connection, Error, Lease, Param, vacuum};
+use super::Restores;
+use crate::vacuum::{self, Refill};
+use crate::{Connection, Error, Lease, Param};
 use packhorse_model::{Companion, QueueId};
 use packhorse_store::Displaced;
 use std::time::Duration;
@@ -11,12 +13,14 @@ use tokio_postgres::types::Type;
 
 /// What goes after each failed attempt at one block: a kind of companion, and how many eighths of
 /// its range of sequence numbers.
-const STAGES: [(Companion, u64); 7] = [
+const STAGES: [(Companion, u64); 8] = [
     (Companion::History, 1),
+    // A table without retained messages may have to grow, for which the reserve now shrinks.
+    (Companion::History, 0),
     (Companion::History, 2),
     (Companion::History, 4),
     (Companion::History, 8),
-    // A purge or a restore deletes as much as it writes, so a vacuum may be enough.
+    // Consumed messages may have left dead rows, so a vacuum may be enough.
     (Companion::Undo, 0),
     (Companion::Undo, 4),
     (Companion::Undo, 8),
@@ -26,43 +30,20 @@ const STAGES: [(Companion, u64); 7] = [
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// The least time between two checks of the reserve.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(600);
+/// If the catalog's log fails again within this time, the last stage has not helped it.
+const LOG_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Lists the companions of kind `$2` with their first and last messages, if the role may vacuum.
+/// Lists the companions of kind `$2` with bounds for their messages, if the role may vacuum.
 const COMPANIONS: &str = "
-    SELECT id, first, last FROM packhorse.queue, LATERAL (
+    SELECT id, least(own.first, moved.first), greatest(own.last, moved.last) FROM packhorse.queue, LATERAL (
         SELECT min(sequence) AS first, max(sequence) AS last FROM packhorse.ref
-        WHERE ref.node = $1 AND ref.queue = queue.id) bounds
-    WHERE node = $1 AND id >> 62 <> 1 AND (id >> 57) & 3 = $2 AND first IS NOT NULL
+        WHERE ref.node = $1 AND ref.queue = queue.id) own, LATERAL (
+        SELECT min(lower(present)) AS first, max(upper(present)) - 1 AS last FROM packhorse.moved
+        WHERE moved.node = $1 AND moved.queue = queue.id) moved
+    WHERE node = $1 AND id >> 62 <> 1 AND (id >> 57) & 3 = $2 AND least(own.first, moved.first) IS NOT NULL
         AND (SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'packhorse.ref'::regclass)";
 
-/// Deletes the first messages of companion `$4` from `$5` to `$6`, and the contents that only they
-/// refer to. It inserts nothing, so it needs no space in a table. The lock on the tip proves that
-/// the snapshot has the node's last block.
-const DELETE_SLICE: &str = "
-    WITH fence AS (
-        SELECT FROM packhorse.tip WHERE node = $1 AND holder = $2 AND block = $3 FOR UPDATE
-    ), refs AS (
-        DELETE FROM packhorse.ref WHERE EXISTS (SELECT FROM fence) AND ctid = ANY (ARRAY(
-            SELECT ctid FROM packhorse.ref WHERE node = $1 AND queue = $4 AND sequence BETWEEN $5 AND $6
-            ORDER BY sequence LIMIT 1024))
-        RETURNING sequence, length, head, body
-    ), slice AS (
-        SELECT max(sequence) AS last, count(*) AS messages, sum(length)::int8 AS bytes,
-            max(('x' || encode(substr(head, 1, 8), 'hex'))::bit(64)::int8) AS newest_ms
-        FROM refs
-    ), bodies AS (
-        DELETE FROM packhorse.body WHERE node = $1 AND id = ANY (ARRAY(
-            SELECT refs.body FROM refs, slice
-            WHERE NOT EXISTS (SELECT FROM packhorse.ref WHERE ref.body = refs.body AND ref.node + 0 = $1
-                    AND NOT (ref.queue = $4 AND ref.sequence BETWEEN $5 AND slice.last) OFFSET 0)
-                AND NOT EXISTS (SELECT FROM packhorse.work WHERE work.body = refs.body AND work.node + 0 = $1 OFFSET 0)))
-        RETURNING id
-    ), chunks AS (
-        DELETE FROM packhorse.chunk WHERE node = $1 AND body = ANY (ARRAY(SELECT id FROM bodies WHERE id >= 0))
-    ), pages AS (
-        DELETE FROM packhorse.page WHERE node = $1 AND queue = $4 AND first <= (SELECT last FROM slice)
-    )
-    SELECT last, messages, bytes, newest_ms FROM slice WHERE messages > 0";
+const DELETE_SLICE: &str = "SELECT * FROM packhorse.evict($1, $2, $3, $4, $5, $6)";
 
 /// What has been tried for one block.
 #[derive(Default)]
@@ -73,38 +54,69 @@ pub(super) struct Progress {
     needs_vacuum: bool,
     /// The oldest transaction id of another application, as it was after the last deletion.
     oldest_id: Option<String>,
+    /// A companion was left to a restore, which may end before there is space.
+    has_spared: bool,
+    has_vacuumed: bool,
+}
+
+/// What has been tried for the catalog's log, and when the last stage ended.
+struct LogProgress {
+    progress: Progress,
+    ended: Instant,
 }
 
 /// Frees space for a node's blocks.
 pub(crate) struct Reclaimer {
     lease: Lease,
+    /// Stays open, because a login can need space, for the server's cache of its catalogs.
+    connection: Connection,
+    restores: Restores,
     report: Box<dyn Fn(Displaced) + Send + Sync>,
     reserve_due: Instant,
+    log_progress: Option<LogProgress>,
 }
 
 impl Reclaimer {
     pub(crate) fn new(
         lease: &Lease,
+        restores: Restores,
         report: impl Fn(Displaced) + Send + Sync + 'static,
     ) -> Reclaimer {
         Reclaimer {
             lease: lease.clone(),
+            connection: Connection::new(lease.database(), "vacuum"),
+            restores,
             report: Box::new(report),
             reserve_due: Instant::now(),
+            log_progress: None,
         }
     }
 
-    pub(super) async fn keep_reserve(&mut self, connection: &mut Connection) {
+    pub(super) async fn keep_reserve(&mut self) {
         if Instant::now() < self.reserve_due {
             return;
         }
 
         self.reserve_due = Instant::now() + RESERVE_INTERVAL;
-        Box::pin(vacuum::fill_reserve(connection, vacuum::RESERVE_PAGES)).await;
+        Box::pin(vacuum::fill_reserve(&mut self.connection)).await;
+    }
+
+    /// Runs the next stage for the catalog's log, which has found the disk full.
+    pub(super) async fn make_room_for_log(&mut self) {
+        let mut progress = match self.log_progress.take() {
+            Some(last) if last.ended.elapsed() < LOG_PROGRESS_TIMEOUT => last.progress,
+            _ => Progress::default(),
+        };
+
+        self.make_room(&mut progress).await;
+        self.log_progress = Some(LogProgress {
+            progress,
+            ended: Instant::now(),
+        });
     }
 
     /// Returns whether space was freed, so that the next attempt may succeed.
-    pub(super) async fn make_room(&self, progress: &mut Progress) -> bool {
+    pub(super) async fn make_room(&mut self, progress: &mut Progress) -> bool {
         // A long vacuum must raise the alarm for a slow block.
         self.lease.set_writing(true);
         let result = Box::pin(self.run_stage(progress)).await;
@@ -118,20 +130,19 @@ impl Reclaimer {
 
     /// Runs the next stage that deletes anything. Deletes no more while vacuum is failing or held
     /// back, because that would free no space.
-    async fn run_stage(&self, progress: &mut Progress) -> Result<bool, Error> {
-        if !progress.needs_vacuum && progress.stage == STAGES.len() {
-            return Ok(false);
+    async fn run_stage(&mut self, progress: &mut Progress) -> Result<bool, Error> {
+        if progress.stage == STAGES.len() && std::mem::take(&mut progress.has_spared) {
+            progress.stage -= 1;
         }
 
-        let connection = &mut Connection::new(self.lease.database(), "vacuum");
         while !progress.needs_vacuum
             && let Some(&(kind, eighths)) = STAGES.get(progress.stage)
         {
             progress.stage += 1;
             // After an error, some slices may have been deleted.
             progress.needs_vacuum = true;
-            progress.needs_vacuum = self.delete_oldest(connection, kind, eighths).await?;
-            progress.oldest_id = oldest_id(connection).await?;
+            progress.needs_vacuum = self.delete_oldest(kind, eighths, progress).await?;
+            progress.oldest_id = self.oldest_id().await?;
         }
         if !progress.needs_vacuum {
             return Ok(false);
@@ -139,28 +150,35 @@ impl Reclaimer {
 
         sleep(SETTLING_TIME).await;
         let is_held_back =
-            progress.oldest_id.is_some() && progress.oldest_id == oldest_id(connection).await?;
+            progress.oldest_id.is_some() && progress.oldest_id == self.oldest_id().await?;
         if is_held_back {
             return Ok(false);
         }
 
-        vacuum::reclaim(connection).await?;
+        // What the reserve gives up goes to whichever table grows first, and never returns.
+        let refill = if progress.has_vacuumed {
+            Refill::Smaller
+        } else {
+            Refill::Whole
+        };
+        vacuum::reclaim(&mut self.connection, refill).await?;
+        progress.has_vacuumed = true;
         progress.needs_vacuum = false;
         Ok(true)
     }
 
-    /// Deletes the first part of each companion of a kind. Returns whether any had messages.
+    /// Deletes the first part of each companion of a kind. Returns whether a vacuum may help.
     async fn delete_oldest(
-        &self,
-        connection: &mut Connection,
+        &mut self,
         kind: Companion,
         eighths: u64,
+        progress: &mut Progress,
     ) -> Result<bool, Error> {
         let params: [Param<'_>; _] = [
             (&self.lease.node(), Type::INT4),
             (&(kind as i64), Type::INT8),
         ];
-        let companions = connection.query(COMPANIONS, &params).await?;
+        let companions = self.connection.query(COMPANIONS, &params).await?;
 
         let mut messages = 0;
         for companion in &companions {
@@ -169,7 +187,15 @@ impl Reclaimer {
             let range = next.abs_diff(companion.get(2)) + 1;
             let last = next + (range.div_ceil(8) * eighths) as i64 - 1;
 
-            while let Some(displaced) = self.delete_slice(connection, id, next, last).await? {
+            while next <= last {
+                if self.restores.is_taking_from(QueueId(id as u64)) {
+                    progress.has_spared = true;
+                    break;
+                }
+                let Some(displaced) = self.delete_slice(id, next, last).await? else {
+                    break;
+                };
+
                 next = displaced.sequences.end as i64;
                 messages += displaced.messages;
                 (self.report)(displaced);
@@ -182,12 +208,11 @@ impl Reclaimer {
                  removed early; add space, or lower retain_ms or retain_bytes"
             );
         }
-        Ok(!companions.is_empty())
+        Ok(messages > 0 || eighths == 0 && !companions.is_empty())
     }
 
     async fn delete_slice(
-        &self,
-        connection: &mut Connection,
+        &mut self,
         companion: i64,
         first: i64,
         last: i64,
@@ -200,7 +225,7 @@ impl Reclaimer {
             (&first, Type::INT8),
             (&last, Type::INT8),
         ];
-        let Some(row) = connection.query(DELETE_SLICE, &params).await?.pop() else {
+        let Some(row) = self.connection.query(DELETE_SLICE, &params).await?.pop() else {
             return Ok(None);
         };
 
@@ -213,9 +238,9 @@ impl Reclaimer {
             newest_ms: column("newest_ms"),
         }))
     }
-}
 
-async fn oldest_id(connection: &mut Connection) -> Result<Option<String>, Error> {
-    let holders = connection.query(vacuum::OLDEST_SNAPSHOT, &[]).await?;
-    Ok(holders.first().map(|holder| holder.get(1)))
+    async fn oldest_id(&mut self) -> Result<Option<String>, Error> {
+        let holders = self.connection.query(vacuum::OLDEST_SNAPSHOT, &[]).await?;
+        Ok(holders.first().map(|holder| holder.get(1)))
+    }
 }

@@ -21,6 +21,7 @@ impl Lease {
             claim,
             confirmed: block.into(),
             has_open_block: false.into(),
+            log_lacks_space: false.into(),
             valid_until: 0.into(),
             last_contact: sent_ms.into(),
             writing_since: u64::MAX.into(),

@@ -4,8 +4,10 @@
 //! earliest step after the last one that touches the same message, so ordinary traffic needs one
 //! insert and one delete per block.
 
+mod moved;
 mod steps;
 
+pub(super) use moved::MovedKeys;
 pub(super) use steps::{INSERT_REFS, STEP_ROWS, with_insert_params};
 
 use super::outbox::Settlement;
@@ -16,6 +18,7 @@ use crate::connection::Param;
 use crate::error::Error;
 use crate::fence::{Fence, Transaction};
 use bytes::Bytes;
+use moved::{MovedSteps, of_round, push_span};
 use packhorse_model::{EntryKey, Head, QueueId, Sequence, SortedMap};
 use packhorse_store::{Run, Runs};
 use serde::Serialize;
@@ -44,8 +47,8 @@ const STEPS: i32 = 3;
 /// messages.
 const MAX_ROUNDS: i32 = 16;
 const MAX_ROWS: u64 = 32_768;
-/// The same for rows that are kept for undo, whose former space is unusable until the block ends.
-const MAX_UNDO_ROWS: u64 = 2048;
+/// The same for moved messages, so that a purge or a restore delays other confirms only briefly.
+const MAX_MOVED_MESSAGES: u64 = 2048;
 
 /// A closed range of one queue's messages.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -107,7 +110,7 @@ pub(super) enum Change {
         attempts: u32,
         overlay: Box<StoredOverlay>,
     },
-    /// Copies the messages into a companion of their queue. For undo, it moves them.
+    /// Copies the messages into a companion of their queue.
     Retain {
         to_queue: u64,
         left_ms: u64,
@@ -130,12 +133,43 @@ pub(super) enum Change {
     },
 }
 
+impl Change {
+    /// Returns the keys that this change to `span` creates in another queue.
+    fn target(&self, span: Span) -> Option<Span> {
+        match *self {
+            Change::Relocate {
+                to_queue,
+                to_sequence,
+                ..
+            } => Some(Span::new(QueueId(to_queue), to_sequence, to_sequence)),
+            Change::Retain { to_queue, .. } => Some(Span {
+                queue: to_queue,
+                ..span
+            }),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Serialize)]
 struct SpanChange<C = Change> {
     #[serde(flatten)]
     span: Span,
     #[serde(flatten)]
     change: C,
+}
+
+impl SpanChange {
+    /// Equal changes to adjacent messages are merged.
+    fn append_to(self, changes: &mut Vec<SpanChange>) {
+        if let Some(last) = changes.last_mut()
+            && last.change == self.change
+            && last.span.try_extend(self.span)
+        {
+            return;
+        }
+        changes.push(self);
+    }
 }
 
 /// Where a message's content is stored.
@@ -196,6 +230,8 @@ pub(super) struct More {
     /// The changes to messages, indexed by round.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<Vec<SpanChange>>,
+    #[serde(flatten)]
+    moved: MovedSteps,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) work: Vec<Box<RawValue>>,
     #[serde(skip_serializing_if = "Ranges::is_empty")]
@@ -232,8 +268,10 @@ pub(super) struct Block {
     rounds: i32,
     /// An upper bound for the changes to messages.
     rows: u64,
-    /// An upper bound for the rows that it moves, so that their removal can be undone.
-    pub(super) undo_rows: u64,
+    /// An upper bound for the messages that it moves without their rows.
+    moved_messages: u64,
+    /// Includes the moves of this block and of all earlier ones.
+    pub(super) moved_keys: MovedKeys,
     inserts: Vec<Insert>,
     deletes: Vec<Delete>,
     pieces: Vec<Piece>,
@@ -241,10 +279,19 @@ pub(super) struct Block {
 }
 
 impl Block {
+    pub(super) fn new(moved_keys: MovedKeys) -> Block {
+        Block {
+            moved_keys,
+            ..Block::default()
+        }
+    }
+
     /// Returns whether the block should take no further batch, because it is much work for its
     /// size.
     pub(super) fn is_full(&self) -> bool {
-        self.rounds >= MAX_ROUNDS || self.rows >= MAX_ROWS || self.undo_rows >= MAX_UNDO_ROWS
+        self.rounds >= MAX_ROUNDS
+            || self.rows >= MAX_ROWS
+            || self.moved_messages >= MAX_MOVED_MESSAGES
     }
 
     /// Returns the queue and range of all touched messages, and whether they end up deleted.
@@ -292,6 +339,8 @@ impl Block {
 
     pub(super) fn insert(&mut self, key: EntryKey, head: &Head, content: Location, volatile: bool) {
         let round = self.schedule(Step::Insert, &[key.into()]);
+        self.require_own_rows(key.into(), round);
+
         let (length, body, bytes) = match content {
             Location::Inline(bytes) => (bytes.len() as i64, None, Some(bytes)),
             Location::Body { id, length } => (length as i64, Some(id), None),
@@ -310,44 +359,28 @@ impl Block {
         });
     }
 
-    /// Schedules a change to messages. Equal changes to adjacent messages are merged.
+    /// Schedules a change to the rows of messages.
     pub(super) fn change(&mut self, span: impl Into<Span>, change: Change) {
         let span = span.into();
-        let round = match change {
-            Change::Relocate {
-                to_queue,
-                to_sequence,
-                ..
-            } => {
-                let target = Span::new(QueueId(to_queue), to_sequence, to_sequence);
-                self.schedule(Step::Change, &[span, target])
-            }
-            Change::Retain { to_queue, .. } => {
-                let target = Span {
-                    queue: to_queue,
-                    ..span
-                };
-                self.schedule(Step::Change, &[span, target])
-            }
-            _ => self.schedule(Step::Change, &[span]),
+        let spans: &[Span] = match change.target(span) {
+            Some(target) => &[span, target],
+            None => &[span],
         };
 
-        self.more
-            .changes
-            .resize_with(self.rounds as usize, Vec::new);
-        let changes = &mut self.more.changes[round as usize];
-        if let Some(last) = changes.last_mut()
-            && last.change == change
-            && last.span.try_extend(span)
-        {
-            return;
+        let round = self.schedule(Step::Change, spans);
+        for &span in spans {
+            self.require_own_rows(span, round);
         }
-        changes.push(SpanChange { span, change });
+        SpanChange { span, change }.append_to(of_round(&mut self.more.changes, round));
     }
 
     pub(super) fn delete(&mut self, span: impl Into<Span>) {
         let span = span.into();
         let round = self.schedule(Step::Delete, &[span]);
+        if self.moved_keys.may_overlap(span) {
+            push_span(of_round(&mut self.more.moved.moved_deletes, round), span);
+            return;
+        }
 
         if let Some(last) = self.deletes.last_mut()
             && last.round == round

@@ -4,7 +4,6 @@
 //! a query's result, and can be sent again unchanged. The memory store of `core/store` defines what
 //! each operation means.
 
-mod backlogs;
 mod bodies;
 mod branches;
 mod history;
@@ -20,7 +19,7 @@ use super::block::{Block, Change, Location, Span};
 use super::pages::Pages;
 use super::table::{Row, Table};
 use crate::codec::{Hex, StoredOverlay, StoredRedelivery};
-use backlogs::Backlogs;
+use crate::fence::is_undo;
 use bodies::Bodies;
 use branches::Branch;
 use bytes::Bytes;
@@ -54,7 +53,6 @@ pub(super) struct Ledger {
     /// Set if the store is paged.
     pub(super) pages: Option<Pages>,
     bodies: Bodies,
-    backlogs: Backlogs,
     queues: Queues,
     parts: Parts,
     branches: Table<Branch>,
@@ -67,7 +65,6 @@ impl Ledger {
     /// Completes the block and begins the next one.
     pub(super) fn take_block(&mut self) -> Block {
         let mut block = std::mem::take(&mut self.block);
-        self.backlogs.note_removals(&block);
 
         self.queues.write(&mut block);
         self.branches.write(&mut block);
@@ -77,6 +74,8 @@ impl Ledger {
         if let Some(pages) = &mut self.pages {
             pages.write(&mut block);
         }
+
+        self.block.moved_keys = std::mem::take(&mut block.moved_keys);
         block
     }
 
@@ -105,6 +104,8 @@ impl Ledger {
                 content,
             } => self.enqueue(entry, &head, content, false),
 
+            // The rows of a deleted queue are left to the sweeper, which knows the lent ones.
+            Op::Acknowledge { queue, .. } if !self.queues.contains(queue) => {}
             Op::Acknowledge { queue, first, last } => {
                 self.block.delete(Span::new(queue, first, last))
             }
@@ -122,9 +123,8 @@ impl Ledger {
                 self.block.change(entry, Change::Redeliver(redelivery));
             }
 
-            Op::Relocate { from, to, .. }
-                if !self.queues.contains(from.queue) || !self.queues.contains(to.queue) =>
-            {
+            Op::Relocate { from, .. } if !self.queues.contains(from.queue) => {}
+            Op::Relocate { from, to, .. } if !self.queues.contains(to.queue) => {
                 self.block.delete(from);
             }
             Op::Relocate {
@@ -144,7 +144,11 @@ impl Ledger {
                     attempts,
                     overlay: StoredOverlay::new(*overlay),
                 };
-                self.block.change(from, relocate);
+                if is_undo(from.queue) {
+                    self.block.move_messages(from, relocate);
+                } else {
+                    self.block.change(from, relocate);
+                }
             }
 
             Op::DispatchMark {
@@ -215,7 +219,7 @@ impl Ledger {
 
     fn enqueue(&mut self, key: EntryKey, head: &Head, content: Stored, volatile: bool) {
         if self.queues.contains(key.queue) {
-            let location = self.locate(key, content);
+            let location = self.locate(key.queue, content);
             self.block.insert(key, head, location, volatile);
         } else {
             bodies::discard(content, &mut self.block);
@@ -223,14 +227,10 @@ impl Ledger {
     }
 
     /// Decides where a message's content goes. In a queue with retention, a copy will share it.
-    /// In a long backlog, a purge must be able to move the row without it.
-    fn locate(&mut self, key: EntryKey, content: Stored) -> Location {
-        let queue = key.queue;
-        let is_in_backlog = self.backlogs.add(key);
+    fn locate(&mut self, queue: QueueId, content: Stored) -> Location {
         let is_retained =
             queue.uses_stored_serial() && self.queues.contains(queue.companion(Companion::History));
-        self.bodies
-            .locate(content, is_retained || is_in_backlog, &mut self.block)
+        self.bodies.locate(content, is_retained, &mut self.block)
     }
 
     fn retain(&mut self, retain: Retain) {
@@ -253,10 +253,10 @@ impl Ledger {
                 deliveries: retain.deliveries,
                 overlay: StoredOverlay::new(retain.overlay),
             };
-            self.block.change(span, change);
-
-            if to == to.source().companion(Companion::Undo) {
-                self.block.undo_rows += u64::from(retain.count);
+            if is_undo(to) {
+                self.block.move_messages(span, change);
+            } else {
+                self.block.change(span, change);
             }
         }
     }
@@ -267,7 +267,7 @@ impl Ledger {
         }
 
         self.parts.on_queue_deleted(id, &mut self.block);
-        self.backlogs.on_queue_deleted(id);
+        self.block.moved_keys.on_queue_deleted(id);
         self.history.on_queue_deleted(id);
         self.lanes.on_queue_deleted(id);
     }

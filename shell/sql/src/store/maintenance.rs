@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The conditions in the database that need an operator.
 #[derive(Clone, Default)]
@@ -53,6 +54,7 @@ pub(super) async fn run(
     tokio::try_join!(
         sweep(tasks, &reader),
         watch_vacuum(tasks, &reader),
+        watch_log(tasks),
         pages::summarize(tasks, &reader),
         outbox::run(tasks, &reader, requests),
         outbox::watch_refusals(tasks, &reader)
@@ -84,6 +86,21 @@ async fn sweep(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> 
         checked_at_block = block;
         if has_garbage {
             let _ = tasks.writes.send(Write::Sweep);
+        }
+    }
+}
+
+/// Wakes the writer when the catalog's log finds the disk full. No block may fail meanwhile,
+/// because the tables of messages have free space of their own.
+async fn watch_log(tasks: &Tasks) -> Result<(), Error> {
+    let mut woken_at_block = None;
+    loop {
+        sleep(LOG_INTERVAL).await;
+
+        let block = Some(tasks.lease.confirmed());
+        if tasks.lease.log_lacks_space() && block != woken_at_block {
+            woken_at_block = block;
+            let _ = tasks.writes.send(Write::Wake);
         }
     }
 }

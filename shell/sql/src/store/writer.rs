@@ -9,8 +9,7 @@ use super::recovered::Recovery;
 use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
-use crate::fence::Reclaimer;
-use crate::vacuum::UndoVacuum;
+use crate::fence::{PendingRestore, Reclaimer};
 use crate::{Error, Fence};
 use packhorse_model::{BrokerClock, QueueId, ShardId};
 use packhorse_store::{
@@ -36,6 +35,7 @@ pub(super) struct Submitted {
     pub(super) shard: ShardId,
     pub(super) ticket: Ticket,
     pub(super) batch: Batch,
+    pub(super) restores: Vec<PendingRestore>,
 }
 
 impl Submitted {
@@ -51,6 +51,8 @@ pub(super) enum Write {
     Large(ShardId, LargeOp),
     /// Removes a slice of garbage.
     Sweep,
+    /// Makes a block due, because the writer frees space for the catalog's log only before one.
+    Wake,
     Outbox(Update),
     /// Drops the summaries of retained messages that were deleted outside a block.
     Displaced(Displaced),
@@ -85,6 +87,8 @@ pub(super) struct Writer<'a> {
     outbox: InFlight,
     /// What the next block completes.
     completion: Completion,
+    /// The restores whose batches are in the next block.
+    restores: Vec<PendingRestore>,
     /// When the next block must be sent.
     due: Option<Instant>,
     /// Until when the writer commits a block every second, even an empty one. Recovery dates a
@@ -95,7 +99,6 @@ pub(super) struct Writer<'a> {
     was_slow: bool,
     /// A batch of this run has used retention.
     has_retained: bool,
-    undo_vacuum: UndoVacuum,
     pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
@@ -143,11 +146,11 @@ impl<'a> Writer<'a> {
             uploads: Uploads::default(),
             outbox: InFlight::default(),
             completion: Completion::default(),
+            restores: Vec::new(),
             due: None,
             heartbeat_until: now,
             was_slow: false,
             has_retained: false,
-            undo_vacuum: UndoVacuum::default(),
             clock: BrokerClock::new(start.now_ms, started_us),
             origin,
             status: StoreStatus::default(),
@@ -204,6 +207,7 @@ impl<'a> Writer<'a> {
             Write::Batch(submitted) => self.add_batch(submitted),
             Write::Large(shard, op) => self.uploads.push(shard, op),
             Write::Sweep => self.ledger.block.more.sweep = true,
+            Write::Wake => {}
             Write::Summaries(summaries, reply) => {
                 let Some(pages) = &mut self.ledger.pages else {
                     return;
@@ -241,6 +245,7 @@ impl<'a> Writer<'a> {
         };
         self.completion.events.push((submitted.shard, durable));
         self.status.content_bytes += submitted.batch.content_bytes() as u64;
+        self.restores.extend(submitted.restores);
 
         let (ops, pieces) = submitted.batch.into_parts();
         if ops.iter().any(|op| matches!(op, Op::ExactMark { .. })) {
@@ -290,13 +295,19 @@ impl<'a> Writer<'a> {
         if self.has_retained {
             fence.keep_reserve().await;
         }
+        if lease.log_lacks_space() {
+            // The open transaction of this block would hold back the vacuum.
+            self.overlap.abandon();
+            Box::pin(fence.make_room_for_log()).await;
+            lease.set_log_lacks_space(false);
+        }
 
         let chunk_bytes = self
             .uploads
             .write(&mut self.ledger.block, &mut self.completion);
         let block = self.ledger.take_block();
-        let undo_rows = block.undo_rows;
         let completion = std::mem::take(&mut self.completion);
+        let restores = std::mem::take(&mut self.restores);
 
         // If the block's first rows were inserted ahead, it continues their transaction.
         let sent = Instant::now();
@@ -315,9 +326,7 @@ impl<'a> Writer<'a> {
         } else {
             None
         };
-        // The next block's open transaction would hold back the vacuum after this one.
-        let may_overlap = fence.allows_overlap() && undo_rows == 0;
-        let writes = if may_overlap { writes } else { None };
+        let writes = if fence.allows_overlap() { writes } else { None };
         let failures = fence.failures();
         let mut status = self.status;
 
@@ -367,11 +376,9 @@ impl<'a> Writer<'a> {
             ..status
         };
         self.outbox.on_durable();
+        drop(restores);
 
         self.schedule_clock_update(sent);
-        if undo_rows > 0 {
-            Box::pin(self.undo_vacuum.after_block(lease, undo_rows)).await;
-        }
         Ok(())
     }
 
@@ -401,7 +408,7 @@ fn mono_us(origin: Instant) -> u64 {
 fn reclaimer(tasks: &Tasks) -> Reclaimer {
     let shared = tasks.shared.clone();
     let writes = tasks.writes.clone();
-    Reclaimer::new(&tasks.lease, move |displaced| {
+    Reclaimer::new(&tasks.lease, tasks.restores.clone(), move |displaced| {
         shared.broadcast(&Event::Displaced(Box::new(displaced.clone())));
         let _ = writes.send(Write::Displaced(displaced));
     })

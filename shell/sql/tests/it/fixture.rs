@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 const LOG_VERSION: usize = 13;
 /// The first version with retained messages.
 const RETENTION_VERSION: usize = 14;
+/// The first version with moved messages.
+const MOVED_VERSION: usize = 18;
 
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
@@ -36,7 +38,7 @@ fn numbered(folder: &str) -> Vec<(usize, String)> {
 
 fn write_fixture(server: &Postgres) {
     let mut node = Node::open(&database(server), "a", 1);
-    sample::write(&mut node.shards[0], || node.store.settle().unwrap());
+    sample::write_with_moved(&mut node.shards[0], || node.store.settle().unwrap());
 
     let mut member = Member::open(0, node.lease.clone());
     member.await_queue("first");
@@ -106,7 +108,11 @@ fn the_rows_of_every_released_schema_open_whole() {
         packhorse_sql::upgrade(&database(&server)).unwrap();
         let mut node = Node::open_with(&database(&server), "a", OpenOptions::new(1));
         let settle = || node.store.settle().unwrap();
-        if version >= RETENTION_VERSION {
+        if version >= MOVED_VERSION {
+            sample::check_against(&mut node.shards[0], settle, |model| {
+                sample::write_with_moved(model, || {})
+            });
+        } else if version >= RETENTION_VERSION {
             sample::check(&mut node.shards[0], settle);
         } else {
             sample::check_against(&mut node.shards[0], settle, |model| {

@@ -5,6 +5,7 @@ mod catalog;
 mod contract;
 mod fence;
 mod fixture;
+mod moved;
 mod node;
 mod overlap;
 mod pages;

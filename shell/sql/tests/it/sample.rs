@@ -325,6 +325,42 @@ pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
     settle();
 }
 
+/// Writes the sample as the fixtures have it from version 18 on. [`B`] has a restored message, and one
+/// that can be restored.
+pub(crate) fn write_with_moved(store: &mut dyn Store, settle: impl Fn()) {
+    write(store, &settle);
+    let undo = B.companion(Companion::Undo);
+    let retain = Retain {
+        to: undo,
+        first: 8,
+        count: 2,
+        left_ms: 950,
+        deliveries: 1,
+        overlay: *overlay().unwrap(),
+    };
+    let acknowledge = Op::Acknowledge {
+        queue: B,
+        first: 8,
+        last: 9,
+    };
+    let restore = Op::Relocate {
+        from: EntryKey {
+            queue: undo,
+            sequence: 8,
+        },
+        to: EntryKey {
+            queue: B,
+            sequence: 10,
+        },
+        head: head(4),
+        deliveries: 1,
+        attempts: 0,
+        overlay: overlay().unwrap(),
+    };
+    store.submit(batch([Op::Retain(Box::new(retain)), acknowledge, restore]));
+    settle();
+}
+
 /// Writes the sample as the fixtures have it up to version 13.
 pub(crate) fn write_without_retained(store: &mut dyn Store, settle: impl Fn()) {
     for op in [

@@ -1,138 +1,143 @@
-//! The space that a removal needs if it can be undone.
+//! The space that a removal needs if it can be undone, and that of the restore.
 
 use crate::node::{Node, database};
-use crate::sample::{A, batch, create, head};
-use packhorse_model::{Companion, Overlay};
+use crate::sample::{A, B, batch, create, head};
+use crate::tables::fill;
+use packhorse_model::{Companion, EntryKey, Overlay, QueueId};
 use packhorse_postgres::Postgres;
-use packhorse_store::{Batch, Op, Retain, Store, Stored};
+use packhorse_store::{Batch, Event, Op, Retain, Stored};
+use std::ops::Range;
 
-const BACKLOG_BYTES: u64 = 32 << 20;
-const SLICE: u16 = 256;
+const COUNT: u64 = 8192;
+const SLICE: u64 = 1024;
 
-const DATA_BYTES: &str = "SELECT pg_database_size(current_database())";
-const LOG_BYTES: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
+/// The size of the tables, plus all that was written to the write-ahead log.
+const WRITTEN_BYTES: &str =
+    "SELECT pg_database_size(current_database()) + (pg_current_wal_insert_lsn() - '0/0')";
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Removal {
-    Purge,
-    QueueDeletion,
+fn number(server: &Postgres, sql: &str) -> u64 {
+    server.query(sql)[0].parse().unwrap()
 }
 
-/// By how many bytes the tables and the write-ahead log have grown.
-#[derive(Debug)]
-struct Growth {
-    data: u64,
-    log: u64,
+fn undo_of(queue: QueueId) -> QueueId {
+    queue.companion(Companion::Undo)
 }
 
-fn enqueue(node: &mut Node, count: u64, body: &[u8]) {
-    node.commit(batch([create(A)]));
-    for sequence in 0..count {
-        let mut batch = Batch::default();
-        let content = Stored::Body(batch.copy_body(body));
-        batch.push(Op::Enqueue {
+fn slices() -> impl Iterator<Item = Range<u64>> {
+    (0..COUNT / SLICE).map(|slice| slice * SLICE..(slice + 1) * SLICE)
+}
+
+/// Gives each message another overlay, as dead letters have.
+fn purge(queue: QueueId, sequences: Range<u64>) -> Batch {
+    let mut batch = Batch::default();
+    for sequence in sequences {
+        batch.retain(Retain {
+            to: undo_of(queue),
+            first: sequence,
+            count: 1,
+            left_ms: 9,
+            deliveries: 0,
+            overlay: Overlay {
+                annotations: sequence.to_string().into(),
+                dead_letter: None,
+            },
+        });
+        batch.acknowledge(queue, sequence);
+    }
+    batch
+}
+
+fn restore(queue: QueueId, sequences: Range<u64>) -> Batch {
+    batch(sequences.map(|sequence| Op::Relocate {
+        from: EntryKey {
+            queue: undo_of(queue),
+            sequence,
+        },
+        to: EntryKey {
+            queue,
+            sequence: COUNT + sequence,
+        },
+        head: head(4),
+        deliveries: 0,
+        attempts: 0,
+        overlay: Box::default(),
+    }))
+}
+
+fn count_messages(server: &Postgres, queue: QueueId) -> u64 {
+    let sql = format!("SELECT count(*) FROM packhorse.messages(1, {})", queue.0);
+    number(server, &sql)
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_purge_and_its_restore_write_a_few_bytes_for_each_message() {
+    let server = Postgres::start_with(&["autovacuum=off"]).expect("needs PostgreSQL");
+    let mut node = Node::open(&database(&server), "a", 1);
+    node.commit(batch([create(A), Retain::create(undo_of(A))]));
+
+    let mut backlog = Batch::default();
+    for sequence in 0..COUNT {
+        let content = Stored::Body(backlog.copy_body(&[7; 1000]));
+        backlog.push(Op::Enqueue {
             queue: A,
             sequence,
-            head: head(4),
+            head: head([4, 4, 9][sequence as usize % 3]),
             content,
             volatile: false,
         });
-        node.shards[0].submit(batch);
+    }
+    node.commit(backlog);
+
+    // After a checkpoint, any change to a row would write its whole page to the log.
+    server.query("CHECKPOINT");
+    let before = number(&server, WRITTEN_BYTES);
+    for slice in slices() {
+        node.commit(purge(A, slice));
+    }
+    assert_eq!(count_messages(&server, A), 0);
+    for slice in slices() {
+        node.commit(restore(A, slice));
     }
 
-    // The first companion allocates the reserve.
-    node.commit(batch([Retain::create(A.companion(Companion::Undo))]));
+    let per_message = (number(&server, WRITTEN_BYTES) - before) / COUNT;
+    println!("{per_message} bytes for each message");
+    assert!(per_message < 200, "{per_message} bytes for each message");
+    assert_eq!(count_messages(&server, A), COUNT);
+    assert_eq!(count_messages(&server, undo_of(A)), 0);
 }
 
-fn remove(node: &mut Node, count: u64, removal: Removal) {
-    for first in (0..count).step_by(SLICE.into()) {
-        let mut batch = Batch::default();
-        batch.retain(Retain {
-            to: A.companion(Companion::Undo),
-            first,
-            count: SLICE,
-            left_ms: 9,
-            deliveries: 0,
-            overlay: Overlay::default(),
-        });
-        if removal == Removal::Purge {
-            batch.push(Op::Acknowledge {
-                queue: A,
-                first,
-                last: first + u64::from(SLICE) - 1,
-            });
-        }
-        node.shards[0].submit(batch);
-    }
+/// Fails blocks as a full disk does, while the companion `$UNDO` has messages.
+const FULL_DISK: &str = "
+    CREATE FUNCTION public.full_disk() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        IF EXISTS (SELECT FROM packhorse.moved WHERE queue = $UNDO) THEN
+            RAISE 'no space left on device' USING ERRCODE = '53100';
+        END IF;
+        RETURN NEW;
+    END $$;
+    CREATE TRIGGER full_disk BEFORE UPDATE ON packhorse.tip FOR EACH ROW EXECUTE FUNCTION public.full_disk()";
 
-    node.commit(batch([Op::QueueDelete { id: A }]));
-}
-
-/// Removes a backlog, and checks that all of it is kept.
-fn measure(removal: Removal, body_bytes: u64) -> Growth {
-    let server = Postgres::start_with(&["autovacuum=off", "checkpoint_timeout=1h"])
-        .expect("needs PostgreSQL");
-    let number = |sql: &str| server.query(sql)[0].parse::<u64>().unwrap();
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_full_disk_spares_the_messages_of_a_running_restore() {
+    let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
-    let count = BACKLOG_BYTES / body_bytes;
-    enqueue(&mut node, count, &vec![7; body_bytes as usize]);
+    node.commit(batch([create(A), create(B)]));
+    node.commit(fill(&[A, B], 0..100));
+    node.commit(purge(A, 0..100));
+    node.commit(purge(B, 0..100));
 
-    let data_before = number(DATA_BYTES);
-    let log_before = number(LOG_BYTES);
-    remove(&mut node, count, removal);
-    let growth = Growth {
-        data: number(DATA_BYTES).saturating_sub(data_before),
-        log: number(LOG_BYTES) - log_before,
-    };
+    server.query(&FULL_DISK.replace("$UNDO", &undo_of(B).0.to_string()));
+    let events = node.commit(restore(A, 0..10));
 
-    let kept_bytes = number(&format!(
-        "SELECT sum(length(coalesce(ref.bytes, body.bytes)))
-         FROM packhorse.ref LEFT JOIN packhorse.body ON body.id = ref.body WHERE queue = {}",
-        A.companion(Companion::Undo).0
-    ));
-    assert_eq!(kept_bytes, BACKLOG_BYTES);
-    growth
-}
+    let displaced = events.iter().filter_map(|event| match event {
+        Event::Displaced(displaced) => Some((displaced.companion, displaced.messages)),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(displaced), [(undo_of(B), 100)]);
+    assert_eq!(count_messages(&server, A), 10);
+    assert_eq!(count_messages(&server, undo_of(A)), 90);
 
-#[test]
-#[ignore = "needs PostgreSQL"]
-fn a_removal_does_not_write_long_bodies_again() {
-    for (removal, body_bytes) in [(Removal::Purge, 4096), (Removal::QueueDeletion, 65_536)] {
-        let growth = measure(removal, body_bytes);
-        assert!(
-            growth.data + growth.log < BACKLOG_BYTES / 3,
-            "{removal:?}: {growth:?}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs PostgreSQL"]
-fn a_removal_of_short_messages_writes_less_than_their_size() {
-    for removal in [Removal::Purge, Removal::QueueDeletion] {
-        let growth = measure(removal, 1024);
-        assert!(
-            growth.data < BACKLOG_BYTES * 2 / 3,
-            "{removal:?}: {growth:?}"
-        );
-        assert!(growth.log < BACKLOG_BYTES, "{removal:?}: {growth:?}");
-    }
-}
-
-#[test]
-#[ignore = "needs PostgreSQL"]
-fn rows_that_move_with_their_content_reuse_space() {
-    const COUNT: u64 = 32_768;
-    let server = Postgres::start_with(&["autovacuum=off"]).expect("needs PostgreSQL");
-    let table_bytes = || {
-        let rows = server.query("SELECT pg_relation_size('packhorse.ref')");
-        rows[0].parse::<u64>().unwrap()
-    };
-    let mut node = Node::open(&database(&server), "a", 1);
-    enqueue(&mut node, COUNT, &[7; 250]);
-
-    let before = table_bytes();
-    remove(&mut node, COUNT, Removal::Purge);
-    let after = table_bytes();
-    assert!(after < before * 7 / 4, "from {before} to {after} bytes");
+    // The two queues have shared their bodies.
+    assert_eq!(number(&server, "SELECT count(*) FROM packhorse.body"), 100);
 }

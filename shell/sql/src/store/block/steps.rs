@@ -1,7 +1,7 @@
 //! Applies a large block as many statements of bounded size in one transaction, in the order of
 //! `packhorse.apply`.
 
-use super::{Block, Change, Insert, Span, SpanChange, column, json};
+use super::{Block, Change, Insert, More, Span, SpanChange, column, json};
 use crate::codec::checksum;
 use crate::fence::Transaction;
 use crate::{Error, Param};
@@ -35,14 +35,17 @@ const DELETE_REFS: &str = "
                 WHERE node = $1 AND queue = d.queue AND sequence BETWEEN d.first AND d.last OFFSET 0) m))
         RETURNING body)
     SELECT array_agg(body) FROM deleted WHERE body IS NOT NULL";
-const NEXT_SEQUENCE: &str = "
-    SELECT sequence FROM packhorse.ref WHERE node = $1 AND queue = $2 AND sequence BETWEEN $3 AND $4 ORDER BY 1 LIMIT 1";
+const NEXT_SEQUENCE: &str = "SELECT sequence FROM packhorse.messages($1, $2, NULL, $3, $4, 1)";
+const CHANGE_REFS: &str = "SELECT packhorse.change_refs($1, $2::jsonb)";
+const MOVE_SPANS: &str = "SELECT packhorse.move_spans($1, $2::jsonb)";
+const REWRITE_SPANS: &str = "SELECT packhorse.rewrite_spans($1, $2::jsonb)";
+const DELETE_SPANS: &str = "SELECT packhorse.delete_spans($1, $2::jsonb)";
 /// Applies one part of the changes that follow those to messages. The block number can be 0,
 /// because it only serves to find the node's tip.
 const FINISH: &str = "SELECT packhorse.finish_block($1, 0, $2::jsonb)";
 
 impl Span {
-    fn rows(&self) -> u64 {
+    pub(super) fn rows(&self) -> u64 {
         (self.last + 1).saturating_sub(self.first)
     }
 }
@@ -110,7 +113,8 @@ impl Block {
     /// Returns the inserts from position `from` on that follow no other change, if the block fits
     /// into one statement.
     pub(in crate::store) fn independent_inserts(&self, from: usize) -> Vec<&Insert> {
-        if self.needs_steps() {
+        // An insert may have to wait until another message has given up the row of its key.
+        if self.needs_steps() || !self.more.moved.rewrites.is_empty() {
             return Vec::new();
         }
 
@@ -168,11 +172,7 @@ impl Block {
         }
 
         for round in 0..self.rounds {
-            steps.insert_refs(round).await?;
-            if let Some(changes) = self.more.changes.get(round as usize) {
-                steps.change_refs(changes).await?;
-            }
-            steps.delete_refs(round).await?;
+            steps.apply_round(round).await?;
         }
 
         steps.finish().await
@@ -211,6 +211,46 @@ impl Steps<'_, '_> {
                 self.released.extend(bodies);
             }
         }
+    }
+
+    async fn apply_round(&mut self, round: i32) -> Result<(), Error> {
+        let More { changes, moved, .. } = &self.block.more;
+        let index = round as usize;
+
+        if let Some(spans) = moved.rewrites.get(index) {
+            self.rewrite_spans(spans).await?;
+        }
+        self.insert_refs(round).await?;
+        if let Some(changes) = changes.get(index) {
+            self.apply_changes(CHANGE_REFS, changes).await?;
+        }
+        if let Some(moves) = moved.moves.get(index) {
+            self.apply_changes(MOVE_SPANS, moves).await?;
+        }
+        if let Some(spans) = moved.moved_deletes.get(index) {
+            self.delete_spans(spans).await?;
+        }
+        self.delete_refs(round).await
+    }
+
+    async fn rewrite_spans(&mut self, spans: &[Span]) -> Result<(), Error> {
+        for group in groups(spans, Span::rows) {
+            self.send_json(REWRITE_SPANS, &group).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_spans(&mut self, spans: &[Span]) -> Result<(), Error> {
+        let mut narrow = Vec::new();
+        for &span in spans {
+            narrow.extend(self.narrow(span).await?);
+        }
+
+        for group in groups(&narrow, Span::rows) {
+            let rows = self.send_json(DELETE_SPANS, &group).await?;
+            self.note_released(&rows);
+        }
+        Ok(())
     }
 
     async fn insert_pieces(&mut self) -> Result<(), Error> {
@@ -270,9 +310,9 @@ impl Steps<'_, '_> {
         Ok(spans)
     }
 
-    /// Applies changes to messages. Splits the large changes, and then packs the parts into
+    /// Applies changes to messages with `sql`. Splits the large changes, and then packs the parts into
     /// statements of at most [`STEP_ROWS`] rows.
-    async fn change_refs(&mut self, changes: &[SpanChange]) -> Result<(), Error> {
+    async fn apply_changes(&mut self, sql: &str, changes: &[SpanChange]) -> Result<(), Error> {
         let mut small = Vec::new();
         for SpanChange { span, change } in changes {
             if let Change::Commit { versions } = change {
@@ -298,8 +338,7 @@ impl Steps<'_, '_> {
 
         for group in groups(&small, |change| change.rows) {
             let changes = Vec::from_iter(group.iter().map(|change| &change.json));
-            self.send_json("SELECT packhorse.change_refs($1, $2::jsonb)", &changes)
-                .await?;
+            self.send_json(sql, &changes).await?;
         }
         Ok(())
     }

@@ -5,13 +5,9 @@ use crate::store::block::{Block, Location};
 use bytes::Bytes;
 use packhorse_model::SortedMap;
 use packhorse_store::{Body, Op, Stored, TxnOp};
-use std::ops::Range;
 
 /// Shorter content is cheaper to repeat than to share.
 const SHARE_FROM_BYTES: u32 = 256;
-/// Content of these lengths is kept out of its message's row, so that moving the row does not write
-/// it again. PostgreSQL does the same for longer content, with TOAST.
-const SEPARATE_BYTES: Range<u32> = 2048..8192;
 
 /// Identifies content by its place in memory, because several pieces of a batch may be the same
 /// buffer.
@@ -77,21 +73,21 @@ impl Bodies {
             .slice(body.offset as usize..(body.offset + body.length) as usize)
     }
 
-    /// Returns where a message's content goes: into its own row, or into `body`.
+    /// Returns where a message's content goes: into its own row, or into `body` if it is shared or
+    /// large.
     pub(super) fn locate(
         &mut self,
         content: Stored,
-        may_be_retained: bool,
+        is_retained: bool,
         block: &mut Block,
     ) -> Location {
-        let is_separate = |body: Body| {
-            (may_be_retained && body.length >= SHARE_FROM_BYTES)
-                || SEPARATE_BYTES.contains(&body.length)
+        let is_shared = |body: Body| {
+            (is_retained && body.length >= SHARE_FROM_BYTES)
                 || self.shared.contains_key(&self.address(body))
         };
 
         match content {
-            Stored::Body(body) if !is_separate(body) => Location::Inline(self.bytes(body)),
+            Stored::Body(body) if !is_shared(body) => Location::Inline(self.bytes(body)),
             _ => {
                 let (id, length) = self.store(content, block);
                 Location::Body { id, length }

@@ -3,12 +3,11 @@
 //! That block drops what does not survive a restart, flags what may have been delivered, and
 //! reserves sequence numbers.
 
-use super::backlogs::Backlogs;
 use super::messages::Scan;
 use super::work::{Parts, Work, WorkRow};
 use super::{Bodies, History, Lanes, Ledger, Queues};
 use crate::error::Error;
-use crate::store::block::Block;
+use crate::store::block::{Block, MovedKeys};
 use crate::store::pages::Pages;
 use crate::store::reader::{PAGE_ROWS, Reader};
 use crate::store::recovered::Recovery;
@@ -38,10 +37,9 @@ impl Ledger {
         let sql = "SELECT least(min(id), 0) FROM packhorse.body";
         let lowest_body = reader.query(sql, &[]).await?.remove(0).get(0);
         let mut ledger = Ledger {
-            block: Block::default(),
+            block: Block::new(MovedKeys::read(reader).await?),
             pages: start.page_entries.map(Pages::new),
             bodies: Bodies::new(lowest_body),
-            backlogs: Backlogs::default(),
             queues: Queues::read(reader).await?,
             parts: Parts::new(reader.node()),
             branches: Table::read(reader).await?,
