@@ -4,13 +4,14 @@
 //! Build a command with [`serve`], add flags or variables to it, and run it as a [`BrokerProcess`].
 //!
 //! [`ReservedPort`] holds a port for a server, [`Wait`] polls for a condition, and [`Random`] draws
-//! from a seed. Start reading at `process.rs`.
+//! from a seed. [`Volume`] is a small disk. Start reading at `process.rs`.
 
 mod command;
 mod log;
 mod ports;
 mod process;
 mod random;
+mod volume;
 mod wait;
 
 pub use command::{binary, binary_path, clean_command, serve, serve_with};
@@ -19,4 +20,5 @@ pub use ports::{ReservedPort, free_ports};
 pub use process::{BrokerProcess, HANG_TIMEOUT, read_ready_file, wait_for_exit};
 pub use random::Random;
 pub use rustix::process::Signal;
+pub use volume::Volume;
 pub use wait::{Wait, pause, until};

@@ -2,6 +2,8 @@
 
 mod full_disk;
 mod interruptions;
+#[cfg(target_os = "linux")]
+mod tight_volume;
 
 use crate::cluster_view::{cluster, has};
 use crate::common::{Broker, refused};
