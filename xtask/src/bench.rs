@@ -20,6 +20,7 @@ cargo xtask bench KIND
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
   keys [ARGS…]           memory of 3 million last values, of 10,000 empty queues, and of 100,000 short backlogs
   retention [ARGS…]      memory, restart and trace with 1 and 10 million retained messages; replay beside Artemis
+  undo [ARGS…]           checks the space that a purge and a restore of a million messages add to a tight volume; needs root
   policies [ARGS…]       CPU time per message with 1,000 policies and 10,000 queues; the longest stall of a change
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
@@ -88,6 +89,7 @@ impl Wanted {
                     "keys",
                     "retention",
                     "policies",
+                    "undo",
                 ]
                 .contains(&&*word.to_lowercase()) =>
             {

@@ -22,9 +22,13 @@ pub(super) struct Broker {
 
 impl Broker {
     pub(super) fn start(options: &Options, system: &System) -> Result<Broker> {
+        Broker::start_in(&options.dir, system)
+    }
+
+    pub(super) fn start_in(parent: &Path, system: &System) -> Result<Broker> {
         let dir = tempfile::Builder::new()
             .prefix("packhorse-bench")
-            .tempdir_in(&options.dir)?;
+            .tempdir_in(parent)?;
         Ok(Broker {
             running: system.start(dir.path(), &[])?.0,
             system: system.clone(),

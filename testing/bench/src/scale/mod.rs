@@ -12,6 +12,7 @@ mod results;
 mod retention;
 mod returns;
 mod slow;
+mod undo;
 
 use crate::system::System;
 use clap::{Args, ValueEnum, value_parser};
@@ -47,6 +48,8 @@ enum Part {
     Retention,
     /// Packhorse alone: the cost of a message with 1,000 policies, and the longest stall while one changes
     Policies,
+    /// Packhorse alone, on both stores: the space that a purge and a restore add to a volume that is 85 % full; needs root
+    Undo,
 }
 
 #[derive(Args)]
@@ -70,10 +73,10 @@ pub(crate) struct Options {
     #[arg(long, value_parser = value_parser!(u32).range(1..=3600))]
     seconds: Option<u32>,
     /// Depth of the queue [default: 10 million for memory and retention, 5 million for B7 and B8, 30 million for backlog, 1 million
-    /// for returns, 3 million for keys]
+    /// for returns and undo, 3 million for keys]
     #[arg(long, value_parser = value_parser!(u32).range(100..=1_000_000_000))]
     messages: Option<u32>,
-    /// Bytes per body at depth [default: 256 for memory and retention, 1024 for B7 and B8, 64 for backlog and returns]
+    /// Bytes per body at depth [default: 256 for memory and retention, 1024 for B7, B8 and undo, 64 for backlog and returns]
     #[arg(long, value_parser = value_parser!(u32).range(4..=1 << 20))]
     size: Option<u32>,
     /// MiB of consumed traffic in the disk cases of memory
@@ -149,6 +152,7 @@ async fn measure(
         | Part::Large
         | Part::Keys
         | Part::Policies
+        | Part::Undo
             if system.is_peer() =>
         {
             Ok(())
@@ -163,6 +167,7 @@ async fn measure(
         Part::Large => large::run(options, results).await,
         Part::Retention => retention::run(options, system, results).await,
         Part::Policies => policies::run(options, results).await,
+        Part::Undo => undo::run(options, results).await,
         Part::Keys => keys::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
         Part::Returns => returns::run(options, results).await,
