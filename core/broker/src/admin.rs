@@ -221,6 +221,9 @@ impl Executor<'_> {
             AdminMail::Retained(Asker::Replay(token), found) => {
                 return self.admin.replays.readers.on_found(self.cx, token, *found);
             }
+            AdminMail::Retained(Asker::Restore(job), found) => {
+                return self.admin.replays.loans.on_granted(self.cx, job, &found);
+            }
             AdminMail::Retained(Asker::Lane(lane), _) => {
                 return self.cx.in_transit.remove(&mut self.cx.storage, lane);
             }

@@ -4,17 +4,24 @@
 //! calls, also on its own node, and mails the messages to the target's shard. That shard stores the
 //! job's cursors in the same batch, so a crash neither repeats nor skips a message.
 
+mod arrival;
 mod deleted;
+mod ending;
 mod feeds;
 mod handover;
 mod job;
 mod jobs;
+mod loans;
+mod matcher;
+mod repeats;
 mod source;
 mod target;
 mod wire;
 
 pub(crate) use deleted::DeletedQueues;
+pub(crate) use ending::losses_in_period;
 pub(crate) use jobs::{new_id, new_record};
+pub(crate) use repeats::{all_copies, earlier_replays, keep_waiting};
 pub(crate) use source::source_list;
 pub use wire::fuzz;
 
@@ -22,6 +29,7 @@ use crate::definitions::find_local;
 use bytes::Bytes;
 use handover::Drain;
 use jobs::Jobs;
+use loans::Loans;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Caller, CommandStep, JobRecord, JobSubject, ListsFor, REGISTRY, ReplayMail, ServiceEvent,
@@ -49,6 +57,7 @@ pub(crate) struct Replays {
     pub(crate) jobs: Jobs,
     pub(crate) drain: Drain,
     pub(crate) readers: Readers,
+    pub(crate) loans: Loans,
 }
 
 /// Passes mail and events to the owners of that state.
@@ -105,12 +114,12 @@ impl Replayer<'_> {
             }
             ReplayMail::FileRead(token, bytes) => state.readers.on_file_read(cx, token, bytes),
 
-            ReplayMail::Store {
-                record,
-                items,
-                home,
-                is_probe,
-            } => target::store(cx, queues, record, items, home, is_probe),
+            ReplayMail::Store(batch) => target::store(cx, queues, batch),
+            ReplayMail::Borrow(list, batch) => state.loans.borrow(cx, queues, list, batch),
+            ReplayMail::Moved(list, moved, result) => loans::end(cx, queues, list, moved, result),
+            ReplayMail::Reported(reported) => queues
+                .retention(cx)
+                .forget_losses(reported.list, &reported.losses),
             ReplayMail::Forget(id) => cx.storage.set_meta(MetaKind::ReplayJob, id.encode(), None),
             ReplayMail::Stored(result) => {
                 state

@@ -78,17 +78,22 @@ pub fn without_marks(annotations: Bytes) -> Bytes {
         Mark::Restored.name(),
         Mark::Origin.name(),
         Mark::Retried.name(),
+        Mark::TimeToLive.name(),
     ];
     without(annotations, &marks)
 }
 
-/// Removes [`Mark::Origin`], which only retained messages have.
+/// Removes [`Mark::Origin`] and [`Mark::TimeToLive`], which only retained messages have.
 pub fn remove_origin(overlay: &mut Overlay) {
-    if Mark::Origin.read_overlay(overlay).is_none() {
+    let marks = [Mark::Origin, Mark::TimeToLive];
+    if marks
+        .iter()
+        .all(|mark| mark.read_overlay(overlay).is_none())
+    {
         return;
     }
 
-    let kept = without(overlay.annotations.clone(), &[Mark::Origin.name()]);
+    let kept = without(overlay.annotations.clone(), &marks.map(Mark::name));
     let is_empty = Map::from_encoded(&kept, &lenient_limits()).is_ok_and(|map| map.is_empty());
     overlay.annotations = if is_empty { Bytes::new() } else { kept };
 }

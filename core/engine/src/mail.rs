@@ -62,9 +62,10 @@ pub use queue::{
     Request, Subscription,
 };
 pub use replay::{
-    DeletedList, FreeCapacity, HandedOver, JobContent, JobCursor, JobEnd, JobFilter, JobItem,
-    JobKind, JobMessage, JobOwner, JobRecord, JobSubject, ListId, ListsFor, LocalBacklog,
-    ReplayMail, SourceList, StoreResult,
+    DeletedList, EarlierCursor, EarlierList, EarlierReplay, FreeCapacity, HandedOver, JobBatch,
+    JobContent, JobCursor, JobEnd, JobExtension, JobFilter, JobItem, JobKind, JobMessage, JobOwner,
+    JobRecord, JobSubject, ListId, ListLosses, ListsFor, LocalBacklog, ReplayCopies, ReplayMail,
+    SequenceRange, SourceList, StoreResult,
 };
 pub(crate) use rounds::{
     CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId, RoundMail,

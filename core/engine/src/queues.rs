@@ -41,7 +41,7 @@ mod watch;
 
 pub use relocation::Move;
 pub use reserved_ids::connection_id_of;
-pub use retention::{Retention, check_retention_formats};
+pub use retention::{Retention, can_lend_together, check_retention_formats};
 pub use seals::arrivals;
 pub use topics::Subscriptions;
 pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};

@@ -4,7 +4,10 @@
 
 pub use packhorse_queue::{Actor, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
 
+pub use crate::queues::can_lend_together;
+
 use bytes::Bytes;
+use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{Content, Head, LaneId, LargeId, Overlay, QueueId, QueueName, Sequence};
 use packhorse_store::{RecoveredEntry, Retain};
 
@@ -17,16 +20,20 @@ pub struct ListReport {
     pub name: QueueName,
     /// When the queue was deleted.
     pub deleted_ms: Option<u64>,
-    /// How long [`Section::History`] keeps a message.
+    /// How long [`Section::History`] keeps a message that leaves now.
     pub retain_ms: u64,
     /// The size limit of that section.
     pub retain_bytes: Option<u64>,
-    /// How long [`Section::Undo`] keeps a message, unless `retain_ms` is longer.
+    /// How long [`Section::Undo`] keeps a message that leaves now.
     pub undo_ms: u64,
     /// The contents of [`Section::History`].
     pub history: SectionReport,
     /// The contents of [`Section::Undo`].
     pub undo: SectionReport,
+    /// The earliest deadline in that section.
+    pub undo_ends_ms: Option<u64>,
+    /// What that section has lost, unless a restore has reported it.
+    pub losses: Vec<Loss>,
     /// Nothing that has left since this time was trimmed. `None` without retention.
     pub complete_since_ms: Option<u64>,
     /// The time of the report.
@@ -44,6 +51,64 @@ pub struct SectionReport {
     pub oldest_ms: Option<u64>,
 }
 
+wire_struct! {
+    /// The settings that were in force when a message left its queue.
+    #[derive(Copy)]
+    pub struct Periods {
+        /// The period of [`Section::History`].
+        pub retain_ms: u64,
+        /// The period of [`Section::Undo`].
+        pub undo_ms: u64,
+    }
+}
+
+wire_enum! {
+    /// Why restorable messages are gone before their deadline.
+    #[derive(Copy)]
+    pub enum LossCause {
+        /// The store needed their space.
+        1 => LowDisk,
+        /// They were not persistent.
+        2 => Restart,
+    }
+}
+
+wire_struct! {
+    /// Restorable messages that are gone before their deadline.
+    #[derive(Copy)]
+    pub struct Loss {
+        /// Why they are gone.
+        pub cause: LossCause,
+        /// Their number.
+        pub messages: u64,
+        /// When the first of them left its queue.
+        pub oldest_ms: u64,
+        /// When the last of them left.
+        pub newest_ms: u64,
+        /// The latest of their deadlines.
+        pub until_ms: u64,
+    }
+}
+
+impl Loss {
+    pub(crate) fn of_one(cause: LossCause, left_ms: u64, until_ms: u64) -> Loss {
+        Loss {
+            cause,
+            messages: 1,
+            oldest_ms: left_ms,
+            newest_ms: left_ms,
+            until_ms,
+        }
+    }
+
+    pub(crate) fn absorb(&mut self, other: Loss) {
+        self.messages = self.messages.saturating_add(other.messages);
+        self.oldest_ms = self.oldest_ms.min(other.oldest_ms);
+        self.newest_ms = self.newest_ms.max(other.newest_ms);
+        self.until_ms = self.until_ms.max(other.until_ms);
+    }
+}
+
 /// Who waits for the answer to a [`Query`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
@@ -51,6 +116,8 @@ pub enum Asker {
     Command(u64),
     /// The replay with this id.
     Replay(u64),
+    /// The restore with this id, which borrows messages.
+    Restore(u64),
     /// The lane of a deleted queue, which erases the copies that its target has too.
     Lane(LaneId),
 }
@@ -69,6 +136,9 @@ pub enum Query {
     },
     /// Erases messages, and is answered when that is durable.
     Erase(Vec<Sequence>),
+    /// Lets the asker move restorable messages for which [`can_lend_together`] holds. The list does
+    /// nothing else until [`crate::queues::Retention::end_loan`].
+    Lend(Vec<Sequence>),
     /// Corrects the outcome of messages that a bridge had delivered when their queue was deleted.
     /// They can no longer be restored, so only a queue with retention keeps them. Answered as `Erase`.
     MarkForwarded {
@@ -125,6 +195,8 @@ pub struct Found {
     pub is_truncated: bool,
     /// The number of erased messages.
     pub erased: u64,
+    /// The messages of a loan that the list still has, in ascending order.
+    pub lent: Vec<Sequence>,
 }
 
 impl Found {
@@ -135,6 +207,7 @@ impl Found {
             next: None,
             is_truncated: false,
             erased: 0,
+            lent: Vec::new(),
         }
     }
 }
@@ -162,6 +235,8 @@ pub struct RetainedMessage {
     pub left_ms: u64,
     /// How it left.
     pub outcome: RetainedOutcome,
+    /// How long it is kept. Only a scan reports that, and a node of version 0.2 does not.
+    pub periods: Option<Periods>,
 }
 
 impl RetainedMessage {
@@ -184,6 +259,7 @@ impl RetainedMessage {
             deliveries: entry.deliveries,
             left_ms: entry.head.arrived_ms,
             outcome,
+            periods: None,
         }
     }
 }

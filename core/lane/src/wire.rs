@@ -11,7 +11,7 @@ mod session;
 mod topics;
 
 pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Progress, Segment};
-pub use codec::{Malformed, Wire};
+pub use codec::{Malformed, Trailing, Wire};
 pub use custody::CustodyReport;
 pub use lane::{
     Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget,

@@ -111,7 +111,7 @@ pub use paging::Window;
 pub use queue::Queue;
 pub use retention::{
     Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, RetentionMut,
-    RetentionRef, Section,
+    RetentionRef, Section, mark_ttl, with_marked_ttl,
 };
 pub use settle::Past;
 pub use timers::{BACKOFF_KIND, Backoff};

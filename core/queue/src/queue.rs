@@ -751,6 +751,17 @@ impl Queue {
         self.entries.first_paged(from)
     }
 
+    /// Returns whether any message from `first` to `last` is still in the queue, in whatever state.
+    pub fn has_any_between(&self, first: Sequence, last: Sequence) -> bool {
+        let resident = self.entries.base.lists().filter_map(|list| {
+            let slot = list.from(first).find(|slot| slot.is_live())?;
+            Some(slot.sequence)
+        });
+        resident
+            .chain(self.first_paged(first))
+            .any(|sequence| sequence <= last)
+    }
+
     /// Returns whether only the store has this entry.
     #[inline]
     pub fn is_paged(&self, sequence: Sequence) -> bool {

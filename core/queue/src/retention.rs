@@ -3,12 +3,15 @@
 //! The queue only writes an [`Op::Retain`](packhorse_store::Op::Retain) before each removal, and
 //! reports it. Its owner counts, searches and trims the retained messages.
 
+mod annotation;
 mod fetched;
 mod origin;
 mod outcome;
+mod ttl;
 mod view;
 
 pub use outcome::{Actor, OutcomeKind, RetainedOutcome};
+pub use ttl::{mark_ttl, with_marked_ttl};
 pub use view::{RetentionMut, RetentionRef};
 
 use crate::discard::DiscardReason;
@@ -192,11 +195,14 @@ impl Entries {
         let history = self.history_of(slot);
         let deliveries = history.map_or(0, |history| history.deliveries);
         let own_overlay = history.and_then(|history| history.overlay.as_deref());
-        let marked = if self.origins().is_empty() {
+        let mut marked = if self.origins().is_empty() {
             None
         } else {
             self.mark_origin(slot.sequence, own_overlay)
         };
+        if removal.section == Section::Undo {
+            marked = mark_ttl(&slot.packed.head(), marked.as_ref().or(own_overlay)).or(marked);
+        }
 
         Retain {
             to: removal.section.of(self.id()),

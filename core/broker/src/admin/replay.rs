@@ -1,7 +1,10 @@
 //! Begins, lists and cancels replays, on the registry.
 
 use super::{Executor, Step, conflict, invalid, missing, not_found, stopping};
-use crate::replay::{Replayer, collect_lists, new_record, source_list, subject_of, to_wall_ms};
+use crate::replay::{
+    Replayer, all_copies, collect_lists, earlier_replays, keep_waiting, losses_in_period,
+    new_record, source_list, subject_of, to_wall_ms,
+};
 use packhorse_access::{Right, Role};
 use packhorse_engine::command::{
     Command, MessageReply, Refusal, ReplayCommand, ReplayReply, ReplayRequest, Reply,
@@ -9,16 +12,18 @@ use packhorse_engine::command::{
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Account, CommandStep, JobFilter, JobKind, JobOwner, JobRecord, JobSubject, ListsFor, Principal,
-    REGISTRY, ReplayMail, ServiceEvent,
+    REGISTRY, ReplayCopies, ReplayMail, ServiceEvent,
 };
 use packhorse_engine::retained::ListReport;
 use packhorse_engine::topology::{Scope, check_not_service};
-use packhorse_model::{QueueId, QueueName, ShardId};
+use packhorse_model::{QueueId, QueueName, Sequence, ShardId, SortedSet};
 use packhorse_queue::DiscardReason;
 use packhorse_selector::Selector;
 
 /// The outcomes other than the reasons for a discard.
 const OUTCOMES: [&str; 4] = ["acknowledged", "dead-lettered", "moved", "forwarded"];
+/// Maximum sequence numbers that a job can select. Its record has them all.
+const MAX_SEQUENCES: usize = 1_000;
 
 /// A command to begin a replay or a restore.
 pub(super) struct Order<'a> {
@@ -28,6 +33,8 @@ pub(super) struct Order<'a> {
     pub(super) request: &'a ReplayRequest,
     /// The retained lists of all shards.
     pub(super) lists: &'a [ListReport],
+    /// The replays whose copies are still in their targets.
+    pub(super) copies: &'a [ReplayCopies],
     /// Runs the command again.
     pub(super) again: Command,
 }
@@ -51,8 +58,11 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_replay_mail(&mut self, mut mail: ReplayMail) {
-        if let ReplayMail::Lists(_, lists) = &mut mail {
+        if let ReplayMail::Lists(purpose, lists) = &mut mail {
             lists.extend(self.queues.retained_lists(self.cx));
+            if let ListsFor::Command { copies, .. } = purpose {
+                keep_waiting(self.cx, self.queues, copies);
+            }
             if self.cx.shard() != REGISTRY {
                 return self
                     .cx
@@ -74,17 +84,21 @@ impl Executor<'_> {
                     user,
                     queue,
                     command,
+                    copies,
                 },
                 lists,
             ) => {
-                let step = self.run_with_lists(id, &user, &queue, &command, &lists);
+                let step = self.run_with_lists(id, &user, &queue, &command, &lists, &copies);
                 self.reply_unless_pending(id, step);
             }
             ReplayMail::Remove(id, intent, command) => {
                 let step = self.run_with_intent(id, Principal::System, command, intent);
                 self.reply_unless_pending(id, step);
             }
-            ReplayMail::Store { .. } | ReplayMail::Stored(_) | ReplayMail::Serve(..)
+            ReplayMail::Store(_)
+            | ReplayMail::Borrow(..)
+            | ReplayMail::Stored(_)
+            | ReplayMail::Serve(..)
                 if self.admin.stopping => {}
             mail => self.replayer().on_mail(mail),
         }
@@ -140,6 +154,7 @@ impl Executor<'_> {
                     user,
                     queue,
                     command,
+                    copies: all_copies(jobs),
                 },
             ),
         }
@@ -189,6 +204,7 @@ impl Executor<'_> {
         queue: &str,
         command: &ReplayCommand,
         lists: &[ListReport],
+        copies: &[ReplayCopies],
     ) -> Step {
         let (ReplayCommand::Replay(request) | ReplayCommand::Restore(request)) = command else {
             let name = self.optional_name(queue)?;
@@ -208,6 +224,7 @@ impl Executor<'_> {
             name: self.former_name(queue)?,
             request,
             lists,
+            copies,
             again: Command::As {
                 user: user.clone(),
                 command: Box::new(command.clone().on(queue)),
@@ -311,6 +328,11 @@ impl Executor<'_> {
     }
 
     pub(super) fn include_other_nodes(&self, record: &mut JobRecord, subject: &JobSubject) {
+        // Each node has its own sequence numbers.
+        if !record.extension.0.sequences.is_empty() {
+            return;
+        }
+
         let nodes = self.cx.retaining_nodes().into_iter();
         record.unopened = nodes.map(|node| (node, subject.clone())).collect();
     }
@@ -362,6 +384,19 @@ impl Executor<'_> {
             self.topology
                 .authorize(&self.cx.access, order.user, Right::Browse, scope)
                 .map_err(Error::from)?;
+        }
+
+        let extension = &mut record.extension.0;
+        extension.sequences = sequences_of(order.request)?;
+        if record.kind == JobKind::Restore && extension.sequences.is_empty() {
+            extension.losses = losses_in_period(self.cx, lists, &record.filter);
+        }
+        if record.kind == JobKind::Replay
+            && !order.request.is_repeated
+            && let Ok(target) = self.find(record.to.as_str())
+        {
+            let jobs = &self.admin.replays.jobs;
+            record.extension.0.earlier = earlier_replays(jobs, order.copies, &record, target);
         }
 
         check_not_service(record.to.as_str())?;
@@ -472,6 +507,19 @@ impl Executor<'_> {
 
 fn reply(reply: ReplayReply) -> Step {
     Ok(Some(Reply::Messages(MessageReply::Replay(reply))))
+}
+
+/// Returns the sequence numbers of a request in ascending order.
+fn sequences_of(request: &ReplayRequest) -> Result<Vec<Sequence>, Refusal> {
+    let sequences = SortedSet::from_iter(request.sequences.iter().copied());
+    if sequences.len() > MAX_SEQUENCES {
+        let detail = format!(
+            "at most {MAX_SEQUENCES} messages can be named by their sequence numbers, got {}; use a selector or a period",
+            sequences.len()
+        );
+        return Err(invalid("invalid-argument", detail));
+    }
+    Ok(sequences.into_iter().collect())
 }
 
 fn filter_of(request: &ReplayRequest) -> Result<JobFilter, Refusal> {

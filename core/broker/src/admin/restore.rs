@@ -11,7 +11,7 @@ use crate::replay::to_wall_ms;
 use packhorse_access::{Right, Role};
 use packhorse_catalog::{self as catalog, ExchangeBinding, Key, Kind};
 use packhorse_engine::command::{Refusal, ReplayCommand, Restorable};
-use packhorse_engine::error::Error;
+use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Account, CommandStep, DefinitionsMail, JobKind, JobRecord, JobSubject, Principal, REGISTRY,
     ReplayMail, TargetMail, UndoRecord,
@@ -53,7 +53,7 @@ impl Executor<'_> {
         let mut all = self.restorable_deletions(user, name, lists);
         for list in lists {
             let is_wanted = name.is_none_or(|name| *name == list.name)
-                && list.undo.messages > 0
+                && has_removals(list)
                 && (list.deleted_ms.is_some() || self.find(list.name.as_str()) == Ok(list.queue))
                 && self.admin.deleted.get(list.queue).is_none()
                 && self.need_on_list(user, Right::Manage, list).is_ok();
@@ -61,10 +61,14 @@ impl Executor<'_> {
                 let mut purged = Restorable::default();
                 purged.queue = list.name.to_string();
                 purged.messages = list.undo.messages;
-                purged.removed_ms = to_wall_ms(self.cx, list.undo.oldest_ms.unwrap_or(list.now_ms));
-                purged.until_ms = purged
-                    .removed_ms
-                    .saturating_add(list.undo_ms.max(list.retain_ms));
+
+                let loss = list.losses.first();
+                let removed_ms = list.undo.oldest_ms.or(loss.map(|loss| loss.oldest_ms));
+                let removed_ms = removed_ms.unwrap_or(list.now_ms);
+                let until_ms = list.undo_ends_ms.or(loss.map(|loss| loss.until_ms));
+                let until_ms = until_ms.unwrap_or(removed_ms.saturating_add(list.undo_ms));
+                purged.removed_ms = to_wall_ms(self.cx, removed_ms);
+                purged.until_ms = to_wall_ms(self.cx, until_ms);
                 all.push(purged);
             }
         }
@@ -88,7 +92,7 @@ impl Executor<'_> {
         let mut deletions = SortedMap::<(&QueueName, u64), Restorable>::new();
         for (id, queue) in self.admin.deleted.iter() {
             let undo = &queue.undo;
-            let list = lists.get(&id).filter(|list| list.undo.messages > 0);
+            let list = lists.get(&id).filter(|list| has_removals(list));
             let has_definition =
                 queue.heir.is_none() && !undo.is_exclusive && self.cx.wall_ms() < undo.until_ms();
             let is_wanted = name.is_none_or(|name| *name == undo.name)
@@ -168,7 +172,7 @@ impl Executor<'_> {
                 subscription.queue
             ),
             None => {
-                "what an operator purges or deletes is kept for undo_ms, unless that was permanent or the disk ran low; a client's purge cannot be undone, but with retention `packhorse queue replay --outcome purged` sends it again"
+                "what an operator purges or deletes is kept for undo_ms, unless that was permanent; a client's purge cannot be undone, but with retention `packhorse queue replay --outcome purged` sends it again"
                     .into()
             }
         };
@@ -184,7 +188,7 @@ impl Executor<'_> {
             return self.restore_purged_of_ended(order, None);
         };
 
-        let has_purged = |list: &&ListReport| list.queue == queue.id && list.undo.messages > 0;
+        let has_purged = |list: &&ListReport| list.queue == queue.id && has_removals(list);
         let Some(list) = order.lists.iter().find(has_purged) else {
             return self.restore_purged_of_ended(order, Some(queue.id));
         };
@@ -322,8 +326,16 @@ impl Executor<'_> {
         if kind == QueueKind::Queue {
             self.need_on(user, Right::Create, undo.scope())?;
         }
-        self.topology
-            .check_creation(self.cx, user.user(), kind, &undo.name)?;
+
+        // A restore writes no messages, so a disk that stops producers has enough space for it.
+        let creation = self
+            .topology
+            .check_creation(self.cx, user.user(), kind, &undo.name);
+        if let Err(error) = creation
+            && error.kind != ErrorKind::DiskFull
+        {
+            return Err(error.into());
+        }
 
         let routes = self.missing_routes(user, undo)?.command;
         let pattern = record.binding.as_ref().map(|binding| &binding.topic);
@@ -573,6 +585,11 @@ impl Executor<'_> {
         let command = ReplayCommand::Restore(request).on(order.name.as_str());
         self.propose_for(order.id, order.user, command, change, CommandStep::Created)
     }
+}
+
+/// Returns whether a restore would bring back messages from a list, or name some that it has lost.
+fn has_removals(list: &ListReport) -> bool {
+    list.undo.messages > 0 || !list.losses.is_empty()
 }
 
 /// Names the settings of a deleted queue that the queue in its place does not have.

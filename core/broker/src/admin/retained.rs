@@ -60,7 +60,7 @@ impl Executor<'_> {
             (None, None) => Ok(()),
         };
         match &query {
-            Query::Erase(_) | Query::MarkForwarded { .. } => need(Right::Manage)?,
+            Query::Erase(_) | Query::Lend(_) | Query::MarkForwarded { .. } => need(Right::Manage)?,
             Query::Scan(scan) if scan.content_bytes == 0 => {
                 need(Right::Manage).or(need(Right::Browse))?
             }

@@ -2,6 +2,7 @@
 
 use super::wire::Position;
 use packhorse_engine::mail::{JobContent, JobCursor, JobItem, JobMessage, ListId};
+use packhorse_engine::retained::can_lend_together;
 use packhorse_model::{LargeId, Sequence};
 use std::collections::VecDeque;
 
@@ -94,6 +95,7 @@ impl Feeds {
         cursor: usize,
         messages: Vec<JobMessage>,
         next: Option<Sequence>,
+        is_moved: bool,
     ) {
         let feed = &mut self.0[cursor];
         for message in messages {
@@ -101,6 +103,7 @@ impl Feeds {
                 cursor,
                 message,
                 copy: None,
+                is_moved,
             });
         }
         feed.next = next;
@@ -120,13 +123,15 @@ impl Feeds {
         self.0[cursor].items.front_mut()
     }
 
-    /// Takes the next messages, up to one that must be read or whose file must be copied.
+    /// Takes the next messages, up to one that must be read, whose file must be copied, or that
+    /// cannot be stored together with the first.
     pub(super) fn take_batch(&mut self) -> Vec<JobItem> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_MESSAGES
             && self.next_read().is_none()
             && let Some(first) = self.first()
-            && (first.copy.is_some() || !matches!(first.message.content, JobContent::File { .. }))
+            && !needs_file_copy(first)
+            && batch.first().is_none_or(|start| fit_together(start, first))
         {
             let cursor = first.cursor;
             batch.extend(self.0[cursor].pop_front());
@@ -148,6 +153,18 @@ impl Feeds {
             .flat_map(|feed| feed.items);
         items.filter_map(|item| item.copy).collect()
     }
+}
+
+pub(super) fn needs_file_copy(item: &JobItem) -> bool {
+    matches!(item.message.content, JobContent::File { .. }) && item.copy.is_none() && !item.is_moved
+}
+
+/// Returns whether two messages are both copied, or both moved under one loan.
+fn fit_together(one: &JobItem, other: &JobItem) -> bool {
+    if !one.is_moved && !other.is_moved {
+        return true;
+    }
+    one.cursor == other.cursor && can_lend_together(one.message.sequence, other.message.sequence)
 }
 
 fn earliest<'i>(items: impl Iterator<Item = &'i JobItem>) -> Option<&'i JobItem> {

@@ -2,12 +2,14 @@
 //!
 //! 1. It asks the other nodes for their lists.
 //! 2. It counts each list. That fixes the ranges of its cursors.
-//! 3. It reads, copies the files of large messages, and has the target store a batch.
-//! 4. Unless it is a replay, it erases that batch from the lists before it goes on or ends.
+//! 3. It reads, copies the files of large messages, and has the target store a batch. A restore
+//!    moves the entries of this node's lists instead.
+//! 4. Unless it is a replay, it erases what it has copied from the lists before it goes on or ends.
 
-use super::feeds::Feeds;
+use super::ending;
+use super::feeds::{Feeds, needs_file_copy};
 use super::wire::{
-    CHUNK_BYTES, Count, HOLD_MS, ListRequest, ReplayScope, Request, Response, Selection,
+    CHUNK_BYTES, Count, HOLD_MS, ListRequest, Narrowing, ReplayScope, Request, Response, Selection,
 };
 use super::{UNAWAITED, has_left};
 use bytes::Bytes;
@@ -17,12 +19,12 @@ use packhorse_engine::command::{ReplayReport, ReplayState};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    FreeCapacity, JobContent, JobCursor, JobEnd, JobItem, JobKind, JobRecord, ListId, LocalBacklog,
-    Principal, ReplayMail, Service, SourceList, StoreResult,
+    FreeCapacity, JobBatch, JobContent, JobCursor, JobEnd, JobItem, JobKind, JobRecord, ListId,
+    LocalBacklog, Principal, ReplayMail, Service, SourceList, StoreResult,
 };
 use packhorse_engine::storage::Client;
 use packhorse_engine::topology::{Scope, Topology};
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{BrokerId, LargeId, Sequence, SortedSet};
 use packhorse_network::lanes::node_name;
 
@@ -197,6 +199,7 @@ impl Job {
                 let request = Request::List {
                     queue: list.id.queue,
                     request: ListRequest::Hold,
+                    narrowing: Trailing::default(),
                 };
                 cx.call(
                     list.id.node,
@@ -232,7 +235,9 @@ impl Job {
                 None => self.end(JobEnd::Done),
             };
         };
-        if let (&JobContent::File { id, length }, None) = (&first.message.content, first.copy) {
+        if let JobContent::File { id, length } = first.message.content
+            && needs_file_copy(first)
+        {
             let list = self.record.cursors[first.cursor].list;
             return self.copy_file(cx, list, id, length);
         }
@@ -287,7 +292,18 @@ impl Job {
         awaiting: Awaiting,
     ) {
         let ListId { node, queue } = list;
-        self.call(cx, node, &Request::List { queue, request }, awaiting);
+        let extension = &self.record.extension.0;
+        let narrowing = Trailing(Narrowing {
+            sequences: extension.sequences.clone(),
+            earlier: extension.earlier.clone(),
+        });
+
+        let request = Request::List {
+            queue,
+            request,
+            narrowing,
+        };
+        self.call(cx, node, &request, awaiting);
     }
 
     fn call(&mut self, cx: &mut Context, node: BrokerId, request: &Request, awaiting: Awaiting) {
@@ -323,11 +339,21 @@ impl Job {
             (Awaiting::Lists, Response::HandingOver) => self.on_handing_over(cx, from),
             (Awaiting::Lists, _) => self.on_silence(cx, from),
 
-            (Awaiting::Count(list), Response::Counted { counts, next }) => {
+            (
+                Awaiting::Count(list),
+                Response::Counted {
+                    counts,
+                    next,
+                    skipped,
+                },
+            ) => {
+                self.record.extension.0.skipped += skipped.0;
                 self.on_counted(list, counts, next)
             }
             (Awaiting::Page(cursor), Response::Page { messages, next }) => {
-                self.feeds.add_page(cursor, messages, next)
+                let is_moved =
+                    self.record.kind == JobKind::Restore && from == cx.storage.broker_id();
+                self.feeds.add_page(cursor, messages, next, is_moved)
             }
             (Awaiting::Chunk, Response::Chunk(bytes)) => self.on_chunk(cx, bytes),
             (Awaiting::Capacity, Response::Capacity(free)) => self.on_home_capacity(cx, free),
@@ -499,12 +525,13 @@ impl Job {
 
         // What the registry has written for this job, such as the target's id, must not be lost
         // without it.
-        let mail = ReplayMail::Store {
+        let mail = ReplayMail::Store(JobBatch {
             record: self.record.clone(),
             items: Vec::new(),
             home: None,
             is_probe: false,
-        };
+            lender: None,
+        });
         cx.send_when_durable(cx.outbox.owner(target), mail.into());
         self.awaiting = Awaiting::Store;
     }
@@ -522,13 +549,21 @@ impl Job {
             && cx.now.mono_ms() >= self.read_ms + READ_AHEAD_MS
             && !matches!(self.record.kind, JobKind::Handover(_));
 
-        let mail = ReplayMail::Store {
+        let moved = items.first().filter(|item| item.is_moved && !is_probe);
+        let lender = moved.map(|item| self.record.cursors[item.cursor].list.queue);
+        let batch = JobBatch {
             record: self.record.clone(),
             items,
             home,
             is_probe,
+            lender: None,
         };
-        cx.outbox.send(cx.outbox.owner(target), mail.into());
+
+        let (queue, mail) = match lender {
+            Some(list) => (list, ReplayMail::Borrow(list, batch)),
+            None => (target, ReplayMail::Store(batch)),
+        };
+        cx.outbox.send(cx.outbox.owner(queue), mail.into());
         self.awaiting = if is_probe {
             Awaiting::Probe
         } else {
@@ -576,25 +611,8 @@ impl Job {
         self.awaiting = Awaiting::Timer;
     }
 
-    fn end(&mut self, mut end: JobEnd) {
-        let lost = self.record.total.saturating_sub(self.record.messages);
-        if end == JobEnd::Done && self.record.target.is_some() && lost > 0 {
-            let note =
-                format!("{lost} messages were damaged, or no longer retained when their turn came");
-            self.record.notes.push(note);
-        }
-
-        // A restore that has skipped a node may have left messages there.
-        for node in std::mem::take(&mut self.record.skipped_nodes) {
-            let note = format!("node {node} did not answer; repeat the restore when it is back");
-            if end == JobEnd::Done && self.record.target.is_some() {
-                end = JobEnd::Failed(note);
-            } else {
-                self.record.notes.push(note);
-            }
-        }
-
-        self.record.end = Some(end);
+    fn end(&mut self, end: JobEnd) {
+        ending::conclude(&mut self.record, end);
         self.must_store = true;
     }
 
@@ -610,6 +628,13 @@ impl Job {
         self.drop_read_ahead(cx);
         self.obstacle = None;
         self.awaiting = Awaiting::Removal;
+
+        if ending::has_reported_losses(&self.record) {
+            for losses in &self.record.extension.0.losses {
+                let mail = ReplayMail::Reported(losses.clone());
+                cx.outbox.send(cx.outbox.owner(losses.list), mail.into());
+            }
+        }
     }
 
     pub(super) fn report(&self, cx: &Context) -> ReplayReport {
@@ -662,11 +687,14 @@ impl Job {
     }
 }
 
-/// Returns how many of the first items have at most `max_bytes` of bodies. The first always counts.
+/// Returns how many of the first items have at most `max_bytes` of bodies to write. The first
+/// always counts.
 fn count_within(items: &[JobItem], max_bytes: u64) -> usize {
     let mut bytes = 0;
     for (count, item) in items.iter().enumerate() {
-        if let JobContent::Body(body) = &item.message.content {
+        if let JobContent::Body(body) = &item.message.content
+            && !item.is_moved
+        {
             bytes += body.len() as u64;
         }
         if bytes > max_bytes {
@@ -690,6 +718,7 @@ fn empty_response(awaited: Awaiting) -> Response {
         Awaiting::Count(_) => Response::Counted {
             counts: Vec::new(),
             next: None,
+            skipped: Trailing::default(),
         },
         Awaiting::Page(_) => Response::Page {
             messages: Vec::new(),

@@ -10,7 +10,7 @@ use packhorse_engine::mail::{
     CommandStep, JobEnd, JobFilter, JobKind, JobRecord, ReplayMail, Service, SourceList,
 };
 use packhorse_engine::topology::Topology;
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{BrokerId, QueueId, QueueName, SortedMap, sort_by};
 use packhorse_store::Meta;
 
@@ -55,6 +55,7 @@ pub(crate) fn new_record(cx: &mut Context, kind: JobKind, queue: &QueueName) -> 
         notes: Vec::new(),
         skipped_nodes: Vec::new(),
         end: None,
+        extension: Trailing::default(),
     }
 }
 
@@ -77,6 +78,10 @@ impl Jobs {
         );
         self.by_id.insert(record.id, Job::new(record));
         cx.running_jobs = self.running().count() as u64;
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &JobRecord> {
+        self.by_id.values().map(Job::record)
     }
 
     fn running(&self) -> impl Iterator<Item = &JobRecord> {

@@ -1,21 +1,23 @@
 //! Stores a job's messages together with its progress, on the shard that owns the target.
 
-use super::to_broker_ms;
+use super::arrival::{Arrival, Expiry};
 use super::wire::{OriginMark, Position};
+use super::{ending, to_broker_ms};
 use packhorse_content::amqp091::Mark;
 use packhorse_content::replay;
 use packhorse_engine::command::Restoration;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Body, DeletedList, FreeCapacity, HandedOver, JobContent, JobEnd, JobItem, JobKind, JobMessage,
-    JobRecord, LanesMail, LocalBacklog, Payload, REGISTRY, ReplayMail, StoreResult,
+    Body, DeletedList, FreeCapacity, HandedOver, JobBatch, JobContent, JobEnd, JobItem, JobKind,
+    JobMessage, JobRecord, LanesMail, LocalBacklog, Payload, REGISTRY, ReplayMail, SequenceRange,
+    StoreResult,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::{
-    ListReport, RetainedMessage, RetainedOutcome, Section, SectionReport,
+    ListReport, Periods, RetainedMessage, RetainedOutcome, Section, SectionReport,
 };
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Head, HeadFlags, OnFull, Overlay, QueueId};
+use packhorse_model::{EntryKey, Head, LargeId, OnFull, Overlay, QueueId, Sequence};
 use packhorse_queue::Queue;
 use packhorse_store::MetaKind;
 
@@ -27,14 +29,14 @@ enum Obstacle {
 
 /// Stores the first `items` that fit, and answers the job when they are durable. Without any items,
 /// it stores only the record.
-pub(super) fn store(
-    cx: &mut Context,
-    queues: &mut QueueSet,
-    record: JobRecord,
-    mut items: Vec<JobItem>,
-    home: Option<FreeCapacity>,
-    is_probe: bool,
-) {
+pub(super) fn store(cx: &mut Context, queues: &mut QueueSet, batch: JobBatch) {
+    let JobBatch {
+        record,
+        mut items,
+        home,
+        is_probe,
+        lender,
+    } = batch;
     let id = record.target.expect("a dry run stores nothing");
     let mark = record.id.to_string();
     let mut target = Target {
@@ -44,6 +46,7 @@ pub(super) fn store(
         record,
         mark,
         home,
+        moved: Vec::new(),
     };
 
     let mut stored = 0;
@@ -57,13 +60,15 @@ pub(super) fn store(
         })
     };
 
-    let Target { mut record, .. } = target;
+    let Target {
+        mut record, moved, ..
+    } = target;
     let mut obstacle = None;
     match result {
         Ok(()) => {}
         Err(Obstacle::Temporary(why)) => obstacle = Some(why),
         Err(Obstacle::Permanent(why)) => {
-            record.end = Some(JobEnd::Failed(why));
+            ending::conclude(&mut record, JobEnd::Failed(why));
             record.ended_ms = cx.wall_ms();
         }
     }
@@ -83,7 +88,14 @@ pub(super) fn store(
         obstacle,
         backlog: queues.get(id).and_then(backlog),
     };
-    cx.send_when_durable(REGISTRY, ReplayMail::Stored(result).into());
+    let (shard, mail) = match lender {
+        Some(list) => (
+            cx.outbox.owner(list),
+            ReplayMail::Moved(list, moved, result),
+        ),
+        None => (REGISTRY, ReplayMail::Stored(result)),
+    };
+    cx.send_when_durable(shard, mail.into());
 }
 
 /// Keeps a drain from moving the target's messages away until the job ends.
@@ -117,6 +129,10 @@ fn payload_of(item: &JobItem) -> Option<Payload<'static>> {
     match (&item.message.content, item.copy) {
         (JobContent::Body(bytes), _) => Some(Payload::Shared(bytes.clone())),
         (&JobContent::File { length, .. }, Some(id)) => Some(Payload::Large { id, length }),
+        (&JobContent::File { id, length }, None) if item.is_moved => Some(Payload::Large {
+            id: LargeId(id),
+            length,
+        }),
         _ => None,
     }
 }
@@ -128,6 +144,8 @@ struct Target<'a> {
     record: JobRecord,
     mark: String,
     home: Option<FreeCapacity>,
+    /// The messages whose entries have left their list.
+    moved: Vec<Sequence>,
 }
 
 impl Target<'_> {
@@ -136,13 +154,13 @@ impl Target<'_> {
         let payload = payload_of(item);
         let must_erase = match self.record.kind {
             JobKind::Replay => false,
-            JobKind::Restore => payload.is_some(),
+            JobKind::Restore => payload.is_some() && !item.is_moved,
             // A damaged message would keep the drain from finishing.
             JobKind::Handover(_) => true,
         };
 
         if let Some(payload) = payload {
-            self.check_space(&item.message.head, &payload)?;
+            self.check_space(item, &payload)?;
 
             if let JobKind::Handover(deleted) = self.record.kind.clone() {
                 self.retain(item, payload, deleted)?;
@@ -163,15 +181,17 @@ impl Target<'_> {
     fn probe(&self, item: &JobItem) -> Result<(), Obstacle> {
         let queue = self.queues.get(self.id).ok_or_else(|| self.deleted())?;
         if let Some(payload) = payload_of(item) {
-            self.check_space(&item.message.head, &payload)?;
+            self.check_space(item, &payload)?;
             self.check_capacity(queue, payload.length())?;
         }
         Ok(())
     }
 
-    fn check_space(&self, head: &Head, payload: &Payload<'_>) -> Result<(), Obstacle> {
+    fn check_space(&self, item: &JobItem, payload: &Payload<'_>) -> Result<(), Obstacle> {
         let storage = &self.cx.storage;
-        if storage.pressure().low_space || !storage.has_space_for(head, payload) {
+        let fits =
+            !storage.pressure().low_space && storage.has_space_for(&item.message.head, payload);
+        if !fits && !item.is_moved {
             return Err(Obstacle::Temporary(
                 "the disk is full; free some space".into(),
             ));
@@ -191,16 +211,44 @@ impl Target<'_> {
             home.bytes -= payload.length();
         }
 
-        let head = self.new_head(queue, &item.message);
+        let Arrival { head, expiry } = Arrival::new(self.cx, &self.record, queue, &item.message);
         let overlay = self.new_overlay(queue, item);
         let deliveries = match self.record.kind {
             JobKind::Restore => item.message.deliveries,
             _ => 0,
         };
-        self.queues
-            .operator(self.cx)
-            .reinsert(self.id, head, payload, deliveries, overlay);
+
+        let mut operator = self.queues.operator(self.cx);
+        let sequence = if item.is_moved {
+            let from = EntryKey {
+                queue: Section::Undo.of(self.record.cursors[item.cursor].list.queue),
+                sequence: item.message.sequence,
+            };
+            self.moved.push(from.sequence);
+            operator.move_back(from, self.id, head, payload, deliveries, overlay)
+        } else {
+            operator.reinsert(self.id, head, payload, deliveries, overlay)
+        };
+
+        self.count(sequence, expiry);
         Ok(())
+    }
+
+    /// Notes a message that has got this `sequence` number in the target.
+    fn count(&mut self, sequence: Sequence, expiry: Expiry) {
+        let extension = &mut self.record.extension.0;
+        match expiry {
+            Expiry::Pending => {}
+            Expiry::Passed => extension.expired += 1,
+            Expiry::Dropped => extension.renewed += 1,
+        }
+
+        if self.record.kind == JobKind::Replay {
+            extension.copies = Some(SequenceRange {
+                first: extension.copies.map_or(sequence, |copies| copies.first),
+                last: sequence,
+            });
+        }
     }
 
     /// Fails unless a message fits without pushing another one out.
@@ -243,31 +291,6 @@ impl Target<'_> {
 
     fn is_same_queue(&self) -> bool {
         self.record.to == self.record.queue
-    }
-
-    /// Returns the head of a message that arrives now. Only a restore keeps the rest of a delay.
-    fn new_head(&self, queue: &Queue, message: &JobMessage) -> Head {
-        let old = message.head;
-        let mut head = Head {
-            arrived_ms: self.cx.broker_ms(),
-            ttl_ms: 0,
-            flags: old.flags.without(HeadFlags::DELAYED),
-            ..old
-        };
-        if self.record.kind == JobKind::Restore && old.due_ms().is_some() {
-            head.delay_by(old.arrived_ms.saturating_sub(self.cx.wall_ms()));
-        }
-
-        queue.apply_default_times(&mut head);
-        if self.is_same_queue() && queue.policy().max_priority != 0 {
-            // The queue has scaled the priority before.
-            head.priority = old.priority;
-        }
-        if head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) {
-            // With any time to live, consumers would see the old expiry time and drop the message.
-            head.ttl_ms = 0;
-        }
-        head
     }
 
     /// Describes the outcome that a restore is about to erase, so that a trace can still show it.
@@ -335,6 +358,8 @@ impl Target<'_> {
                     undo_ms: deleted.undo_ms,
                     history: SectionReport::default(),
                     undo: SectionReport::default(),
+                    undo_ends_ms: None,
+                    losses: Vec::new(),
                     complete_since_ms: None,
                     now_ms: self.cx.broker_ms(),
                 };
@@ -352,7 +377,7 @@ impl Target<'_> {
 
     fn import(&self, item: &JobItem, payload: &Payload<'_>) -> Result<RetainedMessage, Obstacle> {
         let message = &item.message;
-        let Some((outcome, _)) = RetainedOutcome::decode(&message.outcome) else {
+        let Some((outcome, length)) = RetainedOutcome::decode(&message.outcome) else {
             return Err(Obstacle::Permanent(
                 "a message has an unknown outcome; upgrade this node".into(),
             ));
@@ -390,6 +415,7 @@ impl Target<'_> {
             deliveries: message.deliveries,
             left_ms: to_broker_ms(self.cx, message.left_ms).min(self.cx.broker_ms()),
             outcome,
+            periods: Option::<Periods>::decode(&message.outcome[length..]).unwrap_or(None),
         })
     }
 }

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use packhorse_content::amqp091::Mark;
 use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{
-    DeletedList, DeletedQueue, FreeCapacity, JobFilter, JobMessage, JobRecord, JobSubject, ListId,
-    SourceList, UndoRecord,
+    DeletedList, DeletedQueue, EarlierReplay, FreeCapacity, JobFilter, JobMessage, JobRecord,
+    JobSubject, ListId, SourceList, UndoRecord,
 };
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, Overlay, QueueId, QueueName, Sequence};
 
@@ -20,7 +20,7 @@ wire_enum! {
     pub(super) enum Request {
         /// Answered by `Lists` or `HandingOver`.
         1 => Open(subject: JobSubject),
-        2 => List { queue: QueueId, request: ListRequest },
+        2 => List { queue: QueueId, request: ListRequest, narrowing: Trailing<Narrowing> },
         /// To the home of a job's target.
         3 => Capacity(queue: QueueName),
         /// From a draining node.
@@ -56,6 +56,17 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// Further conditions of a [`Selection`]. A node of version 0.2 ignores them.
+    #[derive(Default)]
+    pub(super) struct Narrowing {
+        /// Only these messages, unless it is empty. In ascending order.
+        pub(super) sequences: Vec<Sequence>,
+        /// None of the messages that these replays have copied.
+        pub(super) earlier: Vec<EarlierReplay>,
+    }
+}
+
+wire_struct! {
     /// What a node must know of a replay to tell its originals from copies of them.
     pub(super) struct ReplayScope {
         pub(super) id: u64,
@@ -72,7 +83,7 @@ wire_enum! {
         0 => Busy,
         1 => Lists(lists: Vec<SourceList>),
         2 => HandingOver,
-        3 => Counted { counts: Vec<Count>, next: Option<Sequence> },
+        3 => Counted { counts: Vec<Count>, next: Option<Sequence>, skipped: Trailing<u64> },
         4 => Page { messages: Vec<JobMessage>, next: Option<Sequence> },
         /// `None` if the file is unreadable.
         5 => Chunk(bytes: Option<Bytes>),
@@ -119,6 +130,8 @@ wire_struct! {
         pub(super) retained_ms: u64,
         /// The copy was put into the original's own queue.
         pub(super) is_same_queue: bool,
+        /// The words that select the original's outcome. Version 0.2 has recorded none.
+        pub(super) outcomes: Trailing<Vec<String>>,
     }
 }
 

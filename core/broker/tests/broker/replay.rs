@@ -1,7 +1,10 @@
 //! A replay copies retained messages once, in their original order and with a mark.
 
+mod deadlines;
 mod format;
 mod jms;
+mod losses;
+mod repeats;
 mod rights;
 pub(crate) mod undo;
 

@@ -33,6 +33,8 @@ pub enum Mark {
     Retried,
     /// A bridge has pulled the message from RabbitMQ, which may have converted it from AMQP 0-9-1.
     Pulled,
+    /// The time to live that a restorable message had in its queue, in its overlay.
+    TimeToLive,
 }
 
 impl Mark {
@@ -47,6 +49,7 @@ impl Mark {
             Mark::Origin => "x-opt-packhorse-origin",
             Mark::Retried => "x-opt-packhorse-retried",
             Mark::Pulled => "x-opt-packhorse-from-rabbitmq",
+            Mark::TimeToLive => "x-opt-packhorse-ttl",
         }
     }
 

@@ -5,7 +5,7 @@ use super::{Command, MessageCommand, MessageReport};
 use packhorse_content::amqp091::Mark;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
-use packhorse_model::Overlay;
+use packhorse_model::{Overlay, Sequence};
 
 /// A command about replays and restores. Any shard accepts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +72,11 @@ pub struct ReplayRequest {
     pub removal: Option<u64>,
     /// Replays the deleted queue of the name, even if another has the name now.
     pub is_from_deleted: bool,
+    /// Only the messages with these sequence numbers on this node, of which there may be 1,000.
+    /// Empty means all.
+    pub sequences: Vec<Sequence>,
+    /// Also replays the messages whose copies from an earlier replay are still in the target.
+    pub is_repeated: bool,
 }
 
 /// The reply to a [`ReplayCommand`].
@@ -97,7 +102,7 @@ pub enum ReplayState {
     Done,
     /// An operator has ended the job.
     Canceled,
-    /// The job cannot continue.
+    /// The job cannot continue, or lacks some of its messages.
     Failed,
 }
 

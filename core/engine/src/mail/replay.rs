@@ -4,11 +4,11 @@
 
 use super::{Account, AdminMail, Body, Caller, DeletedQueue, Principal, RemovalIntent, UndoRecord};
 use crate::command::{Command, ReplayCommand};
-use crate::retained::ListReport;
+use crate::retained::{ListReport, Loss};
 use bytes::Bytes;
 use packhorse_catalog::Key;
 use packhorse_content::amqp091::Mark;
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, Head, LargeId, Overlay, QueueId, QueueName, Sequence};
 use packhorse_queue::Remover;
@@ -46,14 +46,13 @@ pub enum ReplayMail {
     FileRead(u64, Option<Bytes>),
 
     /// To the target's shard: stores the messages that fit, and the job's progress with them.
-    Store {
-        record: JobRecord,
-        items: Vec<JobItem>,
-        /// What the target's home can take, if that is another node.
-        home: Option<FreeCapacity>,
-        /// Only asks whether the first message would fit.
-        is_probe: bool,
-    },
+    Store(JobBatch),
+    /// To the shard of a list: as `Store`, once the list has lent the messages.
+    Borrow(QueueId, JobBatch),
+    /// To the same shard: these messages have left the list. It passes the result on.
+    Moved(QueueId, Vec<Sequence>, StoreResult),
+    /// To the shard of a list: a restore has reported its losses.
+    Reported(ListLosses),
     /// The answer to `Store`, once that is durable.
     Stored(StoreResult),
     /// To the target's shard: deletes the record of a finished job.
@@ -81,6 +80,8 @@ pub enum ListsFor {
         user: Principal,
         queue: String,
         command: ReplayCommand,
+        /// This node's replays. Each shard drops those whose copies have left its queues.
+        copies: Vec<ReplayCopies>,
     },
     OtherNode(Caller, JobSubject),
     Drain,
@@ -101,7 +102,7 @@ wire_enum! {
     pub enum JobKind {
         /// Enqueues marked copies.
         1 => Replay,
-        /// Enqueues them, and erases them from their list.
+        /// Moves them from their list to the queue.
         2 => Restore,
         /// Retains them, and erases them on a draining node.
         3 => Handover(deleted: Option<DeletedList>),
@@ -211,7 +212,80 @@ wire_struct! {
         /// The names of the nodes that a restore has skipped, because they did not answer.
         pub skipped_nodes: Vec<String>,
         pub end: Option<JobEnd>,
+        pub extension: Trailing<JobExtension>,
     }
+}
+
+wire_struct! {
+    /// The part of a job's record that version 0.2 did not store.
+    #[derive(Default)]
+    pub struct JobExtension {
+        /// See [`crate::command::ReplayRequest::sequences`].
+        pub sequences: Vec<Sequence>,
+        /// The replays whose messages this one skips.
+        pub earlier: Vec<EarlierReplay>,
+        pub skipped: u64,
+        /// Where a replay's copies are in the target.
+        pub copies: Option<SequenceRange>,
+        /// What the lists of a restore had lost when it began.
+        pub losses: Vec<ListLosses>,
+        /// The restored messages whose time to live had run out, and that have kept it or not.
+        pub expired: u64,
+        pub renewed: u64,
+    }
+}
+
+wire_struct! {
+    /// An inclusive range.
+    #[derive(Copy)]
+    pub struct SequenceRange {
+        pub first: Sequence,
+        pub last: Sequence,
+    }
+}
+
+wire_struct! {
+    pub struct ListLosses {
+        pub list: QueueId,
+        pub losses: Vec<Loss>,
+    }
+}
+
+wire_struct! {
+    /// The selection of a replay whose copies are still in the target.
+    pub struct EarlierReplay {
+        pub id: u64,
+        pub filter: JobFilter,
+        pub sequences: Vec<Sequence>,
+        pub lists: Vec<EarlierList>,
+    }
+}
+
+wire_struct! {
+    pub struct EarlierList {
+        pub id: ListId,
+        /// See [`SourceList::horizon_ms`].
+        pub horizon_ms: u64,
+        /// How far the replay got. `None` while it runs.
+        pub cursors: Option<Vec<EarlierCursor>>,
+    }
+}
+
+wire_struct! {
+    /// See [`JobCursor`].
+    pub struct EarlierCursor {
+        pub left_on: BrokerId,
+        pub below: Sequence,
+    }
+}
+
+/// Where a replay has put its copies.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplayCopies {
+    pub job: u64,
+    pub target: QueueId,
+    /// `None` while the replay runs.
+    pub range: Option<SequenceRange>,
 }
 
 wire_struct! {
@@ -223,6 +297,7 @@ wire_struct! {
         pub overlay: Overlay,
         pub deliveries: u32,
         pub left_ms: u64,
+        /// The encoded outcome, which the message's [`crate::retained::Periods`] may follow.
         pub outcome: Bytes,
         pub content: JobContent,
     }
@@ -245,6 +320,21 @@ pub struct JobItem {
     pub message: JobMessage,
     /// The job's synced copy of a large message's file.
     pub copy: Option<LargeId>,
+    /// The job moves the stored entry, and copies nothing.
+    pub is_moved: bool,
+}
+
+/// The next messages of a job, with its progress before them.
+#[derive(Debug)]
+pub struct JobBatch {
+    pub record: JobRecord,
+    pub items: Vec<JobItem>,
+    /// What the target's home can take, if that is another node.
+    pub home: Option<FreeCapacity>,
+    /// Only asks whether the first message would fit.
+    pub is_probe: bool,
+    /// The list that has lent the messages.
+    pub lender: Option<QueueId>,
 }
 
 wire_struct! {

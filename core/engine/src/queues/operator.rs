@@ -7,11 +7,11 @@ use super::relocation::exempt_from_duplicate_check;
 use crate::command::NewMessage;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::Payload;
+use crate::mail::{Body, Payload, QueuesMail, Request};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
+use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, Sequence};
 use packhorse_queue::{Enqueue, Input, Limit, Remover};
-use packhorse_store::{Meta, MetaKind};
+use packhorse_store::{Meta, MetaKind, Op};
 
 pub struct Operator<'a> {
     pub(super) driver: &'a mut Driver,
@@ -108,14 +108,80 @@ impl Operator<'_> {
         payload: Payload<'_>,
         deliveries: u32,
         mut overlay: Overlay,
-    ) {
+    ) -> Sequence {
+        let slot = self.prepare_return(id, &head, &payload, &mut overlay);
+        self.enqueue(slot, head, payload, deliveries, overlay)
+    }
+
+    /// As [`Operator::reinsert`], but moves the stored entry `from`, so that the content is not
+    /// written again. The entry must be on loan from its list.
+    pub fn move_back(
+        &mut self,
+        from: EntryKey,
+        id: QueueId,
+        head: Head,
+        payload: Payload<'_>,
+        deliveries: u32,
+        mut overlay: Overlay,
+    ) -> Sequence {
+        let slot = self.prepare_return(id, &head, &payload, &mut overlay);
+        let content = match payload {
+            Payload::Large { id, length } => Content::Large { id, length },
+            Payload::Slice(_) | Payload::Shared(_) => Content::Body(Resident {
+                buffer: 0,
+                offset: 0,
+                length: payload.length() as u32,
+            }),
+        };
+
+        let overlay = Box::new(overlay);
+        let reservation = Input::Reserve {
+            head,
+            content,
+            stored: true,
+            deliveries,
+            overlay: overlay.clone(),
+        };
+        let reserved = self.driver.apply(self.cx, slot, reservation);
+        let sequence = reserved.sequence().expect("a reservation always succeeds");
+
+        self.cx.storage.batch().push(Op::Relocate {
+            from,
+            to: EntryKey {
+                queue: id,
+                sequence,
+            },
+            head,
+            deliveries,
+            attempts: 0,
+            overlay,
+        });
+
+        let level = head.level();
+        let arrival = QueuesMail::Request {
+            queue: id,
+            request: Request::Input(Input::Arrived { level, sequence }),
+        };
+        self.cx
+            .send_when_durable(self.cx.shard(), Body::Queues(arrival));
+        sequence
+    }
+
+    /// Prepares a queue and an overlay for a message that returns. Returns the queue's slot.
+    fn prepare_return(
+        &mut self,
+        id: QueueId,
+        head: &Head,
+        payload: &Payload<'_>,
+        overlay: &mut Overlay,
+    ) -> usize {
         let slot = self.driver.slots.find(id).expect("the queue has capacity");
         if self.driver.slots[slot].limits_bodies() {
-            self.driver.slots[slot].measure_header(header_bytes(&head, &payload));
+            self.driver.slots[slot].measure_header(header_bytes(head, payload));
         }
 
-        exempt_from_duplicate_check(self.cx, &mut overlay);
-        self.enqueue(slot, head, payload, deliveries, overlay);
+        exempt_from_duplicate_check(self.cx, overlay);
+        slot
     }
 
     fn enqueue(
@@ -125,7 +191,7 @@ impl Operator<'_> {
         payload: Payload<'_>,
         deliveries: u32,
         overlay: Overlay,
-    ) {
+    ) -> Sequence {
         let Operator { driver, cx } = self;
         let id = driver.slots[slot].id();
 
@@ -160,6 +226,7 @@ impl Operator<'_> {
                 queue.restore_history(sequence, deliveries, overlay, turn)
             });
         }
+        sequence
     }
 
     fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {

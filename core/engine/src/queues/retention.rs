@@ -9,25 +9,31 @@
 
 mod chunk;
 mod directory;
+mod erase;
 mod forwarded;
 mod index;
 mod io;
 mod list;
 mod lists;
+mod loan;
 mod lookup;
+mod losses;
 mod record;
 mod remains;
+mod removal;
 mod scan;
+mod timeline;
 mod trimming;
 mod worker;
 
 pub(super) use io::Reply;
 pub(super) use lists::Lists;
+pub use loan::can_lend_together;
 
 use super::driver::Driver;
 use crate::context::Context;
 use crate::mail::Payload;
-use crate::retained::{Asker, Found, ListReport, Query, RetainedMessage};
+use crate::retained::{Asker, Found, ListReport, Loss, Query, RetainedMessage};
 use crate::topology::{DeadLetterRoute, Topology};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
@@ -37,7 +43,8 @@ use packhorse_queue::{
 use packhorse_store::{
     Displaced, LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
 };
-use record::Remains;
+use record::{Remains, StoredList};
+use timeline::Timeline;
 
 /// How long an adopted list waits for more messages, even if all earlier ones have been trimmed.
 const ADOPTION_MS: u64 = 600_000;
@@ -69,8 +76,8 @@ pub fn check_retention_formats(bytes: &[u8]) {
     if let Some((outcome, length)) = RetainedOutcome::decode(bytes) {
         assert_eq!(outcome.encode(), bytes[..length]);
     }
-    if let Some((list, index)) = record::decode(bytes) {
-        assert!(bytes.starts_with(&record::encode(&list, &index)));
+    if let Ok(list) = StoredList::decode(bytes) {
+        assert!(bytes.starts_with(&list.encode()));
     }
 
     let mut postings = Vec::new();
@@ -108,6 +115,19 @@ impl Retention<'_> {
             self.cx
                 .outbox
                 .post(worker::answer(asker, Found::nothing(id)));
+        }
+    }
+
+    /// Ends the loan of a [`Query::Lend`], once the moves of these messages are durable.
+    pub fn end_loan(&mut self, id: QueueId, borrower: Asker, moved: Vec<Sequence>) {
+        self.lists.end_loan(self.cx, id, borrower, moved);
+    }
+
+    /// Forgets losses that a restore has reported.
+    pub fn forget_losses(&mut self, id: QueueId, reported: &[Loss]) {
+        if self.lists.get(id).is_some() {
+            let list = &mut self.lists.wake(self.cx, id).list;
+            list.is_changed |= list.losses.forget(|loss| reported.contains(loss));
         }
     }
 
@@ -172,6 +192,7 @@ impl Retention<'_> {
         let sequence = self.driver.lend(self.cx, slot, |queue, turn, _| {
             queue.retention_mut().draw_sequence(turn)
         });
+        self.lists.collect(self.cx, &mut self.driver.slots[slot]);
         self.insert(id, sequence, message, payload);
         true
     }
@@ -205,6 +226,10 @@ impl Retention<'_> {
                 remains: None,
             };
             list.is_changed = true;
+
+            let periods = message.periods.unwrap_or(list.current_periods());
+            list.directory_mut(Section::History).timeline = Timeline::constant(periods.retain_ms);
+            list.directory_mut(Section::Undo).timeline = Timeline::constant(periods.undo_ms);
         }
 
         self.lists.keep_until(id, now_ms + ADOPTION_MS);
@@ -235,6 +260,8 @@ impl Retention<'_> {
         };
 
         let list = &mut self.lists.wake(self.cx, id).list;
+        let periods = message.periods.unwrap_or(list.current_periods());
+        list.keep_at_least(self.cx, copy.left_ms, periods);
         list.insert(self.cx, message.section, copy, message.head, content);
         list.save(self.cx);
     }
@@ -365,18 +392,9 @@ impl Retention<'_> {
     pub fn recover_list(&mut self, meta: &Meta) {
         if let Ok(id) = QueueId::decode(&meta.key)
             && self.cx.owns(id)
-            && let Some((record, index)) = meta.value.as_deref().and_then(record::decode)
+            && let Ok(stored) = StoredList::decode(meta.value.as_deref().unwrap_or_default())
         {
-            let list = &mut self.lists.wake(self.cx, id).list;
-            let next_chunk = std::mem::replace(&mut list.index.record, index).next_chunk;
-            list.index.on_recovered(next_chunk);
-
-            // Recovery itself may have deleted the queue by now.
-            if list.record.deleted_ms.is_none() {
-                list.record = record;
-            } else {
-                list.is_changed = true;
-            }
+            self.lists.wake(self.cx, id).list.recover(self.cx, stored);
         }
     }
 
@@ -418,6 +436,7 @@ mod tests {
 
     const OUTCOME: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/retention/outcome");
     const RECORD: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/retention/record");
+    const DEADLINES: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/retention/deadlines");
     const CHUNK: &[u8] = include_bytes!("../../../../testing/fuzz/corpus/retention/chunk");
 
     #[test]
@@ -429,12 +448,23 @@ mod tests {
             ["ann", "worker", "DLQ"]
         );
 
-        let (list, index) = record::decode(RECORD).unwrap();
+        let list = StoredList::decode(RECORD).unwrap();
+        let record = &list.record;
         assert_eq!(
-            (list.retain_ms, list.undo_ms, list.deleted_ms),
+            (record.retain_ms, record.undo_ms, record.deleted_ms),
             (1000, 3000, Some(50))
         );
-        assert_eq!(record::encode(&list, &index), RECORD);
+        assert_eq!(list.encode(), RECORD);
+
+        let list = StoredList::decode(DEADLINES).unwrap();
+        let deadlines = &list.deadlines.0;
+        assert_eq!(
+            [40, 60].map(|ms| deadlines.history.period_ms(ms)),
+            [9000, 1000]
+        );
+        assert_eq!(deadlines.undo.current_ms(), 3000);
+        assert_eq!(deadlines.losses.incurred()[0].messages, 7);
+        assert_eq!(list.encode(), DEADLINES);
 
         let mut postings = Vec::new();
         chunk::decode(CHUNK, |posting| {
@@ -452,7 +482,7 @@ mod tests {
 
     #[test]
     fn damaged_formats_are_refused_or_decoded_faithfully() {
-        for intact in [OUTCOME, RECORD, CHUNK] {
+        for intact in [OUTCOME, RECORD, DEADLINES, CHUNK] {
             for at in 0..intact.len() {
                 check_retention_formats(&intact[..at]);
                 for bit in 0..8 {

@@ -213,6 +213,26 @@ impl<'a, T: Wire<'a>> Wire<'a> for Box<T> {
     }
 }
 
+/// Fields that an older version neither writes nor reads. They must come last in their input, and
+/// are omitted if they have their default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trailing<T>(pub T);
+
+impl<'a, T: Wire<'a> + Default + PartialEq> Wire<'a> for Trailing<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        if self.0 != T::default() {
+            self.0.put(out);
+        }
+    }
+
+    fn get(input: &mut &'a [u8]) -> Result<Self, Malformed> {
+        if input.is_empty() {
+            return Ok(Trailing::default());
+        }
+        T::get(input).map(Trailing)
+    }
+}
+
 impl<'a, A: Wire<'a>, B: Wire<'a>> Wire<'a> for (A, B) {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);

@@ -1,19 +1,12 @@
 //! Marks a retained message that came over a lane with its position in its first queue, by which a
 //! replay orders the messages of several nodes (`docs/formats/replay.md`).
 
-use alloc::vec::Vec;
+use super::annotation;
 use bytes::Bytes;
 
 const NAME: &[u8] = b"x-opt-packhorse-origin";
 /// A route begins with the ids of the first broker and queue.
 const IDS_BYTES: usize = 24;
-const VALUE_BYTES: usize = 1 + IDS_BYTES + size_of::<u64>();
-
-//= amqp10 1.6
-const MAP8: u8 = 0xc1;
-const MAP32: u8 = 0xd1;
-const SYMBOL8: u8 = 0xa3;
-const BINARY8: u8 = 0xa0;
 
 /// The first byte of a mark. Both kinds have the difference between the two sequence numbers. That
 /// is the same for consecutive messages, so they can still be retained by one operation.
@@ -26,34 +19,12 @@ pub(super) enum Kind {
 
 /// Returns an overlay's `annotations` with the mark, or `None` if they or the route are invalid.
 pub(super) fn mark(annotations: &[u8], kind: Kind, route: &[u8], offset: u64) -> Option<Bytes> {
-    let (count, entries) = match annotations {
-        [] => (0, annotations),
-        [MAP8, _, count, entries @ ..] => (u32::from(*count), entries),
-        [MAP32, _, _, _, _, rest @ ..] => {
-            let (count, entries) = rest.split_first_chunk()?;
-            (u32::from_be_bytes(*count), entries)
-        }
-        _ => return None,
-    };
-
-    let content: [&[u8]; 7] = [
-        &count.checked_add(2)?.to_be_bytes(),
-        entries,
-        &[SYMBOL8, NAME.len() as u8],
+    let ids = route.get(..IDS_BYTES)?;
+    annotation::append(
+        annotations,
         NAME,
-        &[BINARY8, VALUE_BYTES as u8, kind as u8],
-        route.get(..IDS_BYTES)?,
-        &offset.to_be_bytes(),
-    ];
-    let size: usize = content.iter().map(|part| part.len()).sum();
-
-    let mut map = Vec::with_capacity(1 + size_of::<u32>() + size);
-    map.push(MAP32);
-    map.extend_from_slice(&u32::try_from(size).ok()?.to_be_bytes());
-    for part in content {
-        map.extend_from_slice(part);
-    }
-    Some(map.into())
+        &[&[kind as u8], ids, &offset.to_be_bytes()],
+    )
 }
 
 #[cfg(test)]

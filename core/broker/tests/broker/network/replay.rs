@@ -669,3 +669,19 @@ fn a_drain_moves_each_retained_message_once_despite_a_crash_at_any_step() {
         }
     }
 }
+
+#[test]
+fn a_drain_takes_the_deadlines_of_retained_messages_along() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, C, 0..3);
+        mesh.execute(A, change("q", "retain_ms=1"));
+        consume(mesh, C, 3..5);
+
+        drain(mesh, C);
+        mesh.pass(25_000);
+        assert_eq!(mesh.cluster(C).drain_obstacle, None);
+        begin(mesh, A, replay_to("copies"));
+        assert_eq!(numbers(mesh, A, "copies"), [0, 1, 2]);
+    });
+}

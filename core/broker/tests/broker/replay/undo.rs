@@ -85,7 +85,7 @@ fn a_purge_or_deletion_is_undone_once_and_in_order() {
                 world,
                 [
                     Msg::new(50).durable(false),
-                    Msg::new(51).ttl(1_000),
+                    Msg::new(51).ttl(100_000),
                     delayed(52, 60_000),
                 ],
             );

@@ -1,13 +1,19 @@
 //! What memory holds of one section of a list: its totals, and when the messages of each *bucket*
-//! of sequence numbers left.
+//! of sequence numbers left and are due.
 
 use super::io::Wait;
+use super::timeline::Timeline;
 use crate::retained::{RetainedScan, SectionReport};
 use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 use packhorse_store::{Displaced, RecoveredEntry, RecoveredPage, Ticket};
 
 /// The sequence numbers in a bucket, which one load reads.
 pub(super) const BUCKET_SPAN: u64 = 2048;
+
+/// Trimming waits for this fraction of the period, and goes this fraction below the size limit, so
+/// that each read of a bucket removes many messages.
+pub(super) const SLACK_DIVISOR: u64 = 64;
+const MAX_SLACK_MS: u64 = 60_000;
 
 /// Returns the first sequence number of a message's bucket, which names the bucket.
 pub(super) fn bucket_of(sequence: Sequence) -> Sequence {
@@ -19,15 +25,21 @@ pub(super) fn bucket_of(sequence: Sequence) -> Sequence {
 pub(super) struct Bucket {
     pub(super) oldest_ms: u64,
     pub(super) newest_ms: u64,
+    /// When the first of its messages must be trimmed, or earlier.
+    due_ms: u64,
     /// The batch with the latest change, which a load must wait for.
     written: Ticket,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Directory {
+    /// A change may raise the period of stored messages, but must not lower it.
+    pub(super) timeline: Timeline,
     buckets: SortedMap<Sequence, Bucket>,
     /// The buckets by their `oldest_ms`.
     by_age: SortedSet<(u64, Sequence)>,
+    /// The buckets by their `due_ms`.
+    by_due: SortedSet<(u64, Sequence)>,
     /// The `oldest_ms` of the bucket that is checked out.
     checked_out_ms: Option<u64>,
     /// The buckets from which the store has deleted messages, and which must be read again.
@@ -55,9 +67,31 @@ impl Directory {
             Bucket {
                 oldest_ms: left_ms,
                 newest_ms: left_ms,
+                due_ms: self.due_ms(left_ms),
                 written,
             },
         );
+    }
+
+    /// Returns when a message must be trimmed.
+    fn due_ms(&self, left_ms: u64) -> u64 {
+        let slack_ms = (self.timeline.period_ms(left_ms) / SLACK_DIVISOR).min(MAX_SLACK_MS);
+        self.timeline.deadline_ms(left_ms).saturating_add(slack_ms)
+    }
+
+    /// Takes the stored timeline, which recovery reads after the entries.
+    pub(super) fn recover_timeline(&mut self, timeline: Timeline) {
+        self.timeline = timeline;
+        self.by_due = SortedSet::new();
+
+        for (first, bucket) in self.buckets.clone().iter() {
+            let left_ms = self
+                .timeline
+                .first_to_end(bucket.oldest_ms..=bucket.newest_ms);
+            let due_ms = self.due_ms(left_ms);
+            self.buckets.insert(*first, Bucket { due_ms, ..*bucket });
+            self.by_due.insert((due_ms, *first));
+        }
     }
 
     pub(super) fn add_page(&mut self, page: &RecoveredPage) {
@@ -72,6 +106,7 @@ impl Directory {
                     .last_due_ms
                     .saturating_sub(1)
                     .max(summary.arrived_ms),
+                due_ms: summary.arrived_ms,
                 written: Ticket::default(),
             };
             for range in &page.sequences {
@@ -85,12 +120,18 @@ impl Directory {
     fn widen(&mut self, first: Sequence, times: Bucket) {
         let bucket = self.buckets.entry(first).or_insert(Bucket {
             oldest_ms: u64::MAX,
+            due_ms: u64::MAX,
             ..times
         });
         if times.oldest_ms < bucket.oldest_ms {
             self.by_age.remove(&(bucket.oldest_ms, first));
             self.by_age.insert((times.oldest_ms, first));
             bucket.oldest_ms = times.oldest_ms;
+        }
+        if times.due_ms < bucket.due_ms {
+            self.by_due.remove(&(bucket.due_ms, first));
+            self.by_due.insert((times.due_ms, first));
+            bucket.due_ms = times.due_ms;
         }
 
         bucket.newest_ms = bucket.newest_ms.max(times.newest_ms);
@@ -127,6 +168,7 @@ impl Directory {
         self.outdated.remove(&first);
         let bucket = self.buckets.remove(&first)?;
         self.by_age.remove(&(bucket.oldest_ms, first));
+        self.by_due.remove(&(bucket.due_ms, first));
         self.checked_out_ms = Some(bucket.oldest_ms);
         Some(Wait::entries(
             companion,
@@ -143,18 +185,23 @@ impl Directory {
         let times = || kept.iter().map(|entry| entry.head.arrived_ms);
 
         if let Some((oldest_ms, newest_ms)) = times().min().zip(times().max()) {
+            let due_ms = times().map(|left_ms| self.due_ms(left_ms)).min();
             self.widen(
                 first,
                 Bucket {
                     oldest_ms,
                     newest_ms,
+                    due_ms: due_ms.unwrap_or(0),
                     written,
                 },
             );
         } else if let Some(bucket) = self.buckets.get_mut(&first) {
             bucket.written = written;
         } else if self.buckets.is_empty() {
-            *self = Directory::default();
+            *self = Directory {
+                timeline: std::mem::take(&mut self.timeline),
+                ..Directory::default()
+            };
         }
     }
 
@@ -165,6 +212,19 @@ impl Directory {
     /// Returns the `oldest_ms` and the name of the oldest bucket that is not checked out.
     pub(super) fn oldest_bucket(&self) -> Option<(u64, Sequence)> {
         self.by_age.first().copied()
+    }
+
+    /// Returns the `due_ms` and the name of the bucket that is due first.
+    pub(super) fn first_due_bucket(&self) -> Option<(u64, Sequence)> {
+        self.by_due.first().copied()
+    }
+
+    /// Returns the earliest deadline of the messages, or an earlier time.
+    pub(super) fn first_deadline_ms(&self) -> Option<u64> {
+        let left_ms = self
+            .timeline
+            .first_to_end(self.oldest_ms()?..=self.newest_ms);
+        Some(self.timeline.deadline_ms(left_ms))
     }
 
     pub(super) fn oldest_ms(&self) -> Option<u64> {

@@ -2,9 +2,8 @@
 
 use super::list::List;
 use crate::context::Context;
-use packhorse_model::EntryKey;
 use packhorse_queue::{Actor, OutcomeKind, RetainedOutcome, Section};
-use packhorse_store::{Op, RecoveredEntry, Retain};
+use packhorse_store::{Op, RecoveredEntry};
 
 /// Gives an entry of `section` the outcome `forwarded`, and moves it to the history.
 pub(super) fn record_as_forwarded(
@@ -28,22 +27,5 @@ pub(super) fn record_as_forwarded(
         });
     }
 
-    let to = EntryKey {
-        queue: Section::History.of(list.queue),
-        sequence: entry.key.sequence,
-    };
-    cx.storage.batch().push(Retain::create(to.queue));
-    cx.storage.batch().push(Op::Relocate {
-        from: entry.key,
-        to,
-        head: entry.head,
-        deliveries: entry.deliveries,
-        attempts: entry.attempts,
-        overlay,
-    });
-
-    let bytes = entry.content.length();
-    list.written = cx.storage.ticket();
-    list.directory_mut(section).subtract(bytes);
-    list.add_unindexed(Section::History, to.sequence, bytes, entry.head.arrived_ms);
+    list.move_to_history(cx, entry, overlay);
 }

@@ -22,6 +22,8 @@ pub(super) enum Wait {
         offset: u64,
         length: u32,
     },
+    /// Until the asker of a loan ends it.
+    Borrower,
 }
 
 pub(crate) enum Reply<'a> {
@@ -31,6 +33,8 @@ pub(crate) enum Reply<'a> {
     Bodies(&'a Loaded),
     /// A part of a file, unless that is unreadable.
     File(Option<Bytes>),
+    /// The messages that a borrower has moved to a queue.
+    Moved(Vec<Sequence>),
 }
 
 impl Wait {
@@ -73,6 +77,7 @@ impl Wait {
                     .large()
                     .read(Client::Retained(queue), id, offset, length);
             }
+            Wait::Borrower => {}
         }
     }
 }

@@ -3,19 +3,24 @@
 use super::chunk::Position;
 use super::directory::Directory;
 use super::index::Index;
-use super::record::{self, Record};
+use super::losses::Losses;
+use super::record::{Deadlines, Record, StoredList};
+use super::timeline::Timeline;
 use crate::context::Context;
-use crate::retained::{ListReport, SectionReport};
+use crate::retained::{ListReport, Loss, LossCause, Periods, SectionReport};
 use bytes::Bytes;
-use packhorse_lane::wire::Wire;
-use packhorse_model::{Companion, Content, EntryKey, Head, QueueId, Sequence};
+use packhorse_lane::wire::{Trailing, Wire};
+use packhorse_model::{Companion, Content, EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Queue, Retained, RetentionChange, Section};
-use packhorse_store::{Displaced, MetaKind, Op, Retain, Stored, Ticket};
+use packhorse_store::{Displaced, MetaKind, Op, RecoveredEntry, Retain, Stored, Ticket};
 use std::collections::VecDeque;
 
 /// The estimated memory of a list, and of one bucket of its directories.
 const LIST_BYTES: usize = 1024;
 const BUCKET_BYTES: usize = 64;
+/// A raise of the period for another node's message also covers those that left this much later, so
+/// that the record is not written again for each.
+const ADOPTED_SPAN_MS: u64 = 1_000;
 
 /// A non-persistent message that is kept for undo, and waits for its turn to be written.
 struct Unstored {
@@ -37,6 +42,7 @@ pub(super) struct List {
     pub(super) queue: QueueId,
     pub(super) record: Record,
     pub(super) index: Index,
+    pub(super) losses: Losses,
     /// The record or that of the index has changed in this turn.
     pub(super) is_changed: bool,
     /// The latest batch that may have changed the list.
@@ -48,9 +54,18 @@ pub(super) struct List {
     /// The same after a start, until the interrupted jobs of all nodes can have resumed.
     pub(super) grace_ends_ms: u64,
     pub(super) unread: Unread,
+    /// Messages that left from this time on may have had settings that the list has not seen.
+    unfollowed_ms: u64,
     directories: [Directory; 2],
     unstored: VecDeque<Unstored>,
     unstored_bytes: usize,
+}
+
+fn by_section(periods: Periods) -> [(Section, u64); 2] {
+    [
+        (Section::History, periods.retain_ms),
+        (Section::Undo, periods.undo_ms),
+    ]
 }
 
 impl List {
@@ -68,12 +83,14 @@ impl List {
             queue,
             record,
             index: Index::new(queue, (cx.random(), cx.random())),
+            losses: Losses::default(),
             is_changed: false,
             written: Ticket::default(),
             owed_bytes: [0; 2],
             expiry_resumes_ms: 0,
             grace_ends_ms: 0,
             unread: Unread::default(),
+            unfollowed_ms: 0,
             directories: Default::default(),
             unstored: VecDeque::new(),
             unstored_bytes: 0,
@@ -97,7 +114,102 @@ impl List {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.oldest_ms().is_none() && self.record.remains.is_none() && self.unstored.is_empty()
+        self.oldest_ms().is_none()
+            && self.record.remains.is_none()
+            && self.unstored.is_empty()
+            && self.losses.incurred().is_empty()
+    }
+
+    fn timeline(&self, section: Section) -> &Timeline {
+        &self.directory(section).timeline
+    }
+
+    /// Returns the settings under which a message left at `left_ms`.
+    pub(super) fn periods(&self, left_ms: u64) -> Periods {
+        Periods {
+            retain_ms: self.timeline(Section::History).period_ms(left_ms),
+            undo_ms: self.timeline(Section::Undo).period_ms(left_ms),
+        }
+    }
+
+    /// Returns whether a restorable message with this stored head is also due to the history.
+    pub(super) fn history_keeps(&self, cx: &Context, stored: &Head) -> bool {
+        let deadline_ms = self
+            .timeline(Section::History)
+            .deadline_ms(stored.arrived_ms);
+        stored.persistent() && cx.broker_ms() < deadline_ms
+    }
+
+    /// Takes the stored record, after all entries.
+    pub(super) fn recover(&mut self, cx: &Context, stored: StoredList) {
+        let StoredList {
+            record,
+            index,
+            deadlines: Trailing(mut deadlines),
+        } = stored;
+        let next_chunk = std::mem::replace(&mut self.index.record, index).next_chunk;
+        self.index.on_recovered(next_chunk);
+
+        // If recovery has retained a message, the list has already replaced its stored record.
+        self.is_changed |= self.unfollowed_ms > 0;
+
+        if deadlines == Deadlines::default() {
+            // Version 0.2 kept all messages by the queue's current settings. If those are longer
+            // than the recorded ones, `follow` raises these periods.
+            deadlines.history = Timeline::constant(record.retain_ms);
+            deadlines.undo = Timeline::constant(record.undo_ms.max(record.retain_ms));
+        } else {
+            self.unfollowed_ms = cx.broker_ms();
+        }
+        self.directory_mut(Section::History)
+            .recover_timeline(deadlines.history);
+        self.directory_mut(Section::Undo)
+            .recover_timeline(deadlines.undo);
+        self.losses = deadlines.losses;
+        self.is_changed |= self.losses.on_restart();
+
+        if self.record.deleted_ms.is_none() {
+            self.record = record;
+            return;
+        }
+
+        // Recovery itself has deleted the queue, under the settings that the list has now.
+        let deleted_ms = self.record.deleted_ms.unwrap_or(0);
+        self.keep_at_least(cx, deleted_ms, self.current_periods());
+        self.is_changed = true;
+    }
+
+    pub(super) fn current_periods(&self) -> Periods {
+        Periods {
+            retain_ms: self.record.retain_ms,
+            undo_ms: self.record.undo_ms,
+        }
+    }
+
+    /// Keeps a message that left at `left_ms` for at least these periods.
+    pub(super) fn keep_at_least(&mut self, cx: &Context, left_ms: u64, periods: Periods) {
+        let last_ms = (left_ms + ADOPTED_SPAN_MS).min(cx.broker_ms()).max(left_ms);
+        for (section, period_ms) in by_section(periods) {
+            let timeline = &mut self.directories[section as usize].timeline;
+            if timeline.period_ms(left_ms) < period_ms {
+                timeline.raise(left_ms..=last_ms, period_ms);
+                self.is_changed = true;
+            }
+        }
+    }
+
+    /// Forgets the periods and the losses that no longer matter. The queue has reported every
+    /// message that left before `reported_ms`.
+    pub(super) fn forget_past(&mut self, now_ms: u64, reported_ms: u64) {
+        self.is_changed |= self.losses.forget(|loss| loss.until_ms <= now_ms);
+        if self.record.remains.is_some() || !self.unstored.is_empty() {
+            return;
+        }
+
+        let needed_ms = self.oldest_ms().unwrap_or(u64::MAX).min(reported_ms);
+        for directory in &mut self.directories {
+            self.is_changed |= directory.timeline.forget_before(needed_ms);
+        }
     }
 
     /// Takes over the name and the settings of the queue.
@@ -121,8 +233,32 @@ impl List {
                 .push(Retain::create(Section::History.of(self.queue)));
         }
 
+        if record.retain_ms < self.record.retain_ms {
+            self.log_shorter_retention(cx, &record);
+        }
         self.is_changed |= record != self.record;
         self.record = record;
+
+        let now_ms = cx.broker_ms();
+        let changed_ms = self.unfollowed_ms.min(now_ms)..=now_ms;
+        self.unfollowed_ms = now_ms + 1;
+        for (section, period_ms) in by_section(self.current_periods()) {
+            let timeline = &mut self.directories[section as usize].timeline;
+            if timeline.current_ms() != period_ms {
+                timeline.change(changed_ms.clone(), period_ms);
+                self.is_changed = true;
+            }
+        }
+    }
+
+    fn log_shorter_retention(&self, cx: &mut Context, new: &Record) {
+        let messages = self.directory(Section::History).report().messages;
+        if messages > 0 {
+            cx.outbox.warn(format!(
+                "queue \"{}\": retain_ms has changed from {} to {}; its {messages} retained messages keep their deadlines, unless `packhorse queue erase` removes them",
+                new.name, self.record.retain_ms, new.retain_ms
+            ));
+        }
     }
 
     /// Takes in what the queue has retained.
@@ -177,7 +313,64 @@ impl List {
             );
         } else {
             self.add_unindexed(section, sequence, content.length(), left_ms);
+            self.count_if_volatile(head, left_ms);
         }
+    }
+
+    /// Counts a new message if a restart would lose it. Only [`Section::Undo`] has such messages.
+    pub(super) fn count_if_volatile(&mut self, head: &Head, left_ms: u64) {
+        if !head.persistent() {
+            let until_ms = self.timeline(Section::Undo).deadline_ms(left_ms);
+            self.losses.add_volatile(left_ms, until_ms);
+            self.is_changed = true;
+        }
+    }
+
+    /// Counts a restorable message that is dropped for lack of disk space.
+    pub(super) fn count_dropped(&mut self, left_ms: u64) {
+        let until_ms = self.timeline(Section::Undo).deadline_ms(left_ms);
+        self.losses
+            .add(Loss::of_one(LossCause::LowDisk, left_ms, until_ms));
+        self.is_changed = true;
+    }
+
+    /// Deducts an entry that has left a section.
+    pub(super) fn subtract(&mut self, section: Section, entry: &RecoveredEntry) {
+        self.directory_mut(section).subtract(entry.content.length());
+        if !entry.head.persistent() {
+            self.losses.subtract_volatile();
+            self.is_changed = true;
+        }
+    }
+
+    /// Moves an entry of [`Section::Undo`] to the history.
+    pub(super) fn move_to_history(
+        &mut self,
+        cx: &mut Context,
+        entry: &RecoveredEntry,
+        overlay: Box<Overlay>,
+    ) {
+        let to = EntryKey {
+            queue: Section::History.of(self.queue),
+            sequence: entry.key.sequence,
+        };
+        let batch = cx.storage.batch();
+        if self.directory(Section::History).oldest_ms().is_none() {
+            batch.push(Retain::create(to.queue));
+        }
+        batch.push(Op::Relocate {
+            from: entry.key,
+            to,
+            head: entry.head,
+            deliveries: entry.deliveries,
+            attempts: entry.attempts,
+            overlay,
+        });
+
+        let bytes = entry.content.length();
+        self.written = cx.storage.ticket();
+        self.subtract(Section::Undo, entry);
+        self.add_unindexed(Section::History, to.sequence, bytes, entry.head.arrived_ms);
     }
 
     /// Adds a message that the batch `written` stores, without reading its ids.
@@ -237,6 +430,7 @@ impl List {
         };
         self.written = cx.storage.ticket();
         self.add_unindexed(section, sequence, bytes, copy.left_ms);
+        self.count_if_volatile(&head, copy.left_ms);
     }
 
     /// Writes non-persistent messages until the batch is full, or drops them if the disk is.
@@ -250,6 +444,8 @@ impl List {
             if cx.storage.can_store(body.len() as u64) && !cx.storage.pressure().low_space {
                 let content = Stored::Body(cx.storage.batch().copy_body(&body));
                 self.insert(cx, Section::Undo, *copy, head, content);
+            } else {
+                self.count_dropped(copy.left_ms);
             }
         }
 
@@ -265,6 +461,18 @@ impl List {
     }
 
     pub(super) fn on_displaced(&mut self, section: Section, displaced: &Displaced) {
+        if section == Section::Undo {
+            let oldest_ms = self.directory(section).oldest_ms().unwrap_or(0);
+            self.losses.add(Loss {
+                cause: LossCause::LowDisk,
+                messages: displaced.messages,
+                oldest_ms: oldest_ms.min(displaced.newest_ms),
+                newest_ms: displaced.newest_ms,
+                until_ms: self.timeline(section).deadline_ms(displaced.newest_ms),
+            });
+            self.is_changed = true;
+        }
+
         self.directory_mut(section).on_displaced(displaced);
         if let Some(since_ms) = &mut self.record.complete_since_ms {
             *since_ms = (displaced.newest_ms + 1).max(*since_ms);
@@ -292,7 +500,16 @@ impl List {
     /// Writes the record if it has changed. That must happen in the batch of the change.
     pub(super) fn save(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.is_changed) {
-            let value = record::encode(&self.record, &self.index.record);
+            let stored = StoredList {
+                record: self.record.clone(),
+                index: self.index.record.clone(),
+                deadlines: Trailing(Deadlines {
+                    history: self.timeline(Section::History).clone(),
+                    undo: self.timeline(Section::Undo).clone(),
+                    losses: self.losses.clone(),
+                }),
+            };
+            let value = stored.encode();
             cx.storage
                 .set_meta(MetaKind::RetainedList, self.queue.encode(), Some(value));
             self.written = cx.storage.ticket();
@@ -330,6 +547,8 @@ impl List {
             undo_ms: record.undo_ms,
             history: self.section_report(Section::History),
             undo: self.section_report(Section::Undo),
+            undo_ends_ms: self.directory(Section::Undo).first_deadline_ms(),
+            losses: self.losses.incurred().to_vec(),
             complete_since_ms: record.complete_since_ms,
             now_ms,
         }

@@ -6,8 +6,8 @@ use super::trimming;
 use super::worker::Worker;
 use crate::context::Context;
 use crate::queues::slots::{Admission, Slots};
-use crate::retained::ListReport;
-use packhorse_model::{QueueId, SortedMap, SortedSet};
+use crate::retained::{Asker, ListReport};
+use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 use packhorse_queue::{Queue, Section};
 use packhorse_store::{Shortfall, Ticket};
 use std::collections::VecDeque;
@@ -127,6 +127,12 @@ impl Lists {
         while self.deleted.len() > MAX_DELETED
             && let Some((_, id)) = self.deleted.pop_first()
         {
+            if let Some(list) = self.get(id) {
+                cx.outbox.warn(format!(
+                    "the retained messages of the deleted queue \"{}\" are removed early, because a shard keeps those of at most {MAX_DELETED} deleted queues",
+                    list.record.name
+                ));
+            }
             self.delete(cx, id);
         }
     }
@@ -199,6 +205,20 @@ impl Lists {
         }
     }
 
+    /// Ends a loan, unless the list had nothing to lend.
+    pub(super) fn end_loan(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        borrower: Asker,
+        moved: Vec<Sequence>,
+    ) {
+        let scheduled = self.all.get(&id);
+        if scheduled.is_some_and(|scheduled| scheduled.worker.borrower() == Some(borrower)) {
+            self.resume(cx, id, Reply::Moved(moved));
+        }
+    }
+
     pub(super) fn on_shortfall(&mut self, cx: &mut Context, shortfall: Shortfall) {
         // The store has measured without knowing of the last trimming.
         if self.freed > cx.storage.durable() {
@@ -228,6 +248,19 @@ impl Lists {
 
     /// Deletes the list of a deleted queue.
     pub(super) fn delete(&mut self, cx: &mut Context, id: QueueId) {
+        // Another shard may be about to write the moves of a loan. A list that has neither a queue
+        // nor a time of deletion is deleted when it next runs, also after a crash.
+        if let Some(scheduled) = self.all.get_mut(&id)
+            && scheduled.worker.borrower().is_some()
+        {
+            let list = &mut scheduled.worker.list;
+            if let Some(deleted_ms) = list.record.deleted_ms.take() {
+                self.deleted.remove(&(deleted_ms, id));
+            }
+            list.is_changed = true;
+            return list.save(cx);
+        }
+
         let Some(scheduled) = self.all.remove(&id) else {
             return;
         };
@@ -280,6 +313,8 @@ impl Lists {
             if slots.admission(slot) == Admission::Defunct {
                 report.deleted_ms = Some(report.now_ms);
             }
+        } else if report.deleted_ms.is_none() {
+            return None;
         }
 
         let is_retaining = report.retain_ms > 0 && report.deleted_ms.is_none();

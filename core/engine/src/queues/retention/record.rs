@@ -1,7 +1,9 @@
 //! The stored state of a list (`docs/formats/retention.md`).
 
+use super::losses::Losses;
+use super::timeline::Timeline;
 use bytes::Bytes;
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::Trailing;
 use packhorse_lane::wire_struct;
 use packhorse_model::{QueueName, Sequence};
 use packhorse_queue::Section;
@@ -71,6 +73,25 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// The part that version 0.2 did not store.
+    #[derive(Default)]
+    pub(super) struct Deadlines {
+        pub(super) history: Timeline,
+        pub(super) undo: Timeline,
+        pub(super) losses: Losses,
+    }
+}
+
+wire_struct! {
+    /// The keyed value of a list.
+    pub(super) struct StoredList {
+        pub(super) record: Record,
+        pub(super) index: IndexRecord,
+        pub(super) deadlines: Trailing<Deadlines>,
+    }
+}
+
 impl Remains {
     pub(super) fn section(&self) -> Section {
         if self.is_for_undo {
@@ -88,14 +109,4 @@ impl IndexRecord {
             Section::Undo => &mut self.undo_indexed_ms,
         }
     }
-}
-
-pub(super) fn encode(record: &Record, index: &IndexRecord) -> Vec<u8> {
-    let mut value = record.encode();
-    index.put(&mut value);
-    value
-}
-
-pub(super) fn decode(value: &[u8]) -> Option<(Record, IndexRecord)> {
-    Wire::decode(value).ok()
 }

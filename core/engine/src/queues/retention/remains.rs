@@ -6,7 +6,7 @@
 use super::io::{Reply, Wait};
 use super::list::List;
 use crate::context::Context;
-use packhorse_queue::RetainedOutcome;
+use packhorse_queue::{RetainedOutcome, mark_ttl};
 use packhorse_store::{LoadEntries, Op, Retain};
 
 const SLICE_ENTRIES: u32 = 2048;
@@ -42,8 +42,13 @@ pub(super) fn step(list: &mut List, cx: &mut Context, reply: Reply<'_>) -> Optio
         remains.bytes = remains.bytes.saturating_sub(bytes);
 
         if entry.head.persistent() || remains.is_for_undo {
-            let overlay =
-                RetainedOutcome::attach(remains.outcome.clone(), entry.overlay.as_deref());
+            let own = entry.overlay.as_deref();
+            let mut marked = None;
+            if remains.is_for_undo {
+                marked = mark_ttl(&entry.head, own);
+            }
+
+            let overlay = RetainedOutcome::attach(remains.outcome.clone(), marked.as_ref().or(own));
             cx.storage.batch().retain(Retain {
                 to: section.of(list.queue),
                 first: sequence,
@@ -54,6 +59,7 @@ pub(super) fn step(list: &mut List, cx: &mut Context, reply: Reply<'_>) -> Optio
             });
             list.written = cx.storage.ticket();
             list.add_unindexed(section, sequence, bytes, left_ms);
+            list.count_if_volatile(&entry.head, left_ms);
             list.is_changed = true;
         }
     }

@@ -44,7 +44,7 @@ impl Scan {
 
     pub(super) fn step(&mut self, list: &List, reply: Reply<'_>) -> Option<Wait> {
         match reply {
-            Reply::Proceed => {}
+            Reply::Proceed | Reply::Moved(_) => {}
             Reply::Entries(entries) => self.on_entries(entries),
             Reply::Bodies(loaded) => self.on_bodies(loaded),
             Reply::File(bytes) => self.on_file(bytes),

@@ -1,18 +1,14 @@
-//! Removes retained messages, one bucket at a time: by age, by size, for disk space, or on request.
+//! Removes retained messages, one bucket at a time: at their deadline, by size, or for disk space.
 
-use super::directory::{bucket_of, disk_bytes};
-use super::forwarded::record_as_forwarded;
+use super::directory::{SLACK_DIVISOR, disk_bytes};
 use super::io::{Reply, Wait};
 use super::list::List;
+use super::removal::{check_in, check_out, remove};
 use crate::context::Context;
-use packhorse_model::{Sequence, SortedSet, sort_by_key};
-use packhorse_queue::{Actor, Section};
+use packhorse_model::{Sequence, sort_by_key};
+use packhorse_queue::Section;
 use packhorse_store::{RecoveredEntry, Shortfall};
 
-/// Trimming waits for this fraction of the period, and goes this fraction below the size limit, so
-/// that each read of a bucket removes many messages.
-const SLACK_DIVISOR: u64 = 64;
-const MAX_SLACK_MS: u64 = 60_000;
 /// A list that a job holds may exceed its size limit by this factor. Otherwise the consumers that free
 /// a replay's target would push out what it has yet to copy.
 const HELD_SIZE_FACTOR: u64 = 2;
@@ -22,13 +18,6 @@ fn held_until_ms(list: &List) -> u64 {
     list.expiry_resumes_ms.max(list.grace_ends_ms)
 }
 
-fn period_ms(list: &List, section: Section) -> u64 {
-    match section {
-        Section::History => list.record.retain_ms,
-        Section::Undo => list.record.undo_ms.max(list.record.retain_ms),
-    }
-}
-
 fn max_bytes(list: &List, section: Section) -> u64 {
     match section {
         Section::History => list.record.retain_bytes.unwrap_or(u64::MAX),
@@ -36,38 +25,57 @@ fn max_bytes(list: &List, section: Section) -> u64 {
     }
 }
 
-/// Returns the first message that a lack of space must leave to a running replay or restore, whose
-/// own copies may have caused that lack.
+/// Returns the first message that a lack of space must leave to a running job. A replay's own copies
+/// may have caused that lack.
 fn spared_from(list: &List, section: Section, now_ms: u64) -> Option<Sequence> {
     let is_held = now_ms < list.expiry_resumes_ms;
     let is_read = now_ms < list.unread.until_ms;
     match section {
         Section::History => (is_held && is_read).then_some(list.unread.from),
-        // A restore frees as much as it writes.
+        // A restore needs no space for bodies.
         Section::Undo => (is_held || is_read).then_some(0),
     }
 }
 
-/// Returns when a section must be trimmed next.
-pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
-    let contents = list.directory(section).report();
-    let oldest_ms = contents.oldest_ms?;
-    let max_bytes = max_bytes(list, section);
-    if contents.bytes > max_bytes.saturating_mul(HELD_SIZE_FACTOR)
-        || list.owed_bytes[section as usize] > 0
-    {
-        return Some(0);
-    }
-    if contents.bytes > max_bytes {
-        return Some(held_until_ms(list));
-    }
-
-    let period_ms = period_ms(list, section);
-    let slack_ms = (period_ms / SLACK_DIVISOR).min(MAX_SLACK_MS);
-    Some((oldest_ms + period_ms + slack_ms).max(held_until_ms(list)))
+/// The next bucket that a section must trim, and when.
+#[derive(Clone, Copy)]
+struct Due {
+    at_ms: u64,
+    bucket: Sequence,
 }
 
-/// Trims the oldest bucket of a section, or one that is outdated.
+fn next_due(list: &List, section: Section) -> Option<Due> {
+    let directory = list.directory(section);
+    let bytes = directory.report().bytes;
+    let max_bytes = max_bytes(list, section);
+
+    let (_, oldest) = directory.oldest_bucket()?;
+    if bytes > max_bytes.saturating_mul(HELD_SIZE_FACTOR) || list.owed_bytes[section as usize] > 0 {
+        return Some(Due {
+            at_ms: 0,
+            bucket: oldest,
+        });
+    }
+    if bytes > max_bytes {
+        return Some(Due {
+            at_ms: held_until_ms(list),
+            bucket: oldest,
+        });
+    }
+
+    let (due_ms, bucket) = directory.first_due_bucket()?;
+    Some(Due {
+        at_ms: due_ms.max(held_until_ms(list)),
+        bucket,
+    })
+}
+
+/// Returns when a section must be trimmed next.
+pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
+    next_due(list, section).map(|due| due.at_ms)
+}
+
+/// Trims a bucket that is due or outdated.
 pub(super) struct Trim {
     section: Section,
     bucket: Sequence,
@@ -81,39 +89,81 @@ impl Trim {
             }
         }
 
-        let is_due =
-            |section: &Section| due_ms(list, *section).is_some_and(|at_ms| at_ms <= now_ms);
-        let section = Section::ALL.into_iter().find(is_due)?;
-        let (_, bucket) = list.directory(section).oldest_bucket()?;
-        Some(Trim { section, bucket })
+        for section in Section::ALL {
+            if let Some(Due { at_ms, bucket }) = next_due(list, section)
+                && at_ms <= now_ms
+            {
+                return Some(Trim { section, bucket });
+            }
+        }
+        None
     }
 
     pub(super) fn step(&self, list: &mut List, cx: &mut Context, reply: Reply<'_>) -> Option<Wait> {
         let Trim { section, bucket } = *self;
-        let Reply::Entries(mut entries) = reply else {
+        let Reply::Entries(mut kept) = reply else {
             return check_out(list, section, bucket);
         };
 
-        sort_by_key(&mut entries, |entry| entry.head.arrived_ms);
-        let count = self.count_due(list, &entries, cx.broker_ms());
-        let (removed, kept) = entries.split_at_mut(count);
-
-        if let Some(newest) = removed.last()
-            && let Some(since_ms) = &mut list.record.complete_since_ms
-        {
-            *since_ms = (newest.head.arrived_ms + 1).max(*since_ms);
-            list.is_changed = true;
+        let mut ended = self.take_ended(list, &mut kept, cx.broker_ms());
+        if section == Section::Undo {
+            keep_as_history(list, cx, &mut ended);
         }
-        remove(list, cx, section, bucket, removed, kept);
+        self.discard(list, cx, &mut ended);
+
+        sort_by_key(&mut kept, |entry| entry.head.arrived_ms);
+        let count = self.count_displaced(list, &ended, &kept, cx.broker_ms());
+        let (displaced, kept) = kept.split_at_mut(count);
+        if section == Section::Undo {
+            for entry in displaced.iter() {
+                list.count_dropped(entry.head.arrived_ms);
+            }
+        }
+        self.discard(list, cx, displaced);
+
+        check_in(list, cx, section, bucket, kept);
         None
     }
 
-    /// Returns how many of the entries, which are sorted by age, must go.
-    fn count_due(&self, list: &mut List, entries: &[RecoveredEntry], now_ms: u64) -> usize {
-        let period_ms = period_ms(list, self.section);
-        let held_until_ms = held_until_ms(list);
+    /// Takes out the entries whose deadline has passed.
+    fn take_ended(
+        &self,
+        list: &List,
+        entries: &mut Vec<RecoveredEntry>,
+        now_ms: u64,
+    ) -> Vec<RecoveredEntry> {
+        if now_ms < held_until_ms(list) {
+            return Vec::new();
+        }
+
+        let timeline = &list.directory(self.section).timeline;
+        let has_ended =
+            |entry: &mut RecoveredEntry| timeline.deadline_ms(entry.head.arrived_ms) <= now_ms;
+        entries.extract_if(.., has_ended).collect()
+    }
+
+    fn discard(&self, list: &mut List, cx: &mut Context, entries: &mut [RecoveredEntry]) {
+        let persistent = entries.iter().filter(|entry| entry.head.persistent());
+        if let Some(newest_ms) = persistent.map(|entry| entry.head.arrived_ms).max()
+            && let Some(since_ms) = &mut list.record.complete_since_ms
+        {
+            *since_ms = (newest_ms + 1).max(*since_ms);
+            list.is_changed = true;
+        }
+        remove(list, cx, self.section, entries);
+    }
+
+    /// Returns how many of the `entries`, which are sorted by age, must go for the size limit or for
+    /// disk space, now that the `ended` ones are gone.
+    fn count_displaced(
+        &self,
+        list: &mut List,
+        ended: &[RecoveredEntry],
+        entries: &[RecoveredEntry],
+        now_ms: u64,
+    ) -> usize {
         let mut max_bytes = max_bytes(list, self.section);
-        if now_ms < held_until_ms {
+        if now_ms < held_until_ms(list) {
             max_bytes = max_bytes.saturating_mul(HELD_SIZE_FACTOR);
         }
 
@@ -132,16 +182,17 @@ impl Trim {
                 oldest_ms + now_ms.saturating_sub(oldest_ms) / SLACK_DIVISOR
             });
         let spared_from = spared_from(list, self.section, now_ms);
+
         let owed = &mut list.owed_bytes[self.section as usize];
+        for entry in ended {
+            *owed = owed.saturating_sub(disk_bytes(1, entry.content.length()));
+        }
 
         for (count, entry) in entries.iter().enumerate() {
             if spared_from.is_some_and(|from| entry.key.sequence >= from) {
                 *owed = 0;
             }
-
-            let left_ms = entry.head.arrived_ms;
-            let is_displaced = (excess > 0 || *owed > 0) && left_ms <= turn_ends_ms;
-            if !is_displaced && now_ms < (left_ms + period_ms).max(held_until_ms) {
+            if (excess == 0 && *owed == 0) || entry.head.arrived_ms > turn_ends_ms {
                 return count;
             }
 
@@ -152,101 +203,24 @@ impl Trim {
     }
 }
 
-/// Erases the messages that a query has named.
-pub(super) struct Erase {
-    sequences: SortedSet<Sequence>,
-    /// The buckets to visit. The first one is being read.
-    buckets: SortedSet<(Section, Sequence)>,
-    /// The bridge that has forwarded the messages. The history then keeps them with that outcome.
-    bridge: Option<Actor>,
-    pub(super) erased: u64,
-}
+/// Takes those entries whose undo has `ended` that the queue's retention keeps for longer, and moves
+/// them to the history.
+fn keep_as_history(list: &mut List, cx: &mut Context, ended: &mut Vec<RecoveredEntry>) {
+    let is_history = |entry: &mut RecoveredEntry| list.history_keeps(cx, &entry.head);
+    let mut entries = Vec::from_iter(ended.extract_if(.., is_history));
+    sort_by_key(&mut entries, |entry| entry.key.sequence);
 
-impl Erase {
-    pub(super) fn new(sequences: Vec<Sequence>, bridge: Option<Actor>) -> Erase {
-        let buckets = sequences
-            .iter()
-            .flat_map(|sequence| Section::ALL.map(|section| (section, bucket_of(*sequence))))
-            .collect();
-        Erase {
-            buckets,
-            sequences: sequences.into_iter().collect(),
-            bridge,
-            erased: 0,
-        }
+    // A message that came back over a bridge while retention was off still has its first outcome
+    // under that key.
+    let history = Section::History.of(list.queue);
+    for entry in &entries {
+        cx.storage.batch().acknowledge(history, entry.key.sequence);
     }
 
-    pub(super) fn step(
-        &mut self,
-        list: &mut List,
-        cx: &mut Context,
-        reply: Reply<'_>,
-    ) -> Option<Wait> {
-        if let Reply::Entries(entries) = reply {
-            let (section, bucket) = self.buckets.pop_first()?;
-            let (mut removed, mut kept): (Vec<_>, Vec<_>) = entries
-                .into_iter()
-                .partition(|entry| self.sequences.contains(&entry.key.sequence));
-
-            if let Some(bridge) = &self.bridge
-                && list.record.retain_ms > 0
-            {
-                for entry in removed.extract_if(.., |entry| entry.head.persistent()) {
-                    record_as_forwarded(list, cx, section, &entry, bridge);
-                    if section == Section::History {
-                        kept.push(entry);
-                    }
-                }
-            }
-
-            self.erased += removed.len() as u64;
-            remove(list, cx, section, bucket, &mut removed, &kept);
-        }
-
-        while let Some(&(section, bucket)) = self.buckets.first() {
-            if let Some(wait) = check_out(list, section, bucket) {
-                return Some(wait);
-            }
-            self.buckets.pop_first();
-        }
-        None
+    for mut entry in entries {
+        let overlay = entry.overlay.take().unwrap_or_default();
+        list.move_to_history(cx, &entry, overlay);
     }
-}
-
-fn check_out(list: &mut List, section: Section, bucket: Sequence) -> Option<Wait> {
-    let companion = section.of(list.queue);
-    list.directory_mut(section).check_out(companion, bucket)
-}
-
-/// Removes some entries of a bucket that is checked out, and checks the others in.
-fn remove(
-    list: &mut List,
-    cx: &mut Context,
-    section: Section,
-    bucket: Sequence,
-    removed: &mut [RecoveredEntry],
-    kept: &[RecoveredEntry],
-) {
-    let directory = list.directory_mut(section);
-    sort_by_key(removed, |entry| entry.key.sequence);
-    for entry in removed {
-        cx.storage
-            .batch()
-            .acknowledge(entry.key.queue, entry.key.sequence);
-        cx.storage.batch().require_flush();
-        directory.subtract(entry.content.length());
-    }
-
-    let written = cx.storage.last_written();
-    directory.check_in(bucket, kept, written);
-    let is_empty = directory.buckets().is_empty();
-    if !directory.buckets().contains_key(&bucket) {
-        list.index.remove_gap(section, bucket);
-    }
-    if is_empty {
-        list.owed_bytes[section as usize] = 0;
-    }
-    list.written = written;
 }
 
 /// Divides this shard's share of a shortfall among its lists, so that the oldest messages go first.

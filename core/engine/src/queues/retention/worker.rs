@@ -4,12 +4,14 @@
 //! with upkeep.
 
 use super::chunk::{Position, Posting};
+use super::erase::Erase;
 use super::io::{Reply, Wait};
 use super::list::{List, Unread};
+use super::loan::Loan;
 use super::lookup::{ChunkReader, Lookup};
 use super::remains;
 use super::scan::Scan;
-use super::trimming::{self, Erase, Trim};
+use super::trimming::{self, Trim};
 use crate::context::Context;
 use crate::mail::{AdminMail, Body};
 use crate::retained::{Asker, Found, Query};
@@ -23,6 +25,7 @@ enum Job {
     Scan(Asker, Scan),
     Lookup(Asker, Box<Lookup>),
     Erase(Asker, Erase),
+    Loan(Loan),
     WriteUnstored,
     RetainRemains,
     Trim(Trim),
@@ -39,6 +42,7 @@ impl Job {
             Job::Scan(_, scan) | Job::FillGap(_, scan) => scan.step(list, reply),
             Job::Lookup(_, lookup) => lookup.step(list, cx, reply),
             Job::Erase(_, erase) => erase.step(list, cx, reply),
+            Job::Loan(loan) => loan.step(list, cx, reply),
             Job::WriteUnstored => list.write_unstored(cx).then_some(Wait::Flush),
             Job::RetainRemains => remains::step(list, cx, reply),
             Job::Trim(trim) => trim.step(list, cx, reply),
@@ -50,7 +54,12 @@ impl Job {
 
     fn finish(self, list: &mut List, cx: &mut Context) {
         match self {
-            Job::Scan(asker, scan) => cx.outbox.post(answer(asker, scan.found)),
+            Job::Scan(asker, Scan { mut found, .. }) => {
+                for message in &mut found.messages {
+                    message.periods = Some(list.periods(message.left_ms));
+                }
+                cx.outbox.post(answer(asker, found));
+            }
             Job::Lookup(asker, lookup) => cx.outbox.post(answer(asker, lookup.found)),
             Job::Erase(asker, Erase { erased, .. }) => {
                 let found = Found {
@@ -83,7 +92,11 @@ impl Job {
                 }
             }
 
-            Job::WriteUnstored | Job::RetainRemains | Job::Trim(_) | Job::Merge(..) => {}
+            Job::Loan(_)
+            | Job::WriteUnstored
+            | Job::RetainRemains
+            | Job::Trim(_)
+            | Job::Merge(..) => {}
         }
     }
 }
@@ -121,6 +134,14 @@ impl Worker {
 
     pub(super) fn is_trimming(&self) -> bool {
         matches!(self.job, Some(Job::Trim(_)))
+    }
+
+    /// Returns who may be moving messages out of the list.
+    pub(super) fn borrower(&self) -> Option<Asker> {
+        match &self.job {
+            Some(Job::Loan(loan)) if loan.is_granted() => Some(loan.asker),
+            _ => None,
+        }
     }
 
     pub(super) fn ask(&mut self, asker: Asker, query: Query, asked_ms: u64) {
@@ -167,6 +188,7 @@ impl Worker {
         }
         let oldest_ms = self.list.oldest_ms().unwrap_or(u64::MAX);
         self.list.is_changed |= self.list.index.trim(cx.storage.batch(), oldest_ms);
+        self.list.forget_past(now_ms, reported_ms);
         self.list.save(cx);
 
         while let Some(job) = self.next_job(now_ms) {
@@ -182,6 +204,7 @@ impl Worker {
             .into_iter()
             .flatten()
             .chain(self.list.index.pending_due_ms(now_ms))
+            .chain(self.list.losses.next_end_ms())
             .min()
     }
 
@@ -236,6 +259,7 @@ impl Worker {
                 Job::Lookup(asker, Box::new(Lookup::new(&self.list, &id, content_bytes)))
             }
             Query::Erase(sequences) => Job::Erase(asker, Erase::new(sequences, None)),
+            Query::Lend(sequences) => Job::Loan(Loan::new(asker, sequences)),
             Query::MarkForwarded { sequences, bridge } => {
                 Job::Erase(asker, Erase::new(sequences, Some(bridge)))
             }
@@ -263,6 +287,7 @@ impl Worker {
 
         let running = match self.job {
             Some(Job::Scan(asker, _) | Job::Lookup(asker, _) | Job::Erase(asker, _)) => Some(asker),
+            Some(Job::Loan(loan)) => Some(loan.asker),
             _ => None,
         };
         for asker in running
