@@ -36,7 +36,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --seed S       seed of the first run [default: from the clock]
   --profile P    cargo profile [default: campaign]
   --faults       also delay, cut and drop client connections through a TCP proxy
-  --retention    give all queues retention, kill during replays, and check the recorded outcomes
+  --retention    give all queues retention, kill during replays and changes of it, and check the outcomes
   --record       replace this experiment's result in docs/reference/durability-report.md
   --per-run N    crashes per run [default: 5]
   --keep         keep the files of successful runs

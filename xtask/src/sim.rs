@@ -15,7 +15,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
   --topics       only worlds in which a topic feeds eight subscriptions on four shards
   --cluster      only worlds in which clients and operators pick a random node of a changing cluster
-  --retention    all queues retain their messages, and operators replay them before crashes
+  --retention    all queues retain their messages; operators replay them before crashes, and change the retention
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: campaign]
   --record       replace the result in docs/reference/durability-report.md (with --planted: docs/internals/mutants.md)

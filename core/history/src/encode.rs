@@ -238,6 +238,8 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.optional_text(Key::Reason, reason);
             out.number(Key::DeliveryCount, u64::from(delivery_count));
         }
+        Event::Retention { retain_ms } => out.number(Key::RetainMs, retain_ms),
+        Event::Trimmed => {}
         Event::Replay {
             queue,
             target,
@@ -404,5 +406,7 @@ pub(crate) fn kind(event: &Event<'_>) -> Kind {
         Event::Outcome { .. } => Kind::Outcome,
         Event::Replay { .. } => Kind::Replay,
         Event::Replayed { .. } => Kind::Replayed,
+        Event::Retention { .. } => Kind::Retention,
+        Event::Trimmed => Kind::Trimmed,
     }
 }

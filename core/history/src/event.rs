@@ -493,7 +493,7 @@ pub enum Event<'a> {
     },
     /// Starts (an action) or completes an audit, while nothing is in flight. It lists each retained
     /// message as an `Outcome`, and each waiting one as `Present`. All queues must have had
-    /// retention throughout the run.
+    /// retention throughout the run, except as `Retention` says.
     Audit {
         /// True at the start of the audit, false at its end.
         start: bool,
@@ -530,4 +530,13 @@ pub enum Event<'a> {
         /// The target.
         queue: &'a str,
     },
+    /// Action: from now on, every queue keeps the messages that leave it for at least this long.
+    /// Record a shorter period before asking for it, and a longer one once it is confirmed.
+    Retention {
+        /// The period in milliseconds.
+        retain_ms: u64,
+    },
+    /// Observation: an erasure, a size limit or a low disk may have removed any message that has
+    /// left its queue so far.
+    Trimmed,
 }

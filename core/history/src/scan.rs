@@ -381,6 +381,10 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             message: take.message()?,
             queue: take.text("queue")?,
         },
+        "retention" => Event::Retention {
+            retain_ms: take.number("retain_ms")?,
+        },
+        "trimmed" => Event::Trimmed,
 
         other => return Err(format!("unknown kind of event `{other}`")),
     })

@@ -87,6 +87,7 @@ words! {
     ClientLimit = "client_limit",
     Reasons = "reasons",
     Topic = "topic",
+    RetainMs = "retain_ms",
 }
 
 words! {
@@ -146,6 +147,8 @@ words! {
     Outcome = "outcome",
     Replay = "replay",
     Replayed = "replayed",
+    Retention = "retention",
+    Trimmed = "trimmed",
 }
 
 #[cfg(test)]

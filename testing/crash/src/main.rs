@@ -97,7 +97,7 @@ struct Kills {
     /// Connects the clients through a proxy that injects network faults
     #[arg(long)]
     faults: bool,
-    /// Gives all queues retention, kills during replays, and checks the recorded outcomes
+    /// Gives all queues retention, kills during replays and changes of it, and checks the recorded outcomes
     #[arg(long)]
     retention: bool,
     /// Also writes the results to this file, as JSON

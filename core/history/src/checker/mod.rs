@@ -12,6 +12,7 @@ mod browse;
 mod claims;
 mod consumers;
 mod dead_letters;
+mod deadlines;
 mod early;
 mod explain;
 mod judge;

@@ -1,6 +1,7 @@
 //! Checks I16: with retention, a stored message is waiting or has exactly one recorded outcome in
 //! each queue that it has reached, and those outcomes agree with what the clients saw.
 
+use super::deadlines::may_be_gone;
 use super::judge::Case;
 use super::messages::{Answer, End, NONE, Place, Receipt};
 use super::record::Record;
@@ -58,6 +59,8 @@ pub(crate) struct Finding {
 #[derive(Debug)]
 struct Audit {
     start: Moment,
+    /// When the audit was complete.
+    end: u64,
     outcomes: Map<MessageId, Vec<Finding>>,
 }
 
@@ -72,6 +75,7 @@ impl Audits {
     pub(crate) fn begin(&mut self, start: Moment) {
         self.current = Some(Audit {
             start,
+            end: start.at,
             outcomes: Map::default(),
         });
     }
@@ -94,11 +98,12 @@ impl Audits {
         }
     }
 
-    pub(crate) fn complete(&mut self) -> Result<(), String> {
-        let audit = self
+    pub(crate) fn complete(&mut self, at: u64) -> Result<(), String> {
+        let mut audit = self
             .current
             .take()
             .ok_or("the end of an audit that has not begun")?;
+        audit.end = at;
         self.completed.push(audit);
         Ok(())
     }
@@ -116,8 +121,9 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
             case,
             at: audit.start.at,
             findings: audit.outcomes.get(&case.id).map_or(&[], Vec::as_slice),
+            may_be_partial: may_be_gone(record, case, audit.end),
         };
-        if trail.findings.is_empty() && !trail.must_exist() {
+        if trail.findings.is_empty() && (trail.may_be_partial || !trail.must_exist()) {
             continue;
         }
 
@@ -160,6 +166,8 @@ struct Trail<'a> {
     case: &'a Case<'a>,
     at: u64,
     findings: &'a [Finding],
+    /// Some of its outcomes may no longer be retained.
+    may_be_partial: bool,
 }
 
 impl Trail<'_> {
@@ -184,11 +192,18 @@ impl Trail<'_> {
             return Err("its send was refused or rolled back");
         }
 
-        self.check_counts()?;
+        let is_twice = |finding: &Finding| self.states_in(finding.queue).count() > 1;
+        if self.findings.iter().any(is_twice) {
+            return Err("one queue accounts for it twice");
+        }
         for finding in self.findings {
             self.check_cause(finding)?;
         }
+        if self.may_be_partial {
+            return Ok(());
+        }
 
+        self.check_counts()?;
         self.check_acknowledgements()?;
         self.check_dead_letters()
     }
@@ -204,14 +219,6 @@ impl Trail<'_> {
     fn check_counts(&self) -> Result<(), &'static str> {
         if self.states_in(self.case.sent.queue).next().is_none() {
             return Err("it is not waiting in its queue, and has no outcome there");
-        }
-
-        if self
-            .findings
-            .iter()
-            .any(|finding| self.states_in(finding.queue).count() > 1)
-        {
-            return Err("one queue accounts for it twice");
         }
 
         match self

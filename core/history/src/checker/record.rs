@@ -8,6 +8,7 @@ use super::brokers::Brokers;
 use super::browse::{Browsed, Browser};
 use super::consumers::{Consumers, Detached};
 use super::dead_letters::Policy;
+use super::deadlines::Deadlines;
 use super::early::ClockFaults;
 use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent, Timing};
 use super::operators::{Operation, OperationKind, Operations};
@@ -95,6 +96,7 @@ pub(crate) struct Record {
     pub(crate) clock_faults: ClockFaults,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) audits: Audits,
+    pub(crate) deadlines: Deadlines,
     pub(crate) replays: Replays,
     pub(crate) browsers: SortedMap<u32, Browser>,
     /// The messages shown to browsers, in arrival order for each link.
@@ -424,7 +426,7 @@ impl Record {
             }
 
             Event::Audit { start: true } => self.audits.begin(moment),
-            Event::Audit { start: false } => self.audits.complete()?,
+            Event::Audit { start: false } => self.audits.complete(at)?,
             Event::Outcome {
                 message,
                 queue,
@@ -452,8 +454,10 @@ impl Record {
                 target,
                 messages: Some(messages),
                 ..
-            } => self.replays.complete(target, messages)?,
+            } => self.replays.complete(target, messages, at)?,
             Event::Replayed { message, queue } => self.replays.add_copy(queue, message, place)?,
+            Event::Retention { retain_ms } => self.deadlines.set_period(at, retain_ms),
+            Event::Trimmed => self.deadlines.add_trim(at),
 
             Event::Damaged { message } => self.mark_damaged(message, at)?,
             Event::Survey { start: true } => self.surveys.push(Survey {

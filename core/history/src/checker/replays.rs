@@ -1,6 +1,7 @@
 //! Checks the part of I16 that concerns replays: each makes exactly one copy of every message that
 //! was acknowledged before it began, and none of a message that was never acknowledged.
 
+use super::deadlines::may_be_gone;
 use super::judge::Case;
 use super::messages::Place;
 use super::outcomes::may_be_acknowledged;
@@ -17,13 +18,17 @@ struct Replay {
     start: Moment,
     /// The number of copies that the broker has reported at the end.
     reported: Option<u64>,
+    /// When it has reported them.
+    end: u64,
     copies: SortedMap<MessageId, Vec<Place>>,
 }
 
 impl Replay {
     fn owes_copy(&self, record: &Record, case: &Case<'_>) -> bool {
         let is_complete = self.reported.is_some() && !self.is_partial;
-        let is_retained = case.sent.persistent && case.sent.damaged_at.is_none();
+        let is_retained = case.sent.persistent
+            && case.sent.damaged_at.is_none()
+            && !may_be_gone(record, case, self.end);
         let began_at = self.start.at.saturating_sub(record.options.slack_ns);
         let had_left = case.receipts.iter().any(|receipt| {
             receipt.queue == self.source && receipt.is_confirmed() && receipt.confirm_at < began_at
@@ -50,6 +55,7 @@ impl Replays {
             is_partial,
             start,
             reported: None,
+            end: start.at,
             copies: SortedMap::new(),
         };
         if self.0.insert(target.to_owned(), replay).is_some() {
@@ -73,8 +79,10 @@ impl Replays {
         Ok(())
     }
 
-    pub(crate) fn complete(&mut self, target: &str, messages: u64) -> Result<(), String> {
-        self.find(target)?.reported = Some(messages);
+    pub(crate) fn complete(&mut self, target: &str, messages: u64, at: u64) -> Result<(), String> {
+        let replay = self.find(target)?;
+        replay.reported = Some(messages);
+        replay.end = at;
         Ok(())
     }
 

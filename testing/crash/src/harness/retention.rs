@@ -1,4 +1,5 @@
-//! Begins replays for the kills to interrupt, and audits the recorded outcomes at the end (I16).
+//! Begins replays and changes of the retention for the kills to interrupt, and audits the recorded
+//! outcomes at the end (I16).
 
 use super::clock::now_ns;
 use super::dead_letters;
@@ -17,6 +18,11 @@ use std::time::{Duration, Instant};
 
 /// The address setting that outlasts every run.
 pub(super) const ADDRESS: &str = "{ match = '#', retain_ms = 86400000 }";
+const RETAIN_MS: u64 = 86_400_000;
+/// The policy that shortens the retention of all queues.
+const POLICY: &str = "policies/brief";
+/// How long a shorter retention is in force before the kill, so that it could do harm.
+const SHORTENED_FOR: Duration = Duration::from_millis(100);
 
 /// A replay stalls at this depth of its target, so that the first kill finds it half done.
 const STALL_DEPTH: u64 = 50;
@@ -37,6 +43,13 @@ pub(super) struct Retention {
     amqp: SocketAddr,
     run: u64,
     replays: Vec<Replay>,
+    shortened: Option<Shortened>,
+}
+
+/// What has shortened the retention.
+enum Shortened {
+    Policy,
+    Queue(String),
 }
 
 impl Retention {
@@ -46,6 +59,7 @@ impl Retention {
             amqp: setup.amqp,
             run,
             replays: Vec::new(),
+            shortened: None,
         }
     }
 
@@ -84,6 +98,46 @@ impl Retention {
             operation,
         });
         Ok(is_running)
+    }
+
+    /// Shortens the retention of one queue, or that of all by a policy. A period of 0 turns it off.
+    pub(super) fn shorten(
+        &mut self,
+        queue: Option<&str>,
+        retain_ms: u64,
+        writer: &mut HistoryWriter,
+    ) -> Result<(), String> {
+        // A waiting replay would keep its queue's messages, whatever their deadlines.
+        self.release_last_replay()?;
+        writer.record(&Event::Retention { retain_ms })?;
+
+        let settings = json!({ "retain_ms": retain_ms });
+        if let Some(queue) = queue {
+            self.call("PATCH", &format!("queues/{queue}"), &settings.to_string())?;
+            self.shortened = Some(Shortened::Queue(queue.into()));
+        } else {
+            let policy = json!({ "match": "#", "definition": settings });
+            self.call("PUT", POLICY, &policy.to_string())?;
+            self.shortened = Some(Shortened::Policy);
+        }
+
+        pause(SHORTENED_FOR);
+        Ok(())
+    }
+
+    /// Takes back what [`Retention::shorten`] has done, if anything.
+    pub(super) fn lengthen(&mut self, writer: &mut HistoryWriter) -> Result<(), String> {
+        match self.shortened.take() {
+            Some(Shortened::Policy) => self.call("DELETE", POLICY, "")?,
+            Some(Shortened::Queue(queue)) => {
+                self.call("PATCH", &format!("queues/{queue}"), r#"{"retain_ms":null}"#)?
+            }
+            None => return Ok(()),
+        };
+
+        writer.record(&Event::Retention {
+            retain_ms: RETAIN_MS,
+        })
     }
 
     /// Records all copies and outcomes, and then erases what is retained. The queues must be empty.
@@ -207,6 +261,10 @@ impl Retention {
             let operation = self.get(&format!("{path}?wait=1000"))?;
             match text(&operation["state"]) {
                 "done" => return Ok(operation),
+                // The checker decides whether those messages were owed.
+                "failed" if operation.to_string().contains("no longer retained") => {
+                    return Ok(operation);
+                }
                 "running" if Instant::now() < deadline => {}
                 _ => return Err(format!("an operation does not complete: {operation}")),
             }

@@ -293,9 +293,15 @@ impl Run<'_> {
 
             if let Some(retention) = &mut self.retention {
                 let queue = self.random.pick(&self.plan.queues);
-                let lead = Duration::from_micros(self.random.number() % 20_000);
-                let is_running = retention.begin_replay(queue, lead, &mut self.writer)?;
-                self.outcome.amid_replays += u64::from(is_running);
+                if self.killed_at.len().is_multiple_of(2) {
+                    let lead = Duration::from_micros(self.random.number() % 20_000);
+                    let is_running = retention.begin_replay(queue, lead, &mut self.writer)?;
+                    self.outcome.amid_replays += u64::from(is_running);
+                } else {
+                    let queue = (self.random.below(2) == 0).then_some(queue.as_str());
+                    let retain_ms = *self.random.pick(&[0, 1, 20]);
+                    retention.shorten(queue, retain_ms, &mut self.writer)?;
+                }
             }
 
             self.kill(broker)?;
@@ -303,6 +309,9 @@ impl Run<'_> {
                 self.kill_starting()?;
             }
             broker = self.start()?;
+            if let Some(retention) = &mut self.retention {
+                retention.lengthen(&mut self.writer)?;
+            }
         }
         self.outcome.broken.extend(topics.finish().err());
         self.outcome.broken.extend(expiry.finish().err());

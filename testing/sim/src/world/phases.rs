@@ -88,6 +88,7 @@ impl World {
             Phase::Work if Director::step(self) => {}
             Phase::Work => {
                 retention::aim_replay(self);
+                retention::change(self);
 
                 let healed =
                     self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);

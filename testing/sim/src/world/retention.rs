@@ -1,7 +1,8 @@
-//! Worlds whose queues retain their messages. Operators begin replays just before brokers crash.
-//! The recorded outcomes are audited for I16 during the survey, and again when all is consumed.
+//! Worlds whose queues retain their messages. Operators begin replays just before brokers crash,
+//! and in half of the worlds they change the retention. The recorded outcomes are audited for I16 during the survey, and again when all is consumed.
 
 mod audit;
+mod changes;
 
 pub(super) use audit::{begin_audit, complete_audit, finish};
 
@@ -13,6 +14,7 @@ use crate::fault::Kind;
 use crate::operator::has_operators;
 use crate::plan::{Settings, Topology};
 use crate::verdict::Breach;
+use changes::Changes;
 use packhorse_broker::{
     Command, MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState,
     Reply,
@@ -42,6 +44,7 @@ pub(super) struct Retention {
     /// A full disk trims retained messages, so their outcomes cannot be audited.
     may_trim: bool,
     replays: Vec<Replay>,
+    changes: Option<Changes>,
 }
 
 struct Replay {
@@ -88,6 +91,11 @@ impl Replay {
                     self.messages = Some(job.messages);
                     return Ok(());
                 }
+                // The checker decides whether those messages were owed.
+                ReplayState::Failed if lacks_messages(&job) => {
+                    self.messages = Some(job.messages);
+                    return Ok(());
+                }
                 ReplayState::Running if world.now_us < deadline_us => pass_time(world),
                 // An operator may have deleted its queue.
                 ReplayState::Failed if has_operators(world.seed) => return Ok(()),
@@ -96,6 +104,11 @@ impl Replay {
             }
         }
     }
+}
+
+fn lacks_messages(job: &ReplayReport) -> bool {
+    let detail = job.detail.as_deref().unwrap_or_default();
+    detail.contains("damaged, or no longer retained")
 }
 
 /// A node that is handing its retained messages over tells the operator to replay later.
@@ -133,11 +146,25 @@ pub(super) fn set_up(world: &mut World, settings: &Settings) {
         }
     }
 
+    let mut draw_changes = Draw::new(settings.seed, 96);
+    let has_changes = settings.operators && draw_changes.chance(50);
+
     world.retention = Some(Retention {
+        changes: has_changes.then(|| Changes::new(draw_changes)),
         draw,
         may_trim,
         may_replay: settings.operators,
         replays: Vec::new(),
+    });
+}
+
+/// Lets the operator change the retention, in a world that has one who does.
+pub(super) fn change(world: &mut World) {
+    with_retention(world, |world, retention| {
+        if let Some(changes) = &mut retention.changes {
+            changes.step(world);
+        }
+        Ok(())
     });
 }
 
@@ -229,9 +256,13 @@ fn covers_whole_queues(world: &mut World) -> bool {
     }
 }
 
-/// Lets the world run until all replays have ended.
+/// Lets the world run until the retention is as at the start, and all replays have ended.
 pub(super) fn await_replays(world: &mut World) {
     with_retention(world, |world, retention| {
+        if let Some(changes) = &mut retention.changes {
+            changes.finish(world)?;
+        }
+
         retention
             .replays
             .iter_mut()

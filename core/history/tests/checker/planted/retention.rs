@@ -153,3 +153,30 @@ fn a_message_that_leaves_during_a_replay_may_be_copied_or_not() {
     assert_eq!(replay(late(), 0, 0), NOTHING);
     assert_eq!(replay(late(), 1, 1), NOTHING);
 }
+
+#[test]
+fn a_message_stays_until_the_deadline_that_it_got_when_it_left() {
+    let period = |retain_ms| Event::Retention { retain_ms };
+    let shortened_later = acknowledged().at(400, 0, period(0));
+    assert_eq!(audit(shortened_later, &[]), VIOLATED);
+
+    let not_yet_due = acknowledged().at(50, 0, period(60_000));
+    assert_eq!(audit(not_yet_due, &[]), VIOLATED);
+
+    let lengthened_later = acknowledged()
+        .at(50, 0, period(0))
+        .at(400, 0, period(60_000));
+    assert_eq!(audit(lengthened_later, &[]), NOTHING);
+}
+
+#[test]
+fn only_a_later_trimming_excuses_a_missing_outcome() {
+    assert_eq!(
+        audit(acknowledged().at(400, 0, Event::Trimmed), &[]),
+        NOTHING
+    );
+    assert_eq!(
+        audit(acknowledged().at(1, 0, Event::Trimmed), &[]),
+        VIOLATED
+    );
+}

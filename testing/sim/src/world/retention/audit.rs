@@ -46,7 +46,7 @@ pub(in crate::world) fn complete_audit(world: &mut World) {
             }
         }
 
-        let lists = read_lists(world)?;
+        let lists = read_lists(world, retention.changes.is_some())?;
         if !retention.may_trim {
             record_outcomes(world, &lists);
         }
@@ -62,9 +62,11 @@ pub(in crate::world) fn complete_audit(world: &mut World) {
 pub(in crate::world) fn finish(world: &mut World) {
     begin_audit(world);
     with_retention(world, |world, retention| {
-        let lists = read_lists(world)?;
+        let lists = read_lists(world, retention.changes.is_some())?;
         if !retention.may_trim {
             record_outcomes(world, &lists);
+        }
+        if !retention.may_trim && retention.changes.is_none() {
             check_subscriptions(world, &lists);
         }
 
@@ -172,7 +174,8 @@ fn identify(retained: &RetainedReport) -> Option<MessageId> {
     found
 }
 
-fn read_lists(world: &mut World) -> Result<Vec<List>, String> {
+/// If messages `may_expire`, a list can shrink while it is read.
+fn read_lists(world: &mut World, may_expire: bool) -> Result<Vec<List>, String> {
     let mut lists = Vec::new();
     for host in 0..world.hosts.len() {
         for shard in 0..world.hosts[host].setup.shards {
@@ -184,7 +187,7 @@ fn read_lists(world: &mut World) -> Result<Vec<List>, String> {
             };
 
             for queue in queues {
-                lists.push(read_list(world, host, queue)?);
+                lists.push(read_list(world, host, queue, may_expire)?);
             }
         }
     }
@@ -192,7 +195,12 @@ fn read_lists(world: &mut World) -> Result<Vec<List>, String> {
     Ok(lists)
 }
 
-fn read_list(world: &mut World, host: usize, queue: RetentionReport) -> Result<List, String> {
+fn read_list(
+    world: &mut World,
+    host: usize,
+    queue: RetentionReport,
+    may_expire: bool,
+) -> Result<List, String> {
     let mut range = RetainedRange::default();
     range.content_bytes = CONTENT_BYTES;
 
@@ -204,7 +212,8 @@ fn read_list(world: &mut World, host: usize, queue: RetentionReport) -> Result<L
         range.from = next;
     }
 
-    if messages.len() as u64 != queue.messages {
+    let listed = messages.len() as u64;
+    if listed > queue.messages || (listed < queue.messages && !may_expire) {
         let what = format!(
             "{} lists {} messages, but reports {queue:?}",
             world.hosts[host].name,
