@@ -29,7 +29,7 @@ use walk::Item;
 
 pub use findings::{Findings, Gap, Messages, Progress, Sequences};
 pub(crate) use staging::is_unfinished;
-pub use staging::{begin_copy, finish_copy};
+pub use staging::{begin_copy, finish_copy, is_current_format};
 
 /// A stored message.
 #[derive(Debug)]

@@ -28,6 +28,7 @@ mod migration;
 mod read_only;
 mod repair;
 mod restored;
+mod rewrite;
 mod store;
 
 pub use descriptors::descriptor_budget;
@@ -43,6 +44,7 @@ pub use packhorse_journal::{
 };
 pub use repair::StoppedStore;
 pub use restored::backup_id;
+pub use rewrite::{Rewrite, rewrite_backup};
 pub use store::{
     Backup, BackupRefusal, DiskStore, Maintenance, OpenOptions, OpenReport, Scrub, ScrubReport,
     ShardStore,

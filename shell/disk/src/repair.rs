@@ -76,8 +76,18 @@ impl StoppedStore {
     ) -> Result<Findings, CopyError> {
         crate::migration::check_active(&self.dir)?;
         let users = self.files.users()?;
-        let mut target = Destination::create(to, Some(&self.dir))?;
+        let target = Destination::create(to, Some(&self.dir))?;
+        self.salvage_into(target, users.as_deref(), seed, progress)
+    }
 
+    /// Fills and finishes `target`.
+    pub(crate) fn salvage_into(
+        &mut self,
+        mut target: Destination,
+        users: Option<&[u8]>,
+        seed: u64,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Findings, CopyError> {
         let now = Now {
             mono_us: 0,
             wall_ms: UNIX_EPOCH
@@ -88,7 +98,7 @@ impl StoppedStore {
             inspection.salvage(&mut target.files, &Options::new(1, seed), now)
         })?;
 
-        target.finish(users.as_deref())?;
+        target.finish(users)?;
         Ok(findings)
     }
 }

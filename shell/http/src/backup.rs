@@ -37,7 +37,8 @@ pub(crate) async fn backup(
         .map_err(|error| Problem::bad("invalid-body", format!("cannot read the body: {error}")))?;
     if app.node.database.get().is_some() {
         let detail = "this broker stores its data in PostgreSQL; back up the database with \
-                      pg_dump or pg_basebackup";
+                      pg_dump, which omits erased messages, or with pg_basebackup, whose files may \
+                      still have their text";
         return Err(Problem::conflict("store-is-database", detail));
     }
 

@@ -1,5 +1,5 @@
 //! `packhorse backup`: stores a consistent copy of a running broker's data directory, or of those
-//! of a whole cluster, and verifies it.
+//! of a whole cluster, drops what is left of removed messages, and verifies it.
 
 use crate::client::coverage::Coverage;
 use crate::client::http::{Method, call, download};
@@ -13,7 +13,7 @@ use crate::output::{escape, fail};
 use crate::{CommandResult, End};
 use clap::Args;
 use packhorse_api::network::Hold;
-use packhorse_disk::{CopyError, Destination, Findings, StoppedStore};
+use packhorse_disk::{CopyError, Destination, Findings, Rewrite, StoppedStore, rewrite_backup};
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -22,29 +22,34 @@ use std::sync::mpsc;
 const BACKUP: &str = "/api/v1/backup";
 const HOLDS: &str = "/api/v1/backup/holds";
 const STATUS: &str = "/api/v1/status";
+const MAY_HAVE_ERASED: &str = "may still have the text of erased messages";
 
 #[derive(Args)]
 pub(crate) struct Backup {
     /// New or empty directory on this machine; to restore, serve a copy of it with --data, and start its bridges
     dir: PathBuf,
+    /// Keep the broker's files as they are: faster, and needs less space, but they may have the text of erased messages
+    #[arg(long)]
+    no_rewrite: bool,
     #[command(flatten)]
     online: Online,
 }
 
-pub(crate) fn run(Backup { dir, online }: &Backup) -> CommandResult {
-    let dir = expand(dir);
+pub(crate) fn run(backup: &Backup) -> CommandResult {
+    let online = &backup.online;
+    let dir = expand(&backup.dir);
     if online.scope.covers_cluster() {
-        return back_up_cluster(online, &dir);
+        return back_up_cluster(backup, &dir);
     }
 
-    let findings = begin(online, &online.scope.apply(BACKUP), &dir)?.finish()?;
-    report::print(&findings, "backed up", online.json);
+    let stored = begin(online, &online.scope.apply(BACKUP), &dir)?.finish(backup)?;
+    report::print(&stored.findings, "backed up", online.json);
     if !online.scope.is_given()
         && let Ok(coverage) = Coverage::fetch(online, STATUS)
     {
         coverage.warn_of_other_nodes("backup");
     }
-    check_intact(&findings)
+    stored.check()
 }
 
 /// A backup whose content the broker has fixed.
@@ -69,35 +74,88 @@ fn begin(online: &Online, path: &str, dir: &Path) -> Result<Transfer, End> {
 }
 
 impl Transfer {
-    /// Stores and verifies the backup.
-    fn finish(self) -> Result<Findings, End> {
+    /// Stores, rewrites and verifies the backup.
+    fn finish(self, backup: &Backup) -> Result<Stored, End> {
         let mut meter = Meter::new();
         let show = &mut |done: u64, total: u64| {
             meter.show(|| format!("copying: {} of {} MiB", done >> 20, total >> 20))
         };
         self.target.receive(self.stream, show).map_err(not_made)?;
 
-        StoppedStore::open(&self.dir)
-            .and_then(|mut store| store.verify(&mut progress()))
-            .map_err(|error| {
-                End::Refused(format!(
-                    "the backup in {} cannot be verified: {error}",
-                    self.dir.display()
-                ))
-            })
+        let dir = self.dir;
+        let unverified = |error| {
+            End::Refused(format!(
+                "the backup in {} cannot be verified: {error}",
+                dir.display()
+            ))
+        };
+        let verify = || {
+            StoppedStore::open(&dir)
+                .and_then(|mut store| store.verify(&mut progress()))
+                .map_err(unverified)
+        };
+
+        let mut rewrite_error = None;
+        let findings = if backup.no_rewrite {
+            verify()?
+        } else {
+            let seed = uuid::Uuid::new_v4().as_u64_pair().0;
+            match rewrite_backup(&dir, seed, &mut progress()).map_err(unverified)? {
+                Rewrite::Done(findings) | Rewrite::Damaged(findings) => findings,
+                Rewrite::Failed(error) => {
+                    rewrite_error = Some(error);
+                    verify()?
+                }
+                Rewrite::OlderFormat => {
+                    let mut findings = verify()?;
+                    findings.warnings.push(format!(
+                        "the broker is of an older version, so the backup {MAY_HAVE_ERASED}"
+                    ));
+                    findings
+                }
+            }
+        };
+
+        Ok(Stored {
+            dir,
+            findings,
+            rewrite_error,
+        })
     }
 }
 
-fn check_intact(findings: &Findings) -> CommandResult {
-    if findings.is_damaged() {
-        let text = "the backup is complete but damaged, and the data directory probably is too; check both disks";
-        return Err(fail(DAMAGED, text));
+/// A backup that is complete.
+struct Stored {
+    dir: PathBuf,
+    findings: Findings,
+    /// Why it still has the broker's files as they were.
+    rewrite_error: Option<CopyError>,
+}
+
+impl Stored {
+    /// Fails unless the backup is intact, and was rewritten if that was tried.
+    fn check(&self) -> CommandResult {
+        if self.findings.is_damaged() {
+            let text = format!(
+                "the backup is complete but damaged, and the data directory probably is too; check \
+                 both disks; it {MAY_HAVE_ERASED}"
+            );
+            return Err(fail(DAMAGED, &text));
+        }
+        if let Some(error) = &self.rewrite_error {
+            return Err(End::Refused(format!(
+                "the backup in {} is complete and intact, but {MAY_HAVE_ERASED}, because it could \
+                 not be rewritten: {error}; --no-rewrite accepts such a backup",
+                self.dir.display()
+            )));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Backs up all nodes at once. No message changes nodes until each has fixed its backup's content.
-fn back_up_cluster(online: &Online, dir: &Path) -> CommandResult {
+fn back_up_cluster(backup: &Backup, dir: &Path) -> CommandResult {
+    let online = &backup.online;
     if dir
         .read_dir()
         .is_ok_and(|mut entries| entries.next().is_some())
@@ -122,7 +180,7 @@ fn back_up_cluster(online: &Online, dir: &Path) -> CommandResult {
                 let path = format!("{BACKUP}?node={}", encode(node));
                 let transfer = begin(online, &path, &dir.join(directory_name(node)));
                 drop(beginning);
-                transfer?.finish()
+                transfer?.finish(backup)
             }));
         }
         drop(beginning);
@@ -174,7 +232,7 @@ fn directory_name(node: &str) -> String {
 fn conclude(
     online: &Online,
     nodes: &[&str],
-    results: Vec<Result<Findings, End>>,
+    results: Vec<Result<Stored, End>>,
     hold_errors: &[String],
 ) -> CommandResult {
     let mut stored = Vec::new();
@@ -182,16 +240,17 @@ fn conclude(
     let mut missing = Vec::new();
     for (node, result) in nodes.iter().zip(results) {
         match result {
-            Ok(findings) => {
+            Ok(backup) => {
                 if !online.json {
                     report::print(
-                        &findings,
+                        &backup.findings,
                         &format!("node {}: backed up", escape(node)),
                         online.json,
                     );
                 }
-                documents.push(json!({ "node": node, "result": report::document(&findings) }));
-                stored.push(findings);
+                let result = report::document(&backup.findings);
+                documents.push(json!({ "node": node, "result": result }));
+                stored.push(backup);
             }
             Err(End::Refused(why) | End::Unreachable(why)) => {
                 missing.push(format!("node {node} ({why})"));
@@ -225,5 +284,5 @@ fn conclude(
             defects.join(", and ")
         )));
     }
-    stored.iter().try_for_each(check_intact)
+    stored.iter().try_for_each(Stored::check)
 }

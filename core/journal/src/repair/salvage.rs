@@ -9,7 +9,7 @@ use crate::io::{BlockingDisk, DiskOp, FileName};
 use crate::log::Log;
 use crate::options::Options;
 use crate::record::Encoded;
-use crate::recover::{Safeguards, recover_after};
+use crate::recover::{Safeguards, TRIM_MARGIN, recover_after};
 use crate::space::fit_to_volume;
 use packhorse_model::{BrokerId, Now, QueueId, ShardId};
 use packhorse_store::{
@@ -28,6 +28,16 @@ impl Driver<'_> {
         self.log.poll(SHARD, &mut Vec::new());
         self.log.take_wakes(&mut Vec::new());
         Ok(())
+    }
+
+    /// Releases the unused part of a closed log's last segment, as the next start would.
+    fn trim(&mut self) -> Result<(), JournalError> {
+        let snapshot = self.log.begin_snapshot().expect("no backup is running");
+        let truncate = DiskOp::Truncate {
+            name: FileName::Segment(snapshot.head.segment),
+            length: snapshot.end + TRIM_MARGIN,
+        };
+        run(self.disk, truncate).map(drop)
     }
 }
 
@@ -129,6 +139,7 @@ impl Inspection<'_> {
 
         driver.log.close();
         driver.run_until(Log::settled)?;
+        driver.trim()?;
         run(driver.disk, driver.log.head().write())?;
         run(
             driver.disk,

@@ -6,6 +6,7 @@
 use super::driver::run;
 use crate::error::JournalError;
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult};
+use crate::segment::{decode_store, encode_store};
 use bytes::Bytes;
 
 const MARKER: &[u8] = b"unfinished Packhorse backup or salvage\n";
@@ -15,7 +16,12 @@ pub(crate) fn is_unfinished(store: &[u8]) -> bool {
     store == MARKER
 }
 
-/// Marks an empty directory as unfinished, and creates its folders.
+/// Returns whether this content of `STORE` names the format that this version writes.
+pub fn is_current_format(store: &[u8]) -> bool {
+    decode_store(store).is_ok_and(|identity| encode_store(identity) == store)
+}
+
+/// Marks a directory without `STORE` as unfinished, and creates its folders.
 ///
 /// # Errors
 /// The disk has failed or is full.
