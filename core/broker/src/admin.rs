@@ -20,6 +20,7 @@ mod scan;
 mod settings;
 mod survey;
 mod topics;
+mod trace;
 
 use crate::replay::{DeletedQueues, Replays};
 use branches::Question;

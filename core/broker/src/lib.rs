@@ -68,6 +68,7 @@ pub use packhorse_engine::command::{StoredUsers, UserCommand};
 pub use packhorse_engine::command::{
     SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
 };
+pub use packhorse_engine::command::{TraceQuery, TraceReply, UnroutableReport};
 pub use packhorse_engine::config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
 pub use packhorse_engine::delivery_marker::DeliveryMarker;
 pub use packhorse_engine::greeting::{GREETING_BYTES, Greeting};

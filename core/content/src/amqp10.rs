@@ -236,7 +236,7 @@ pub struct Front {
 #[inline]
 fn delivery_header(head: &Head, deliveries: u32, now_ms: u64) -> Header {
     Header {
-        durable: if head.flags.has(HeadFlags::DURABLE_SAID) {
+        durable: if head.says_durable() {
             Some(true)
         } else {
             None
@@ -274,7 +274,7 @@ pub fn put_front(
     now_ms: u64,
     limits: &Limits,
 ) -> Option<usize> {
-    if head.message_format != 0 {
+    if head.is_opaque() {
         return Some(0);
     }
     if let Some(stamp) = stamp {

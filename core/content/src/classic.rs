@@ -154,11 +154,13 @@ pub fn copy_scheduled(
         }
     }
 
+    // The key of a producer depends on a flag that the copy may lose.
+    let head = head.without_producer();
     let mut head = Head {
         arrived_ms: stamp.broker_ms,
         ttl_ms: 0,
         flags: HeadFlags(head.flags.0 & kept_flags.0),
-        ..*head
+        ..head
     };
     amqp10::expire_at(&mut head, expiration.unwrap_or(0), stamp.wall_ms);
     Some((head, out))
@@ -185,7 +187,7 @@ pub fn states_delay(head: &Head, start: &[u8]) -> bool {
         ContentFormat::OpenWire => Message::from_stored(start)
             .is_ok_and(|message| openwire::delivery_time(&message) > message.timestamp),
         ContentFormat::Amqp10 => {
-            head.message_format == 0 && amqp10::delivery_time(&MessageView::stored(start), 0) > 0
+            !head.is_opaque() && amqp10::delivery_time(&MessageView::stored(start), 0) > 0
         }
     }
 }

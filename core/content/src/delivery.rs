@@ -15,7 +15,7 @@ pub fn needs_conversion(head: &Head) -> bool {
 
 /// Returns whether the content consists of the sections of AMQP 1.0.
 pub fn is_standard(head: &Head) -> bool {
-    !needs_conversion(head) && head.message_format == 0
+    !needs_conversion(head) && !head.is_opaque()
 }
 
 /// Converts all of a message's content. The result is AMQP content for the same head, or `None` if

@@ -103,7 +103,7 @@ pub fn topic_annotation(head: &Head, start: &[u8], topic: &QueueName) -> Option<
         return None;
     }
 
-    let sections = if head.message_format == 0 { start } else { &[] };
+    let sections = if head.is_opaque() { &[] } else { start };
     if let Some(to) = MessageView::stored(sections).properties().to
         && Target::parse(to, true).name == topic.as_str()
     {

@@ -9,7 +9,7 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
 use packhorse_artemis::{ANYCAST, MULTICAST, property};
 use packhorse_model::{
-    BrokerId, ContentFormat, DuplicateId, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName,
+    BrokerId, ContentFormat, DuplicateId, EntryKey, Head, Overlay, QueueKind, QueueName,
 };
 use packhorse_openwire::Message;
 use packhorse_selector::{Field, Fields, Value};
@@ -47,7 +47,7 @@ impl<'a> MessageFields<'a> {
     pub fn new(head: &Head, start: &'a [u8], whole: u64) -> Self {
         let stored = match head.format {
             ContentFormat::Amqp10 => {
-                let has_sections = head.message_format == 0 && whole > 0;
+                let has_sections = !head.is_opaque() && whole > 0;
                 Stored::Amqp10(MessageView::stored(if has_sections { start } else { &[] }))
             }
             ContentFormat::OpenWire => Stored::OpenWire(openwire::MessageFields::new(start)),
@@ -231,8 +231,7 @@ impl Fields for MessageFields<'_> {
                 .unwrap_or_else(|| self.property(name)),
 
             Field::DeliveryMode => {
-                let is_persistent =
-                    self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
+                let is_persistent = self.head.persistent() || self.head.says_durable();
                 let mode = if is_persistent {
                     "PERSISTENT"
                 } else {
@@ -312,7 +311,7 @@ pub fn stated_duplicate_id(head: &Head, start: &[u8], whole: u64) -> Option<Dupl
 
 /// Parses the first part of AMQP 1.0 content, unless it is empty or has a non-standard format.
 fn standard_view<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<MessageView<'m>> {
-    if head.message_format != 0 || whole == 0 {
+    if head.is_opaque() || whole == 0 {
         return None;
     }
     MessageView::parse_prefix(start, Some(whole), &Limits::default()).ok()?
@@ -323,7 +322,7 @@ fn standard_view<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<Message
 pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
     let limits = &Limits::default();
     let user_id = match head.format {
-        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => {
+        ContentFormat::Amqp10 if head.is_opaque() || whole == 0 => {
             amqp10::opaque_user_id(start, limits)
         }
         ContentFormat::Amqp10 => {

@@ -15,7 +15,7 @@ use std::fmt::{self, Write};
 /// part of `length` bytes of stored content.
 pub fn for_each_id(head: &Head, start: &[u8], length: u64, visit: &mut dyn FnMut(&[u8])) {
     match head.format {
-        ContentFormat::Amqp10 if head.message_format != 0 || length == 0 => {}
+        ContentFormat::Amqp10 if head.is_opaque() || length == 0 => {}
         ContentFormat::Amqp10 => {
             let properties = MessageView::stored(start).properties();
             if let Some(id) = properties.message_id {

@@ -38,7 +38,7 @@ impl StoredMessage<'_> {
     /// before [`StoredMessage::as_amqp10`], and one in a vendor's format has none at all.
     pub fn view(&self) -> Option<MessageView<'_>> {
         let content = self.content.as_ref()?;
-        if needs_conversion(&self.head) || self.head.message_format != 0 {
+        if needs_conversion(&self.head) || self.head.is_opaque() {
             return None;
         }
 
@@ -134,4 +134,6 @@ pub struct NewMessage {
     pub delay_ms: Option<u64>,
     /// Its history, if it is a dead letter.
     pub dead_letter: Option<Box<DeadLetter>>,
+    /// The network address of whoever sends it, for traces.
+    pub peer: Option<std::sync::Arc<str>>,
 }

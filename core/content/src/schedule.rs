@@ -148,7 +148,7 @@ impl Schedule {
         let schedule = match head.format {
             ContentFormat::Amqp10 => {
                 let view = MessageView::stored(start);
-                if head.message_format != 0 {
+                if head.is_opaque() {
                     return None;
                 }
 

@@ -57,7 +57,7 @@ pub fn trace_parent(head: &Head, content: &[u8]) -> Option<TraceParent> {
     }
 
     let view = MessageView::parse(content, &Limits::default()).ok()?;
-    if head.message_format != 0 {
+    if head.is_opaque() {
         return None;
     }
 

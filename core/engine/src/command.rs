@@ -14,6 +14,7 @@ mod settings;
 mod spans;
 mod survey;
 mod topics;
+mod trace;
 mod transactions;
 mod users;
 
@@ -50,6 +51,7 @@ pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, Sur
 pub use topics::{
     SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
 };
+pub use trace::{TraceQuery, TraceReply, UnroutableReport};
 pub use transactions::{
     By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
 };

@@ -7,16 +7,20 @@ mod currency;
 mod homes;
 mod in_transit;
 mod notices;
+mod producers;
 mod rights;
 mod tallies;
 mod tracer;
+mod unroutable;
 
 pub use catalog::Continuations;
 pub use currency::ShardCurrency;
 pub use in_transit::{InTransit, TransitRecord};
 pub(crate) use notices::Notice;
 pub use notices::Notices;
+pub use producers::{ProducerConnection, StoredProducer};
 pub use tallies::{CREDIT_TAG, Tallies};
+pub use unroutable::{DeadEnd, UnroutableMessage};
 
 use crate::config::Config;
 use crate::delivery_marker::DeliveryMarker;
@@ -102,6 +106,10 @@ pub struct Context {
     pub delivery_marker: DeliveryMarker,
     /// The counters of the rate-limited log.
     pub notices: Notices,
+    /// Who has sent the messages whose heads have a producer's key.
+    pub producers: producers::Producers,
+    /// The latest messages that no queue took.
+    pub unroutable: unroutable::Unroutable,
     /// The advisories that somebody subscribes to.
     pub advisories: crate::mail::Interest,
     /// The turn's batch, and what waits for the store.

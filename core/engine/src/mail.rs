@@ -133,6 +133,8 @@ pub enum Body {
     Closure(Option<Closure>),
     /// From the shell: the store does not answer, so another process may have taken the node over.
     StoreSilent,
+    /// To every other shard: the sender has stored the record of a producer.
+    Producer(Box<crate::context::StoredProducer>),
     Topology(TopologyMail),
     Queues(QueuesMail),
     Transactions(TransactionsMail),

@@ -51,7 +51,8 @@ pub struct Head {
     pub arrived_ms: u64,
     /// Time to live from the arrival; 0 = none. See [`Head::expires_ms`].
     pub ttl_ms: u32,
-    /// AMQP `message-format` of the delivery.
+    /// AMQP `message-format` of the delivery, or the key of the producer. Read it with
+    /// [`Head::delivery_format`] or [`Head::producer`].
     pub message_format: u32,
     /// Priority as the producer gave it (default 4); the queue has ten levels, see [`Head::level`].
     pub priority: u8,
@@ -155,7 +156,8 @@ pub struct HeadFlags(pub u8);
 impl HeadFlags {
     /// The message survives a crash, at the producer's request or by the queue's `default_durable`.
     pub const PERSISTENT: HeadFlags = HeadFlags(1);
-    /// The producer's header had `durable=true`. Only then does the outgoing header have it.
+    /// The producer's header had `durable=true`. Only then does the outgoing header have it. A head
+    /// with a [`Head::producer`] always has this flag, so read it with [`Head::says_durable`].
     pub const DURABLE_SAID: HeadFlags = HeadFlags(2);
     /// The producer gave a priority.
     pub const PRIORITY_SAID: HeadFlags = HeadFlags(4);

@@ -12,6 +12,7 @@
 extern crate alloc;
 
 mod address;
+mod attribution;
 mod content;
 mod deadlines;
 mod ids;
@@ -36,6 +37,7 @@ pub use address::{
     PRIVATE_EXPIRY_QUEUE, QueueName, REROUTING_QUEUE, SCHEDULER_QUEUE, holds_private_letters,
     is_system_queue, split_options, unescape,
 };
+pub use attribution::{ProducerKey, ProducerRecord};
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;
 pub use ids::{Companion, ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};

@@ -118,6 +118,8 @@ meta_kinds! {
     BranchActors = 69,
     /// A page of the XA branches that a node has begun. Writing it forces no flush.
     BranchStarts = 76,
+    /// The user and connection behind the key that a message's head has for its producer.
+    ProducerRecord = 84,
     /// The generation of a virtual host that this node's queues belong to. The key is its name.
     HostGeneration = 78,
 }

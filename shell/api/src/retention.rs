@@ -28,6 +28,9 @@ pub struct Retained {
 pub struct Trace {
     /// At most 1000 for each node.
     pub copies: Vec<TracedCopy>,
+    /// Messages that no queue took. At most 10 for each node, from those since its start.
+    #[serde(default)]
+    pub unroutable: Vec<Unroutable>,
     /// At most 1000 for each node. Unfinished searches come first, and then queues with retention.
     pub searched: Vec<SearchedQueue>,
     /// Further queues that `searched` omits.
@@ -37,8 +40,18 @@ pub struct Trace {
 }
 
 impl Trace {
+    /// Returns whether a message with the id is known to have found no queue.
+    pub fn is_unroutable(&self) -> bool {
+        self.unroutable.iter().any(|message| message.has_id)
+    }
+
     /// Orders the copies of all nodes by when they left. Those that still wait come last.
+    /// Drops the unroutable messages that were only a guess, if the id was found.
     pub fn sort(&mut self) {
+        if !self.copies.is_empty() || self.is_unroutable() {
+            self.unroutable.retain(|message| message.has_id);
+        }
+
         packhorse_model::sort_by_key(&mut self.copies, |copy| {
             let left_ms = copy
                 .retained
@@ -66,7 +79,48 @@ pub struct TracedCopy {
     /// Milliseconds since 1970.
     pub arrived_ms: i64,
     pub retained: Option<Retained>,
+    /// Null if it was not recorded, as in a queue without retention.
+    pub producer: Option<TracedProducer>,
     pub timeline: Vec<TraceEvent>,
+}
+
+/// Who has sent a message.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct TracedProducer {
+    /// The user whom the broker has authenticated.
+    pub user: Option<String>,
+    /// The name that a client without an account has given.
+    pub unverified_user: Option<String>,
+    /// The protocol of the connection, or `http`.
+    pub protocol: String,
+    /// The network address. Over HTTP it has no port.
+    pub peer: Option<String>,
+    /// The id that the connection had on its node.
+    pub connection_id: Option<String>,
+    /// The name that the client has given itself.
+    pub client: Option<String>,
+    /// The node that accepted the message.
+    pub node: Option<String>,
+}
+
+/// A message that no binding or filter matched.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Unroutable {
+    /// The exchange or address that it was sent to.
+    pub address: String,
+    /// Null unless `address` is an exchange.
+    pub routing_key: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Milliseconds since 1970.
+    pub at_ms: i64,
+    /// Whether it has the traced id. Otherwise it is the latest of so many that the broker has forgotten earlier ones.
+    pub has_id: bool,
+    pub producer: Option<TracedProducer>,
+    /// The same in words.
+    pub text: String,
 }
 
 /// Something that happened to a message.

@@ -178,7 +178,9 @@ pub(crate) async fn count_matches(app: Shared, request: ApiRequest) -> Answer<Me
 pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
     let queue = open(app, &request)?;
     request.query.allow(&[])?;
-    let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
+    let mut message =
+        json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
+    message.peer = Some(request.caller.host());
 
     // Unlike an import, a send must not carry another user's id, even from an administrator.
     let access = queue.app.node.access();
@@ -213,7 +215,8 @@ pub(crate) async fn publish(
 ) -> StatusAnswer<Published> {
     let name = request.name()?;
     request.query.allow(&[])?;
-    let message = json::parse(upload::object(&app, body).await?).map_err(invalid_message)?;
+    let mut message = json::parse(upload::object(&app, body).await?).map_err(invalid_message)?;
+    message.peer = Some(request.caller.host());
     if message.deliveries > 0 || message.dead_letter.is_some() {
         return Err(invalid_message(
             "a published message cannot have delivery_count or dead_letter".into(),

@@ -12,7 +12,7 @@ use packhorse_engine::mail::{CommandStep, Payload, Principal};
 use packhorse_engine::queues::Move;
 use packhorse_engine::storage::Client;
 use packhorse_engine::topology::check_not_service;
-use packhorse_model::{LargeId, QueueId, Sequence};
+use packhorse_model::{LargeId, ProducerKey, QueueId, Sequence};
 use packhorse_queue::MoveKind;
 use packhorse_session::links::LARGE_FROM_BYTES;
 use std::collections::VecDeque;
@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 pub(super) struct Insertion {
     queue: QueueId,
     messages: VecDeque<NewMessage>,
+    producer: Option<ProducerKey>,
     inserted: u64,
 }
 
@@ -64,6 +65,7 @@ impl Executor<'_> {
                 }
                 let insertion = Insertion {
                     queue,
+                    producer: self.record_inserter(user, queue, &messages),
                     messages: messages.into(),
                     inserted: 0,
                 };
@@ -308,6 +310,7 @@ impl Executor<'_> {
     fn insert(&mut self, id: u64, mut insertion: Insertion, mut file: Option<LargeId>) -> Step {
         while let Some(message) = insertion.messages.pop_front() {
             let (head, content) = message.split(self.cx.broker_ms(), self.cx.now.wall_ms);
+            let head = head.with_producer(insertion.producer);
             let payload = match file.take() {
                 Some(id) => Payload::Large {
                     id,

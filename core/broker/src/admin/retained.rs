@@ -30,6 +30,9 @@ impl Executor<'_> {
                 let reports = self.list_retention(&user, name.as_deref());
                 return reply(RetainedReply::Queues(reports));
             }
+            RetainedCommand::Trace(query) => {
+                return reply(RetainedReply::Trace(self.answer_trace(&user, query)));
+            }
             RetainedCommand::Scan(queue, range) => (*queue, Query::Scan(self.retained_scan(range))),
             RetainedCommand::Find(queue, wanted) => {
                 let query = Query::Find {

@@ -5,6 +5,7 @@
 #[cfg(test)]
 use super::test;
 use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
+use packhorse_engine::context::ProducerConnection;
 use packhorse_engine::greeting::Greeting;
 use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
@@ -85,12 +86,26 @@ impl AnyFrontend {
             self.session_mut().txns.transmission.on_refused(error);
         }
 
+        if let Event::ProducerOpened { producer, .. } = &mut event {
+            producer.set_connection(self.as_producer_connection());
+        }
+
         if !matches!(event, Event::Link(..))
             && let Some(notice) = self.session_mut().on_event(broker, &mut event)
         {
             return self.on_notice(broker, notice);
         }
         dispatch!(self, connection => connection.on_event(broker, event));
+    }
+
+    fn as_producer_connection(&self) -> ProducerConnection {
+        let peer = &self.session().peer;
+        ProducerConnection {
+            protocol: dispatch!(self, connection => connection.protocol_name()),
+            peer: peer.address.clone(),
+            id: Some(peer.origin.connection),
+            client: peer.client_id.clone(),
+        }
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {

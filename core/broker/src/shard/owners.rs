@@ -67,6 +67,8 @@ impl Owners {
             in_transit: Default::default(),
             remote_homes: Default::default(),
             tallies: Default::default(),
+            producers: Default::default(),
+            unroutable: Default::default(),
             incarnation: holder.run,
             entropy: (seed, 0),
             javax_exceptions: false,
@@ -189,6 +191,7 @@ impl Owners {
             }
 
             Body::StoreSilent => queues.require_new_marks(),
+            Body::Producer(record) => cx.add_producer(*record),
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(QueuesMail::CreateTemporary(new)) if self.links.is_contested(cx, &new) => {
                 queues.create_contested_temporary(cx, topology, new)

@@ -125,6 +125,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::UncheckedIds) => queues.unchecked_ids().recover(cx, meta),
         Some(MetaKind::RetainedList) => queues.retention(cx).recover_list(meta),
         Some(MetaKind::BranchActors) => queues.retention(cx).recover_actors(meta),
+        Some(MetaKind::ProducerRecord) => cx.recover_producer(meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),

@@ -7,7 +7,7 @@ use crate::{NewMessage, StoredMessage};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay};
+use packhorse_model::{ContentFormat, Head, Overlay};
 
 impl StoredMessage<'_> {
     /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a
@@ -31,7 +31,7 @@ impl StoredMessage<'_> {
             adds_replay_property: false,
         };
         if self.head.persistent() {
-            front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
+            front.head.say_durable();
         }
 
         let mut out = Vec::new();
@@ -70,6 +70,7 @@ impl NewMessage {
             deliveries: 0,
             delay_ms: None,
             dead_letter: None,
+            peer: None,
         })
     }
 

@@ -7,7 +7,7 @@ use crate::schedule;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_amqp10::message::{MessageView, Section};
-use packhorse_model::{BrokerId, EntryKey, Head, HeadFlags};
+use packhorse_model::{BrokerId, EntryKey, Head};
 
 const ANNOTATION: &str = "x-opt-packhorse-duplicate-id";
 const PREFIX: &str = "packhorse:";
@@ -54,7 +54,7 @@ impl Stamp {
         };
         // The peer does not know that the queue made the message persistent.
         if front.head.persistent() {
-            front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
+            front.head.say_durable();
         }
 
         let Ok(Some(view)) = MessageView::parse_prefix(content, Some(whole), limits) else {

@@ -14,7 +14,7 @@ use packhorse_amqp10::message::MessageView;
 use packhorse_artemis::{
     ANYCAST, Header, MULTICAST, Message, PropertyWriter, Text, Value, kind, property,
 };
-use packhorse_model::{DuplicateId, HeadFlags};
+use packhorse_model::DuplicateId;
 use packhorse_openwire::MessageKind;
 
 /// The properties of a dead letter.
@@ -42,7 +42,7 @@ impl Outgoing<'_> {
         buffers: &'b mut Buffers,
         body: &'b mut Vec<u8>,
     ) -> Message<'b> {
-        let (view, (kind, body)) = if self.delivery.head.message_format == 0
+        let (view, (kind, body)) = if !self.delivery.head.is_opaque()
             && let Ok(view) = MessageView::stored_whole(content, &Limits::default())
         {
             (view, body::from_amqp10(&view, body))
@@ -114,7 +114,7 @@ impl Outgoing<'_> {
             )),
             uuid,
             kind: raw_kind.map_or(kind, |kind| kind as u8),
-            durable: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
+            durable: head.persistent() || head.says_durable(),
             expiration: derived::expiration(
                 head,
                 fields.absolute_expiry_time.unwrap_or(0),

@@ -11,7 +11,7 @@ use crate::derived;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Data};
 use packhorse_amqp10::message::{BodySection, MessageView};
-use packhorse_model::{Address, BrokerId, HeadFlags, Temporary};
+use packhorse_model::{Address, BrokerId, Temporary};
 use packhorse_openwire::{
     Destination, DestinationKind, List, Map, MapWriter, Message, MessageId, MessageKind, Primitive,
     Text,
@@ -37,7 +37,7 @@ pub(super) fn convert<'a>(
     buffers: &'a mut Buffers,
 ) -> Result<Message<'a>, Error> {
     let head = source.head;
-    let view = parse(head.message_format, content)?;
+    let view = parse(head.delivery_format(), content)?;
     let fields = view.properties();
 
     let id = fields
@@ -79,7 +79,7 @@ pub(super) fn convert<'a>(
         user_id: checked_field("user-id", user_id)?,
         group_id: checked_field("group-id", fields.group_id)?,
         group_sequence: fields.group_sequence.unwrap_or(0).cast_signed(),
-        persistent: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
+        persistent: head.persistent() || head.says_durable(),
         priority: head.shown_priority().min(9).cast_signed(),
         expiration: fields.absolute_expiry_time.unwrap_or(0).max(0),
         timestamp: fields.creation_time.unwrap_or(0),

@@ -123,10 +123,11 @@ impl NewMessage {
         Ok(NewMessage {
             encoded: stored.into(),
             format: head.format,
-            message_format: head.message_format,
+            message_format: head.delivery_format(),
             deliveries: 0,
             delay_ms: None,
             dead_letter: None,
+            peer: None,
         })
     }
 

@@ -8,7 +8,6 @@ use crate::openwire::property_text;
 use crate::replay::{REPLAYED, replay_of};
 use crate::view::{Delivery, Kind, Outgoing};
 use packhorse_amqp10::message::BodySection;
-use packhorse_model::HeadFlags;
 use packhorse_stomp::FrameWriter;
 use std::borrow::Cow;
 
@@ -72,7 +71,7 @@ impl<'a> Outgoing<'a> {
         }
 
         let content_type = self.content_type();
-        let is_persistent = head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID);
+        let is_persistent = head.persistent() || head.says_durable();
         let expires = derived::expiration(head, stated_expiry, wall_offset_ms);
         frame
             .optional("content-type", content_type)

@@ -122,7 +122,7 @@ pub(super) fn after_descriptor(described: &[u8]) -> Option<&[u8]> {
 
 /// Returns the fields and the plan for the body, unless more than `start` of the content is needed.
 pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Option<(Bytes, Plan)> {
-    if head.message_format != 0 {
+    if head.is_opaque() {
         return Some((Bytes::new(), Plan::verbatim(MessageKind::Bytes, 0..total)));
     }
 

@@ -50,7 +50,7 @@ pub struct Outgoing<'a> {
 impl<'a> Outgoing<'a> {
     /// Describes a message, given all of its content in the AMQP 1.0 format.
     pub fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
-        let (view, (kind, body)) = if delivery.head.message_format == 0
+        let (view, (kind, body)) = if !delivery.head.is_opaque()
             && let Ok(view) = MessageView::stored_whole(content, &Limits::default())
         {
             (view, read_body(&view))

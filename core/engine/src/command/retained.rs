@@ -13,6 +13,8 @@ pub enum RetainedCommand {
     /// Lists the existing and deleted queues of this name that the user may browse or manage, or
     /// all that the user may browse (per shard). Answered by [`RetainedReply::Queues`].
     Queues(Option<String>),
+    /// Completes a trace. Answered by [`RetainedReply::Trace`].
+    Trace(super::TraceQuery),
     /// Reads the next messages, in their original order. Answered by [`RetainedReply::Slice`].
     Scan(QueueId, RetainedRange),
     /// Finds the latest messages with this message id or correlation id. Answered by
@@ -53,6 +55,8 @@ pub struct RetainedRange {
 pub enum RetainedReply {
     /// Queues, in no particular order.
     Queues(Vec<RetentionReport>),
+    /// The reply to [`RetainedCommand::Trace`].
+    Trace(super::TraceReply),
     /// What was read or erased.
     Slice(Box<RetainedSlice>),
 }

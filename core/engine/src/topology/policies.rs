@@ -381,6 +381,7 @@ impl Topology {
             cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
         }
 
+        cx.producers.is_enabled |= policy.retain_ms != 0;
         self.policies.recent = policy.clone();
         self.policies.in_force.insert(id, policy);
     }

@@ -188,7 +188,7 @@ impl Sender<'_> {
             tag: tag.as_ref().map(|tag| &tag[..]),
             token: delivery.id.map_or(0, |id| id.0 as u64),
             settled: delivery.id.is_none(),
-            format: message.head.message_format,
+            format: message.head.delivery_format(),
             state: state.as_ref(),
             ..SendParams::default()
         };

@@ -47,8 +47,8 @@ wire_struct! {
         pub route: &'a [u8],
         /// Added annotations, and the history of a dead letter.
         pub overlay: Option<Box<Overlay>>,
-        /// Reserved: the message group.
-        pub group: Option<&'a str>,
+        /// Between nodes: the encoded [`packhorse_model::ProducerRecord`], if the source has one.
+        pub producer: Option<&'a str>,
         /// The length of a large message, whose content follows in chunks.
         pub streamed: Option<u64>,
         /// The content, unless it is streamed.
@@ -56,12 +56,14 @@ wire_struct! {
     }
 }
 
+/// The key of a producer means something only on its own node, so it is neither sent nor accepted.
 impl Wire<'_> for Head {
     fn put(&self, out: &mut Vec<u8>) {
-        self.arrived_ms.put(out);
-        self.ttl_ms.put(out);
-        self.message_format.put(out);
-        [self.priority, self.flags.0, self.format as u8].put(out);
+        let head = self.without_producer();
+        head.arrived_ms.put(out);
+        head.ttl_ms.put(out);
+        head.message_format.put(out);
+        [head.priority, head.flags.0, head.format as u8].put(out);
     }
 
     fn get(input: &mut &[u8]) -> Result<Head, Malformed> {
@@ -72,14 +74,15 @@ impl Wire<'_> for Head {
 
         let format = ContentFormat::from_code(format).ok_or(Malformed("content format"))?;
         let flags = HeadFlags(flags & KNOWN_FLAGS);
-        Ok(Head {
+        let head = Head {
             arrived_ms,
             ttl_ms,
             message_format,
             priority,
             flags,
             format,
-        })
+        };
+        Ok(head.without_producer())
     }
 }
 

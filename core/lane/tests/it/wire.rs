@@ -70,7 +70,7 @@ fn transfer(route: &[u8]) -> Transfer<'_> {
             annotations: vec![0xc1, 1, 0].into(),
             dead_letter: Some(Box::new(letter)),
         })),
-        group: Some("g"),
+        producer: Some("g"),
         streamed: None,
         content: b"body",
     }

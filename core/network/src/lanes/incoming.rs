@@ -312,6 +312,14 @@ impl Incoming {
             transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
+
+        // Any user may open a bridge, so only a node is believed about who has sent a message.
+        if let Some(record) = transfer.producer
+            && via.is_some_and(Pairing::is_node)
+        {
+            transfer.head = env.cx.attribute(transfer.head, record);
+        }
+
         let Some(length) = transfer.streamed else {
             let id = if checks_duplicate {
                 stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)
@@ -335,7 +343,7 @@ impl Incoming {
     ) {
         let transfer = Transfer {
             route: &[],
-            group: None,
+            producer: None,
             content: &[],
             ..transfer
         };

@@ -4,6 +4,7 @@
 //! its session wait behind it, each in its producer's backlog. A message with a spooled body waits
 //! there from the start of its import.
 
+mod attribution;
 mod copies;
 mod import;
 mod order;
@@ -20,6 +21,7 @@ pub(crate) use upload::Files;
 use super::credit::CreditPolicy;
 use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
+use attribution::Attribution;
 use copies::Copies;
 use import::Import;
 use order::{Position, SessionKey};
@@ -168,6 +170,7 @@ pub struct Producer {
     pub(super) link: LinkRef,
     pub(crate) user: Principal,
     client: ClientKey,
+    attribution: Option<Attribution>,
     pub(crate) route: Route,
     /// The link's address is [`Addressee::Qualified`].
     pub(super) is_qualified: bool,
@@ -213,6 +216,7 @@ impl Producer {
                 .map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
             user,
             client,
+            attribution: None,
             upload: None,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
@@ -770,13 +774,17 @@ impl Broker<'_> {
         }
 
         let Publish {
-            head,
+            mut head,
             payload,
             confirm,
             identity,
             txn,
             pacing,
         } = message;
+        if self.cx.producers.is_enabled {
+            head = from.attribute(self, &[route], head);
+        }
+
         let (completion, result) = match txn {
             None => (
                 Completion::Enqueue {

@@ -5,6 +5,7 @@ use super::{SCHEDULER_LINK, Sender, check};
 use crate::links::{Broker, LARGE_FROM_BYTES, Publish};
 use packhorse_content::{NewMessage, stored_duplicate_id};
 use packhorse_engine::command::{MessageReply, Refusal, RefusalKind, Reply};
+use packhorse_engine::context::ProducerConnection;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Answer, CommandStep, LinkRef, PUBLICATION_LINK, Pacing, Payload, Principal,
@@ -53,6 +54,8 @@ impl Publications {
         });
         sender.producer.user = user.clone();
         sender.txns.user = user;
+        let connection = ProducerConnection::http(message.peer.clone());
+        sender.producer.set_connection(connection);
 
         match publish(broker, &mut sender, to, message) {
             Ok(()) => drop(self.pending.insert(self.generation, (id, sender))),

@@ -11,7 +11,7 @@ use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription,
     TxnHandle,
 };
-use packhorse_model::{Address, Content, Outcome, QueueId};
+use packhorse_model::{Address, Content, Outcome, ProducerKey, QueueId};
 use packhorse_queue::{ConsumerId, DeliveryKey};
 use packhorse_txn::{Cause, Part};
 
@@ -280,9 +280,12 @@ impl Scheduler {
         // Send as the owner, so that a destination created by this message counts against the
         // owner's limit.
         self.sender.producer.user = owner.unwrap_or(Principal::System);
-        self.sender.send(broker, message, txn)?;
+        let (head, content) = message;
+        let author = deliver.head.producer();
+        self.sender
+            .send(broker, (head.with_producer(author), content), txn)?;
 
-        self.store_successor(broker, job, txn)
+        self.store_successor(broker, job, author, txn)
     }
 
     /// Stores the job again for its next delivery, if it has one.
@@ -291,6 +294,7 @@ impl Scheduler {
         &mut self,
         broker: &mut Broker<'_>,
         job: Job,
+        author: Option<ProducerKey>,
         txn: Option<TxnHandle>,
     ) -> Result<(), Error> {
         let Some(next) = job.successor(broker.cx.wall_ms()) else {
@@ -299,7 +303,9 @@ impl Scheduler {
         if let Some(relay) = &mut self.sender.producer.relay {
             relay.next = Some(Addressee::Several(vec![Job::queue()]));
         }
-        self.sender.send(broker, next.entry(broker.cx), txn)
+        let (head, content) = next.entry(broker.cx);
+        self.sender
+            .send(broker, (head.with_producer(author), content), txn)
     }
 
     /// Adds the job's removal to its transaction and commits that, once no message waits to be

@@ -105,6 +105,14 @@ impl Caller {
         }))
     }
 
+    /// Returns the caller's address without the port, which would differ for each request.
+    pub(crate) fn host(&self) -> Arc<str> {
+        match self.0.peer.parse::<std::net::SocketAddr>() {
+            Ok(address) => address.ip().to_string().into(),
+            Err(_) => self.0.peer.clone(),
+        }
+    }
+
     pub(crate) fn principal(&self) -> &Principal {
         &self.0.principal
     }

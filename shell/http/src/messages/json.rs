@@ -71,7 +71,7 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
 pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     let message = &*message.as_amqp10();
     let encoded = match message.encoded() {
-        Some(encoded) if message.head.message_format == 0 => encoded,
+        Some(encoded) if !message.head.is_opaque() => encoded,
         _ => Default::default(),
     };
     let total = message.is_complete().then_some(encoded.len() as u64);
@@ -129,8 +129,11 @@ pub(super) fn export(
         );
     }
 
-    if message.head.message_format != 0 {
-        object.insert("message_format".into(), message.head.message_format.into());
+    if message.head.is_opaque() {
+        object.insert(
+            "message_format".into(),
+            message.head.delivery_format().into(),
+        );
     }
 
     let states_delay = object

@@ -3,6 +3,7 @@
 pub(crate) mod erase;
 mod generated_ids;
 pub(crate) mod listing;
+mod producers;
 pub(crate) mod replay;
 mod selection;
 mod timeline;

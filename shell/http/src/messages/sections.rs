@@ -17,7 +17,7 @@ pub(crate) const SECTIONS: &str = "amqp_sections";
 
 /// Returns the sections in base64, unless the message has none that can be read.
 pub(super) fn show(message: &StoredMessage<'_>) -> Option<String> {
-    if message.head.message_format != 0 {
+    if message.head.is_opaque() {
         return None;
     }
 

@@ -220,7 +220,7 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
             .map(|messages| (messages, permit))
     });
     let parsed = parsing.await.ok_or_else(Problem::unexpected_reply)?;
-    let (messages, permit) =
+    let (mut messages, permit) =
         parsed.map_err(|problem| invalid_message(format!("{problem}; nothing was imported")))?;
 
     for (number, message) in (1..).zip(&messages) {
@@ -231,6 +231,11 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
             )
         };
         queue.check_kept_user_id(message, advice)?;
+    }
+
+    let host = request.caller.host();
+    for message in &mut messages {
+        message.peer = Some(host.clone());
     }
 
     let progress = Progress::begin(&queue, OperationKind::Import, None, messages.len() as u64)?;

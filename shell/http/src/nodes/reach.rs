@@ -73,7 +73,7 @@ impl Reach {
             ("GET", "queues/{name}/explain") => Reach::Explanation,
             ("GET", "dead-letters") => Reach::Names,
             ("GET", "queues/{name}/dead-letters") => Reach::Chained(list("groups", "")),
-            ("GET", "trace") => Reach::Joined(&["copies", "searched"]),
+            ("GET", "trace") => Reach::Joined(&["copies", "searched", "unroutable"]),
             ("GET", "restorable") => Reach::Joined(&["removals"]),
             ("GET", "queues/{name}/retained/messages/{sequence}") => Reach::One,
             ("GET", "queues/{name}/messages" | "queues/{name}/retained/messages") => {

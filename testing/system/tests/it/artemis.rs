@@ -6,10 +6,10 @@ use packhorse_artemis::*;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-struct Client(TcpStream);
+pub(crate) struct Client(pub(crate) TcpStream);
 
 impl Client {
-    fn connect(broker: &Broker) -> Client {
+    pub(crate) fn connect(broker: &Broker) -> Client {
         let mut socket = TcpStream::connect(broker.amqp()).unwrap();
         socket.write_all(HANDSHAKE).unwrap();
         Client(socket)
@@ -22,7 +22,7 @@ impl Client {
     }
 
     /// Returns the type of the exception, if that is the response.
-    fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
+    pub(crate) fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
         self.tell(channel, packet);
         let mut bytes = Vec::new();
         loop {
@@ -38,7 +38,7 @@ impl Client {
         }
     }
 
-    fn log_in(&mut self, channel: i64, user: &str, password: &str) -> Option<i32> {
+    pub(crate) fn log_in(&mut self, channel: i64, user: &str, password: &str) -> Option<i32> {
         let (user, password) = (Some(user.into()), Some(password.into()));
         let session = NewSession {
             channel,

@@ -1,7 +1,9 @@
 //! What an engineer on call does with trace, replay and undo.
 
+pub(crate) mod erasure;
 mod full_disk;
 mod interruptions;
+pub(crate) mod producers;
 #[cfg(target_os = "linux")]
 mod tight_volume;
 

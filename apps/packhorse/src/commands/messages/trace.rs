@@ -58,13 +58,25 @@ impl Trace {
 
         if answer.body.copies.is_empty() {
             return Err(End::Refused(format!(
-                "found no message with the message id or correlation id {:?}; one that was sent in \
-                 a transaction appears only after the commit (see `packhorse tx list`); if a Core \
-                 consumer shows the property NATIVE_MESSAGE_ID, trace that",
-                self.id
+                "found no message with the message id or correlation id {:?}; {}",
+                self.id,
+                likely_cause(&answer.body)
             )));
         }
         Ok(())
+    }
+}
+
+/// Says why a trace may have found no copy.
+fn likely_cause(trace: &api::Trace) -> &'static str {
+    if trace.is_unroutable() {
+        "the likely cause is that it was unroutable: no binding or filter matched it"
+    } else if trace.unroutable.is_empty() {
+        "check that a binding or subscription matched it (see `packhorse exchange explain` and \
+         `packhorse topic list`); one that was sent in a transaction appears only after the commit \
+         (see `packhorse tx list`); if a Core consumer shows the property NATIVE_MESSAGE_ID, trace that"
+    } else {
+        "it may be one of the many unroutable messages, which no binding or filter matched"
     }
 }
 
@@ -81,7 +93,7 @@ pub(super) fn explain(message: &Message) -> CommandResult {
             .unwrap_or(&message.message);
         let path = format!("{PATH}{}", query(&[("id", Some(id))]));
         if let Some(mut trace) = try_get::<api::Trace>(online, &path)
-            && !trace.copies.is_empty()
+            && (!trace.copies.is_empty() || trace.is_unroutable())
         {
             print(&mut trace);
         }
@@ -95,7 +107,11 @@ fn print(trace: &mut api::Trace) {
         print_copy(copy);
     }
 
-    if trace.copies.is_empty() {
+    for message in &trace.unroutable {
+        print_unroutable(message);
+    }
+
+    if trace.copies.is_empty() && !trace.is_unroutable() {
         print_searched(Vec::from_iter(&trace.searched), trace.unlisted);
     } else if trace.partial {
         print_searched(
@@ -134,6 +150,14 @@ fn print_copy(copy: &TracedCopy) {
         let time = event.at_ms.map_or_else(|| "now".into(), format_time);
         outln!("  {time:24}  {}", escape(&event.text));
     }
+    outln!("");
+}
+
+fn print_unroutable(message: &api::Unroutable) {
+    let heading = place("no queue", message.node.as_deref());
+    outln!("{}", escape(&heading));
+    let time = format_time(message.at_ms);
+    outln!("  {time:24}  {}", escape(&message.text));
     outln!("");
 }
 

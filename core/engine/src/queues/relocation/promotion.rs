@@ -50,7 +50,7 @@ pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Re
         Content::Body(place) => cx.storage.can_store(place.length.into()),
         Content::Large { .. } => true,
     };
-    source.is_transient() && relocation.head.flags.has(HeadFlags::DURABLE_SAID) && has_space
+    source.is_transient() && relocation.head.says_durable() && has_space
 }
 
 /// Returns whether an entry that moves from the queue `source` to `target` must be persistent

@@ -172,7 +172,7 @@ impl Outgoing {
             } else if let Some(why) = peer_refusal(&message.head, lane_version) {
                 self.skip(env, message.number, why);
             } else {
-                self.send_message(env, message, &route);
+                self.send_message(env, rules, message, &route);
             }
 
             if self.download.is_some() {
@@ -238,7 +238,7 @@ impl Outgoing {
 
     /// Sends a message's `Transfer` frame. A small body is part of the frame. For a large one, this
     /// prepares the download that streams it.
-    fn send_message(&mut self, env: &mut Env<'_>, message: Departed, route: &[u8]) {
+    fn send_message(&mut self, env: &mut Env<'_>, rules: &Rules, message: Departed, route: &[u8]) {
         const CACHED: &str = "the body of a leaving message stays cached for the turn";
         let Departed {
             number,
@@ -268,6 +268,10 @@ impl Outgoing {
             overlay.get_or_insert_default();
         }
 
+        // The names of this cluster's users are not for a bridged broker.
+        let producer = env.cx.producers.of(&head);
+        let producer = producer.filter(|_| rules.is_within_cluster());
+
         let transfer = Transfer {
             epoch: self.source.epoch(),
             number,
@@ -279,7 +283,7 @@ impl Outgoing {
                 .map_or(message.sequence, |origin| origin.sequence),
             route,
             overlay,
-            group: None,
+            producer,
             streamed: stream_source.is_some().then_some(length),
             content,
         };

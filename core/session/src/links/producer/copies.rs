@@ -136,13 +136,18 @@ impl Copies {
             delay_queue: self.delay_queue(broker),
         };
 
+        let mut head = message.head;
+        if broker.cx.producers.is_enabled {
+            head = from.attribute(broker, &self.routes, head);
+        }
+
         let earlier = broker.links.send_order.last_round(from);
         from.last_round = earlier;
         broker.queues.copier().publish(
             broker.cx,
             &self.routes,
             &send,
-            message.head,
+            head,
             &message.payload,
             &mut from.last_round,
         );

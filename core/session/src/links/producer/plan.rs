@@ -260,6 +260,8 @@ impl Planner<'_, '_, '_> {
             self.broker
                 .cx
                 .record_unrouted(address, "no queue's filter matches at the address");
+            self.producer
+                .remember_filtered(self.broker, address, self.message);
         }
 
         let copies = self.find_targets(sources, expansion.targets())?;

@@ -11,6 +11,7 @@ use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdres
 use packhorse_content::is_standard;
 use packhorse_content::table::Properties;
 use packhorse_content::view::Outgoing;
+use packhorse_engine::context::DeadEnd;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal, TxnHandle};
 use packhorse_engine::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
@@ -364,10 +365,16 @@ impl Producer {
             if self.link.connection != packhorse_engine::mail::AGENT
                 || self.user != Principal::System
             {
-                let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
+                let mut buffer = std::mem::take(&mut self.relay_mut().full_name);
+                let at = DeadEnd {
+                    name: qualify(prefix, to.exchange, &mut buffer),
+                    routing_key: Some(to.key),
+                };
                 broker
                     .cx
-                    .record_unrouted(exchange, "no queue matches at the exchange");
+                    .record_unrouted(at.name, "no queue matches at the exchange");
+                self.remember_unbound(broker, at, message);
+                self.relay_mut().full_name = buffer;
             }
             check_unroutable(broker)?;
         }
@@ -405,6 +412,11 @@ impl Producer {
                 &route.exchanges.join(", "),
                 "no queue matches at the delayed exchange",
             );
+
+            for name in &route.exchanges {
+                let routing_key = route.keys.last().map(String::as_str);
+                self.remember_unbound(broker, DeadEnd { name, routing_key }, message);
+            }
         }
         self.address_next(take_routes(&mut routes));
         Ok(())

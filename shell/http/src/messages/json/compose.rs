@@ -119,7 +119,7 @@ pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
 pub(crate) fn edit(stored: &StoredMessage<'_>, changes: Object) -> Result<NewMessage, String> {
     let stored = stored.as_amqp10();
     let original = match stored.encoded() {
-        Some(encoded) if stored.is_complete() && stored.head.message_format == 0 => encoded,
+        Some(encoded) if stored.is_complete() && !stored.head.is_opaque() => encoded,
         _ => {
             let why = "the message is unreadable or has a vendor's format, so it cannot be edited";
             return Err(why.into());

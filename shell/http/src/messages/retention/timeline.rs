@@ -1,5 +1,6 @@
 //! Says in words what happened to a message, and what a trace could see.
 
+use super::producers::Found;
 use crate::messages::sentences::{duration, finding, quoted, shell_quote};
 use crate::node::wall_ms;
 use crate::values::{format_time, text_of};
@@ -15,13 +16,15 @@ pub(super) fn copy(
     report: &MessageReport,
     message: Message,
     arrived_ms: i64,
-) -> TracedCopy {
+) -> Found {
     let content = message.content();
     let mut timeline = Vec::new();
     let mut add = |at_ms, text| timeline.push(TraceEvent { at_ms, text });
 
+    let mut arrival_index = 0;
     if let Some(created_ms @ 1..) = content.creation_time {
         add(Some(created_ms), "created, by the producer's clock".into());
+        arrival_index += 1;
     }
     if let Some(restoration) = report.restoration() {
         let mut removal = outcome_text(&restoration.outcome);
@@ -59,7 +62,7 @@ pub(super) fn copy(
         None => add(None, present_state(&message, &content)),
     }
 
-    TracedCopy {
+    let copy = TracedCopy {
         queue: queue.name.clone(),
         node: None,
         deleted: queue.is_deleted,
@@ -69,7 +72,13 @@ pub(super) fn copy(
         state: message.state,
         arrived_ms,
         retained: message.retained,
+        producer: None,
         timeline,
+    };
+    Found {
+        copy,
+        arrival: arrival_index,
+        producer: report.head.producer(),
     }
 }
 

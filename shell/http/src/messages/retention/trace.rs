@@ -1,6 +1,7 @@
 //! Finds the waiting and retained messages of this node that have a message id or correlation id.
 
 use super::generated_ids::GeneratedId;
+use super::producers::{self, Found};
 use super::{ask, listing, reports, require_reports, timeline};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
@@ -14,7 +15,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use packhorse_api::messages::Explanation;
-use packhorse_api::retention::{Trace, TracedCopy};
+use packhorse_api::retention::Trace;
 use packhorse_broker::{
     MessageReport, MessageState, RetainedCommand, RetentionReport, Scan, scheduled_message,
 };
@@ -85,7 +86,7 @@ struct Search<'a> {
     id: &'a str,
     spellings: Vec<Vec<u8>>,
     generated: Option<GeneratedId<'a>>,
-    copies: SortedMap<(QueueId, Sequence), TracedCopy>,
+    copies: SortedMap<(QueueId, Sequence), Found>,
     /// The queues that were not searched to their end.
     unfinished: SortedSet<QueueId>,
 }
@@ -127,7 +128,7 @@ impl Search<'_> {
             }
         }
         queues.retain(|queue| !hidden.contains(&queue.id));
-        Ok(self.finish(queues))
+        self.finish(queues).await
     }
 
     /// Returns whether the search is within its limits. Otherwise marks the queue as unfinished.
@@ -235,7 +236,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn add(&mut self, queue: QueueId, sequence: Sequence, copy: TracedCopy) {
+    fn add(&mut self, queue: QueueId, sequence: Sequence, copy: Found) {
         if self.copies.len() < MAX_COPIES {
             self.copies.insert((queue, sequence), copy);
         } else {
@@ -243,7 +244,7 @@ impl Search<'_> {
         }
     }
 
-    fn finish(self, mut queues: Vec<RetentionReport>) -> Trace {
+    async fn finish(self, mut queues: Vec<RetentionReport>) -> Result<Trace, Problem> {
         let rank = |queue: &RetentionReport| {
             (
                 !self.unfinished.contains(&queue.id),
@@ -261,14 +262,17 @@ impl Search<'_> {
             searched.push(timeline::searched(queue, is_partial));
         }
 
+        let QueueHandle { app, user, .. } = &self.handle;
+        let found = self.copies.into_values().collect();
         let mut trace = Trace {
-            copies: self.copies.into_values().collect(),
+            copies: producers::attribute(app, found).await?,
+            unroutable: producers::unroutable(app, user, self.id).await?,
             searched,
             unlisted,
             partial: !self.unfinished.is_empty(),
         };
         trace.sort();
-        trace
+        Ok(trace)
     }
 }
 

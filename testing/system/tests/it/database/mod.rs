@@ -13,6 +13,7 @@ mod replica;
 mod server;
 mod standby;
 mod tls;
+mod trace;
 
 use crate::common::{Broker, packhorse};
 use packhorse_postgres::Postgres;

@@ -1,0 +1,86 @@
+//! Tells a trace who has sent a message, and whether it has found no queue.
+
+use super::Executor;
+use packhorse_access::Right;
+use packhorse_content::id_spellings;
+use packhorse_engine::command::{NewMessage, TraceQuery, TraceReply, UnroutableReport};
+use packhorse_engine::context::{ProducerConnection, UnroutableMessage};
+use packhorse_engine::mail::Principal;
+use packhorse_model::{ProducerKey, ProducerRecord, QueueId, SortedSet};
+
+/// Maximum unroutable messages in the reply of one shard.
+const MAX_REPORTS: usize = 10;
+
+impl Executor<'_> {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn answer_trace(&self, user: &Principal, query: &TraceQuery) -> TraceReply {
+        match query {
+            TraceQuery::Producers(keys) => {
+                let record = |key| self.cx.producers.get(key).map(ProducerRecord::decode);
+                TraceReply::Producers(keys.iter().copied().map(record).collect())
+            }
+            TraceQuery::Unroutable(id) => TraceReply::Unroutable(self.find_unroutable(user, id)),
+            _ => unreachable!("every TraceQuery has an arm"),
+        }
+    }
+
+    /// Records the user who inserts messages into a queue, if that has retention.
+    pub(super) fn record_inserter(
+        &mut self,
+        user: &Principal,
+        queue: QueueId,
+        messages: &[NewMessage],
+    ) -> Option<ProducerKey> {
+        if self.topology.policy(queue)?.retain_ms == 0 {
+            return None;
+        }
+
+        let connection = ProducerConnection::http(messages.first()?.peer.clone());
+        self.cx.record_producer(user, &connection)
+    }
+
+    fn find_unroutable(&self, user: &Principal, id: &str) -> Vec<UnroutableReport> {
+        let spellings = id_spellings(id);
+        let hashes = Vec::from_iter(spellings.iter().map(|id| Some(self.cx.hash_id(id))));
+        let latest_first = self.cx.unroutable.messages.iter().rev();
+
+        let matches: Vec<_> = latest_first
+            .clone()
+            .filter(|message| message.ids.iter().any(|id| hashes.contains(id)))
+            .filter(|message| self.may_know_of(user, message))
+            .take(MAX_REPORTS)
+            .map(|message| self.unroutable_report(message, true))
+            .collect();
+        if !matches.is_empty() || !self.cx.unroutable.has_forgotten {
+            return matches;
+        }
+
+        // The message may be a forgotten one, and then probably went where others still go.
+        let mut seen = SortedSet::new();
+        latest_first
+            .filter(|message| self.may_know_of(user, message))
+            .filter(|message| seen.insert(&message.name))
+            .take(MAX_REPORTS)
+            .map(|message| self.unroutable_report(message, false))
+            .collect()
+    }
+
+    fn may_know_of(&self, user: &Principal, message: &UnroutableMessage) -> bool {
+        let name = message.guarded_name();
+        self.cx.access.authorize(user, Right::Browse, &name).is_ok()
+    }
+
+    fn unroutable_report(&self, message: &UnroutableMessage, has_id: bool) -> UnroutableReport {
+        let mut report = UnroutableReport::default();
+        report.name = message.name.clone();
+        report.at_ms = message.at_ms;
+        report.has_id = has_id;
+        if message.is_exchange {
+            report.routing_key = Some(message.routing_key.clone());
+        }
+        if has_id && let Some((user, connection)) = &message.producer {
+            report.producer = Some(self.cx.describe_producer(user, connection));
+        }
+        report
+    }
+}
