@@ -114,7 +114,7 @@ pub(super) fn openwire(broker: &Broker, queue: &str, id: &str) -> SocketAddr {
             },
             client_id: Some("shop".into()),
             user_name: Some("openwire".into()),
-            password: Some(PASSWORD.into()),
+            password: Some(Secret(PASSWORD.into())),
             ..Default::default()
         }),
         Frame::new(SessionInfo {
