@@ -13,6 +13,7 @@ mod job;
 mod jobs;
 mod loans;
 mod matcher;
+mod producers;
 mod repeats;
 mod source;
 mod target;
@@ -177,7 +178,7 @@ impl Replayer<'_> {
             } => {
                 let response = result
                     .ok()
-                    .and_then(|payload| Response::decode(&payload).ok());
+                    .and_then(|payload| producers::decode_response(self.cx, &payload));
                 if drain.has_called(token) {
                     drain.on_response(self.cx, jobs, token, from, response);
                 } else {

@@ -138,7 +138,8 @@ impl Readers {
             ListRequest::Erase(_) => Some(Response::Erased),
             ListRequest::Chunk { .. } | ListRequest::Hold => unreachable!("these are no queries"),
         };
-        cx.respond(caller, response.unwrap_or(Response::Busy).encode());
+        let payload = super::producers::encode_response(cx, &response.unwrap_or(Response::Busy));
+        cx.respond(caller, payload);
     }
 }
 

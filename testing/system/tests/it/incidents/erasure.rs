@@ -1,12 +1,17 @@
 //! A backup has nothing of the messages that were erased before it.
 
-use super::{consume, run};
+use super::{consume, exits, run};
 use crate::cluster_view::{cluster, has};
-use crate::common::Broker;
+use crate::common::{Broker, packhorse};
+use crate::database::faults::Mount;
 use crate::journal::{SMALL, journal};
 use packhorse_client::{AckMode, ConnectOptions, ConsumerOptions};
+use rustix::mount::{MountFlags, mount};
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 /// Occurs in everything that belongs to the customer.
 pub(crate) const SECRET: &str = "Erika-Mustermann";
@@ -123,4 +128,61 @@ fn the_backup_of_a_cluster_lacks_erased_text() {
     let backup = dir.path().join("backup");
     run(&b, &format!("backup {} --cluster", backup.display()));
     assert_erased(&backup);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_backup_that_cannot_be_rewritten_is_kept_and_says_so() {
+    let (dir, broker) = super::start();
+    run(&broker, "send orders --size 6MiB");
+
+    let disk = Mount(dir.path().join("disk"));
+    fs::create_dir(&disk.0).unwrap();
+    mount("tmpfs", &disk.0, "tmpfs", MountFlags::empty(), c"size=10m").unwrap();
+
+    let printed = exits(1, &broker, &format!("backup {}/data", disk.0.display()));
+    has(&printed, "complete and intact, but may still have the text");
+    has(&printed, "the target disk is full");
+    assert!(!disk.0.join("data/rewrite.tmp").exists());
+    has(&journal(&disk.0, "verify data").1, "1 message");
+}
+
+/// The backup before an upgrade is the way back, so the older broker must be able to open it.
+#[test]
+fn the_backup_of_an_older_broker_keeps_its_format() {
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../core/journal/tests/fixtures/v10");
+    let mut stream = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\npackhorse-backup-1 1\n".to_vec();
+    for (file, path) in [
+        ("0000000100000001", "large/0000000100000001"),
+        ("00000001.seg", "journal/00000001.seg"),
+        ("00000003.seg", "journal/00000003.seg"),
+        ("00000005.seg", "journal/00000005.seg"),
+        ("ckpt.A", "ckpt.A"),
+        ("ckpt.B", "ckpt.B"),
+        ("STORE", "STORE.tmp"),
+    ] {
+        let bytes = fs::read(fixture.join(file)).unwrap();
+        write!(stream, "file {path}\ndata {}\n", bytes.len()).unwrap();
+        stream.extend(bytes);
+    }
+    stream.extend(b"end\n");
+
+    let dir = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = listener.local_addr().unwrap().to_string();
+    let mut command = packhorse();
+    command.arg("backup").arg(dir.path()).args(["--url", &url]);
+    let child = command.stdout(Stdio::piped()).spawn().unwrap();
+
+    let (mut socket, _) = listener.accept().unwrap();
+    drop(listener);
+    let mut request = BufReader::new(&socket).lines();
+    assert!(request.any(|line| line.unwrap().is_empty()));
+    socket.write_all(&stream).unwrap();
+
+    let printed = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+    has(&printed, "warning: the broker is of an older version");
+    let store = |dir: &Path| fs::read(dir.join("STORE")).unwrap();
+    assert_eq!(store(dir.path()), store(&fixture));
 }

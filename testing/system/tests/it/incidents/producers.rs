@@ -166,6 +166,10 @@ fn the_producer_follows_a_message_through_routes_and_dead_letters() {
     assert_ne!(routed["connection_id"], published["connection_id"]);
     assert_eq!(routed["user"], Value::Null);
 
+    run(&broker, "queue purge news::one");
+    run(&broker, "queue restore news::one");
+    assert_eq!(assert_one_producer(&broker, "published", 2), published);
+
     assert_eq!(producers(&broker, "unrecorded"), [Value::Null]);
     has(
         &run(&broker, "message trace unrecorded"),
@@ -209,9 +213,14 @@ fn the_producer_follows_a_message_to_another_node() {
     assert_eq!(sent[0]["node"], "a");
 
     consume(&b, "orders", 2);
+    run(&a, "queue replay orders");
+    for (id, producer) in ["small", "large"].into_iter().zip(&sent) {
+        assert_eq!(assert_one_producer(&a, id, 2), *producer);
+    }
+
+    // The node that has retained a message needs no other to name its producer.
     a.kill();
-    let retained = ["small", "large"].map(|id| assert_one_producer(&b, id, 1));
-    assert_eq!(retained, sent);
+    assert_eq!(producers(&b, "small")[0], sent[0]);
 }
 
 #[test]
