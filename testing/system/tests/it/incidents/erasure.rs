@@ -162,7 +162,13 @@ fn the_backup_of_an_older_broker_keeps_its_format() {
         ("ckpt.B", "ckpt.B"),
         ("STORE", "STORE.tmp"),
     ] {
-        let bytes = fs::read(fixture.join(file)).unwrap();
+        let mut bytes = fs::read(fixture.join(file)).unwrap();
+        if file.ends_with(".seg") {
+            // A fixture lacks its trailing zeros. The header has the size of the file.
+            let size = u64::from_le_bytes(bytes[56..64].try_into().unwrap());
+            bytes.resize(size as usize, 0);
+        }
+
         write!(stream, "file {path}\ndata {}\n", bytes.len()).unwrap();
         stream.extend(bytes);
     }
@@ -181,7 +187,9 @@ fn the_backup_of_an_older_broker_keeps_its_format() {
     assert!(request.any(|line| line.unwrap().is_empty()));
     socket.write_all(&stream).unwrap();
 
-    let printed = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
     has(&printed, "warning: the broker is of an older version");
     let store = |dir: &Path| fs::read(dir.join("STORE")).unwrap();
     assert_eq!(store(dir.path()), store(&fixture));
