@@ -1012,11 +1012,17 @@ impl World {
         sizes
     }
 
-    /// Returns how many items a restart would recover on shard 0.
+    /// Returns how many items a restart would recover on shard 0. The records of producers do not
+    /// count, because they belong to no queue, and stay until their own limit is reached.
     pub(crate) fn stored_items(&self) -> usize {
         let mut store = self.memory.crash(self.config.shards, 0).handle(ShardId(0));
         let mut items = Vec::new();
         while store.recover(4096, &mut items) {}
+
+        let producer = packhorse_store::MetaKind::ProducerRecord as u8;
+        items.retain(
+            |item| !matches!(item, packhorse_store::Recovered::Meta(meta) if meta.kind == producer),
+        );
         items.len()
     }
 
