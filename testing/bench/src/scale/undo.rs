@@ -1,15 +1,15 @@
 //! The space that a purge and a restore add to a tight volume, and what they cost another queue.
 
-use super::broker::{Broker, expect, numbered};
+use super::broker::{Broker, numbered, receive};
 use super::{Options, Part, Result, Results};
-use crate::system::{System, text};
+use crate::system::System;
 use packhorse_client::Producer;
 use packhorse_postgres::Postgres;
 use packhorse_test_support::Volume;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -39,19 +39,23 @@ impl Store {
         }
     }
 
-    /// Returns a size that is more than the backlog needs. A file then takes the excess.
+    /// Returns a size of which the backlog fills a little less than [`FULL_PERCENT`].
     fn volume_bytes(self, messages: u32, size: u32) -> u64 {
-        let stored = u64::from(messages) * u64::from(size + 256);
-        match self {
-            Store::Journal => stored * 5 / 4 + 256 * MIB,
-            // The write-ahead log may hold all of it again.
-            Store::Postgres => stored * 3 + 256 * MIB,
-        }
+        let stored = u64::from(messages) * u64::from(size + 200);
+        let needed = match self {
+            Store::Journal => stored + 64 * MIB,
+            // The write-ahead log holds all of it again, up to a little more than `max_wal_size`.
+            Store::Postgres => stored * 5 / 4 + (stored * 5 / 4).min(1200 * MIB) + 100 * MIB,
+        };
+
+        // The file system takes about 7 % for itself.
+        needed * 108 / FULL_PERCENT
     }
 }
 
 /// What one command has cost.
 struct Cost {
+    output: Output,
     seconds: f64,
     peak_growth: u64,
     /// Negative if space was freed.
@@ -100,18 +104,22 @@ async fn measure_store(options: &Options, store: Store, results: &mut Results) -
     let other = broker.session().await?.producer(OTHER_QUEUE).await?;
     sleep(AFTERMATH).await;
 
-    let used = volume.used_bytes();
-    volume.leave_free(used * (100 - FULL_PERCENT) / FULL_PERCENT);
-    report("used before, MiB", mib(used));
+    let stored = volume.used_bytes();
+    volume.leave_free((stored + volume.free_bytes()) * (100 - FULL_PERCENT) / 100);
+    report("used by the store, MiB", mib(stored));
+    report("used before, MiB", mib(volume.used_bytes()));
     report("free before, MiB", mib(volume.free_bytes()));
 
     let mut peak_growth = 0;
+    let mut has_given_way = false;
     for verb in ["purge", "restore"] {
         let http = broker.running.http().ok_or("the broker has no API")?;
         let mut command = Command::new(&options.broker);
         command.args(["queue", verb, QUEUE, "--url", http]);
 
         let cost = measure_command(command, &volume, &other).await?;
+        has_given_way |= check_output(store, verb, &cost.output)?;
+
         let final_mib = cost.final_growth as f64 / MIB as f64;
         let confirm_ms = cost.longest_confirm.as_secs_f64() * 1e3;
         report(&format!("{verb}, s"), cost.seconds);
@@ -121,17 +129,49 @@ async fn measure_store(options: &Options, store: Store, results: &mut Results) -
         peak_growth = peak_growth.max(cost.peak_growth);
     }
 
+    let queue = broker.running.get(&format!("queues/{QUEUE}"))?;
+    let restored = queue["depth"].as_u64().ok_or("the queue has no depth")?;
+    report("messages restored", restored as f64);
+    if restored != u64::from(messages) && !has_given_way {
+        return Err(format!("{restored} of {messages} messages were restored").into());
+    }
+
     // Acknowledgements write too, and are not what is measured.
     volume.remove_filler();
-    let consumer = broker.session().await?.consumer(QUEUE).await?;
-    for number in 0..messages {
-        expect(&consumer, number).await?;
-    }
+    check_order(&broker, restored).await?;
 
     let limit = u64::from(messages) * u64::from(size) / GROWTH_DIVISOR;
     if peak_growth > limit {
         let (growth, limit) = (mib(peak_growth), mib(limit));
         return Err(format!("a step added {growth:.1} MiB; the limit is {limit:.1} MiB").into());
+    }
+    Ok(())
+}
+
+/// Returns whether the command has said that undo gives way to a low disk, which only the journal may.
+fn check_output(store: Store, verb: &str, output: &Output) -> Result<bool> {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let has_given_way = store == Store::Journal && errors.contains("disk");
+    if !output.status.success() && !has_given_way {
+        return Err(format!("the {verb} ended with {}: {errors}", output.status).into());
+    }
+
+    if has_given_way {
+        eprint!("{errors}");
+    }
+    Ok(has_given_way)
+}
+
+/// Receives `count` messages, whose numbers must ascend.
+async fn check_order(broker: &Broker, count: u64) -> Result<()> {
+    let consumer = broker.session().await?.consumer(QUEUE).await?;
+    let mut previous = None;
+    for _ in 0..count {
+        let number = receive(&consumer).await?;
+        if Some(number) <= previous {
+            return Err(format!("message {number} is out of order").into());
+        }
+        previous = Some(number);
     }
     Ok(())
 }
@@ -158,11 +198,11 @@ async fn measure_command(mut command: Command, volume: &Volume, other: &Producer
 
     let work = async {
         let started = Instant::now();
-        tokio::task::spawn_blocking(move || text(&mut command)).await??;
+        let output = tokio::task::spawn_blocking(move || command.output()).await??;
         let seconds = started.elapsed().as_secs_f64();
 
         sleep(AFTERMATH).await;
-        Result::Ok(seconds)
+        Result::Ok((output, seconds))
     };
     let sample = async {
         loop {
@@ -180,8 +220,8 @@ async fn measure_command(mut command: Command, volume: &Volume, other: &Producer
             sleep(SAMPLE_INTERVAL).await;
         }
     };
-    let seconds = tokio::select! {
-        seconds = work => seconds?,
+    let (output, seconds) = tokio::select! {
+        done = work => done?,
         error = send => return Err(error.into()),
         never = sample => never,
     };
@@ -190,6 +230,7 @@ async fn measure_command(mut command: Command, volume: &Volume, other: &Producer
     other.send(numbered(0, 4)).await?;
 
     Ok(Cost {
+        output,
         seconds,
         peak_growth: peak - before,
         final_growth: volume.used_bytes() as i64 - before as i64,
