@@ -326,7 +326,8 @@ fn shape(key: Key) -> Shape {
         | Key::Operation
         | Key::Messages
         | Key::DeliveryLimit
-        | Key::ClientLimit => Shape::Number,
+        | Key::ClientLimit
+        | Key::RetainMs => Shape::Number,
     }
 }
 
