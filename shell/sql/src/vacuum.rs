@@ -69,15 +69,11 @@ impl Refill {
 /// Fills the reserve, as far as the disk and the role's rights allow. Leaves `connection` open.
 pub(crate) async fn fill_reserve(connection: &mut Connection) {
     let fill = async {
-        connection.begin().await?;
-        connection.commit().await?;
-
-        let filler = &mut another(connection);
-        match extend_reserve(filler, RESERVE_PAGES).await {
-            // The reserve has taken the disk's last page, which blocks need too.
+        let former = measure_reserve(connection).await?;
+        match extend_reserve(&mut another(connection), RESERVE_PAGES).await {
+            // The reserve has taken the disk's last pages, which blocks need more.
             Err(error) if error.kind == ErrorKind::Full => {
-                let pages = release_reserve(connection).await?;
-                extend_reserve(filler, Refill::Smaller.pages(pages)).await
+                shrink_reserve(connection, former).await.map(drop)
             }
             result => result,
         }
@@ -108,9 +104,25 @@ async fn extend_reserve(connection: &mut Connection, pages: i64) -> Result<(), E
     connection.commit().await
 }
 
+async fn measure_reserve(connection: &mut Connection) -> Result<i64, Error> {
+    Ok(connection.query_one(MEASURE_RESERVE, &[]).await?.get(0))
+}
+
+/// Gives up the reserve's space beyond `pages` and its minimum. Returns whether it had any.
+pub(crate) async fn shrink_reserve(connection: &mut Connection, pages: i64) -> Result<bool, Error> {
+    let pages = pages.max(MIN_RESERVE_PAGES);
+    if measure_reserve(connection).await? <= pages {
+        return Ok(false);
+    }
+
+    release_reserve(connection).await?;
+    extend_reserve(&mut another(connection), pages).await?;
+    Ok(true)
+}
+
 /// Returns the reserve's space to the disk. Returns how many pages it had.
 async fn release_reserve(connection: &mut Connection) -> Result<i64, Error> {
-    let pages: i64 = connection.query_one(MEASURE_RESERVE, &[]).await?.get(0);
+    let pages = measure_reserve(connection).await?;
     if pages > 0 {
         connection.begin().await?;
         connection.batch(DROP_RESERVE).await?;

@@ -145,7 +145,8 @@ impl Reclaimer {
             progress.oldest_id = self.oldest_id().await?;
         }
         if !progress.needs_vacuum {
-            return Ok(false);
+            // Nothing is left to delete, so the reserve is of more use to the blocks.
+            return vacuum::shrink_reserve(&mut self.connection, 0).await;
         }
 
         sleep(SETTLING_TIME).await;

@@ -107,10 +107,10 @@ fn a_purge_and_its_restore_write_a_few_bytes_for_each_message() {
     assert_eq!(count_messages(&server, undo_of(A)), 0);
 }
 
-/// Fails blocks as a full disk does, while the companion `$UNDO` has messages.
+/// Fails blocks as a full disk does, while `$CONDITION` holds.
 const FULL_DISK: &str = "
     CREATE FUNCTION public.full_disk() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-        IF EXISTS (SELECT FROM packhorse.moved WHERE queue = $UNDO) THEN
+        IF $CONDITION THEN
             RAISE 'no space left on device' USING ERRCODE = '53100';
         END IF;
         RETURN NEW;
@@ -127,7 +127,9 @@ fn a_full_disk_spares_the_messages_of_a_running_restore() {
     node.commit(purge(A, 0..100));
     node.commit(purge(B, 0..100));
 
-    server.query(&FULL_DISK.replace("$UNDO", &undo_of(B).0.to_string()));
+    let other = undo_of(B).0;
+    let has_messages = format!("EXISTS (SELECT FROM packhorse.moved WHERE queue = {other})");
+    server.query(&FULL_DISK.replace("$CONDITION", &has_messages));
     let events = node.commit(restore(A, 0..10));
 
     let displaced = events.iter().filter_map(|event| match event {
@@ -140,4 +142,20 @@ fn a_full_disk_spares_the_messages_of_a_running_restore() {
 
     // The two queues have shared their bodies.
     assert_eq!(number(&server, "SELECT count(*) FROM packhorse.body"), 100);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_reserve_gives_way_when_nothing_is_retained() {
+    let server = Postgres::start().expect("needs PostgreSQL");
+    let mut node = Node::open(&database(&server), "a", 1);
+    node.commit(batch([create(A), Retain::create(undo_of(A))]));
+    let reserve = "pg_relation_size(to_regclass('packhorse.reserve'))";
+    assert_eq!(number(&server, &format!("SELECT {reserve}")), 4 << 20);
+
+    server.query(&FULL_DISK.replace("$CONDITION", &format!("{reserve} > 1 << 20")));
+    let events = node.commit(fill(&[A], 0..1));
+
+    assert!(matches!(events[..], [Event::Durable { .. }]), "{events:?}");
+    assert_eq!(number(&server, &format!("SELECT {reserve}")), 512 << 10);
 }

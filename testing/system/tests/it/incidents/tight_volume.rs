@@ -80,12 +80,23 @@ impl Site {
         read_log(&self.dir.path().join("log"))
     }
 
+    fn leave_free(&self, bytes: u64) {
+        // A new database has sparse files until its first checkpoint.
+        if let Some(server) = &self.server {
+            server.query("CHECKPOINT");
+        }
+        self.volume.leave_free(bytes);
+    }
+
     /// Returns how much the store has written so far, in a unit that is finer than its files.
     fn written_bytes(&self) -> u64 {
         let Some(server) = &self.server else {
             return self.volume.used_bytes();
         };
-        let sql = "SELECT pg_current_wal_insert_lsn() - '0/0' + pg_database_size('packhorse')";
+
+        // The reserve has a fixed size, and appears with the first removal.
+        let sql = "SELECT pg_current_wal_insert_lsn() - '0/0' + pg_database_size('packhorse')
+            - coalesce(pg_relation_size(to_regclass('packhorse.reserve')), 0)";
         server.query(sql)[0].parse().unwrap()
     }
 
@@ -152,7 +163,7 @@ fn a_backlog_is_removed_and_restored_without_space_for_its_bodies_on_postgres() 
     site.run(&format!("send q --count {COUNT} --size 1500"));
 
     // That is one more file of the write-ahead log, and the reserve.
-    site.volume.leave_free(24 * MIB);
+    site.leave_free(24 * MIB);
     remove_and_restore(&site, COUNT, 1500);
 }
 
@@ -167,7 +178,7 @@ fn delete_a_topic_and_restore_each_subscription(site: &Site, count: u64, free_mi
         "send topic://prices --count {count} --size {SIZE}"
     ));
 
-    site.volume.leave_free(free_mib * MIB);
+    site.leave_free(free_mib * MIB);
     site.assert_writes_at_most(count * SIZE, || {
         site.run("topic delete prices --force");
         for queue in &queues {
