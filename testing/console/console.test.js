@@ -4,6 +4,7 @@ import { test } from "node:test";
 import rhea from "rhea";
 import "./administration.js";
 import "./incidents.js";
+import "./policies.js";
 import { Broker, PASSWORD, until } from "./broker.js";
 import { Console } from "./browser.js";
 
@@ -204,7 +205,7 @@ test("a viewer can change nothing", async (t) => {
     delete-subscription send retry-message retry-messages move-messages delete-messages commit rollback forget start-bridge
     stop-bridge close-connection close-link cancel-operation reload add-user edit-user remove-user configure-queue
     create-subscription publish-to-topic publish-to-exchange create-forward delete-forward create-bridge delete-bridge
-    create-token revoke-token import-definitions retain replay restore erase`;
+    create-token revoke-token import-definitions retain replay restore erase create-policy`;
   const form = { name: "new", to: "new", reason: "none", password: PASSWORD, topic: "t", from: "q", peer: broker.amqp, include: "q" };
   for (const action of actions.split(/\s+/)) assert.equal(await ui.post(`/console/actions/${action}${subject}`, form), 403, action);
   assert.deepEqual([(await broker.queue("DLQ")).depth, (await broker.queue("orders")).prepared_in], [1, 1]);

@@ -10,6 +10,7 @@ pub(crate) mod definitions;
 pub(crate) mod exchange;
 pub(crate) mod forward;
 pub(crate) mod generate;
+pub(crate) mod impact;
 pub(crate) mod import;
 pub(crate) mod journal;
 pub(crate) mod messages;

@@ -8,6 +8,7 @@ mod explain;
 mod forced;
 mod management;
 mod messages;
+mod preview;
 mod proposals;
 mod queue_commands;
 mod removals;

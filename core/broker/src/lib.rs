@@ -54,6 +54,10 @@ pub use packhorse_engine::command::{
     MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse,
 };
 pub use packhorse_engine::command::{
+    MessageVolume, PreviewSlice, ProposedChange, QueuePreview, SettingPreview, SettingSource,
+    SourcedValue,
+};
+pub use packhorse_engine::command::{
     QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue,
 };
 pub use packhorse_engine::command::{
@@ -91,7 +95,7 @@ pub use packhorse_engine::topology::check_new_name;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
 pub use packhorse_queue::{
-    DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats, Pace,
+    DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats, Overflow, Pace,
 };
 pub use packhorse_selector::Selector;
 #[doc(hidden)]

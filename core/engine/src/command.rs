@@ -7,6 +7,7 @@ mod messages;
 mod network;
 mod parameters;
 mod policies;
+mod preview;
 mod replay;
 mod retained;
 mod routing;
@@ -35,6 +36,10 @@ pub use network::{
 pub use packhorse_content::{NewMessage, TraceParent};
 pub use parameters::GlobalParameter;
 pub use policies::{AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply};
+pub use preview::{
+    MessageVolume, PreviewSlice, ProposedChange, QueuePreview, SettingPreview, SettingSource,
+    SourcedValue,
+};
 pub use replay::{
     ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
 };

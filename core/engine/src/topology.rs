@@ -39,6 +39,7 @@ pub use forwarding::{AnycastQueue, Expansion, Forwarded, Rule};
 pub use hazards::find_hazard;
 pub use literal_names::Scope;
 pub use names::{ServiceName, check_new_name, check_not_service};
+pub use policies::{Revision, Revisions};
 pub use records::Record;
 pub use route_changes::{Outcomes, RouteChange, check_current};
 pub use routing::{Route, check_publishable, virtual_topic_of};

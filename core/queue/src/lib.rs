@@ -103,7 +103,7 @@ pub use lanes::{
     Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved,
 };
 pub use latency::{Histogram, Latency};
-pub use limits::{Capacity, Limit, OpenWork};
+pub use limits::{Capacity, Limit, OpenWork, Overflow};
 pub use matching::{Borrowed, Claimant, Contents, Gate, Inspected, MatchingStats, Serving};
 pub use operator::{MoveKind, Removals};
 pub use options::{ConsumerOptions, Passive};

@@ -41,6 +41,20 @@ pub struct OpenWork {
     pub consumes: bool,
 }
 
+/// The oldest ready messages that a queue would drop under other limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Overflow {
+    /// The messages above the limit on their number.
+    pub excess_messages: u64,
+    /// The bytes above the limit on their size.
+    pub excess_bytes: u64,
+    /// `excess_bytes` counts only bodies, and no headers.
+    pub counts_bodies: bool,
+    /// The messages that would be dropped, if all had the same size.
+    pub messages: u64,
+}
+
 /// Messages, and their bytes as they count against a limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
@@ -352,6 +366,39 @@ impl Capacity {
             overshoots: policy.queue_type == Some(QueueType::Quorum)
                 && configured.on_full == OnFull::Reject,
         };
+    }
+
+    /// Returns what the queue would drop at once with the settings in `policy`.
+    pub(crate) fn overflow_under(
+        &self,
+        policy: &Policy,
+        dead_letters: bool,
+        fans_out: bool,
+    ) -> Overflow {
+        let mut proposed = Capacity::default();
+        proposed.set_limits(policy, dead_letters, fans_out);
+        if !proposed.drops() {
+            return Overflow::default();
+        }
+
+        let limits = proposed.limits;
+        let ready = self.counts.of(State::Available);
+        let (messages, bytes) = if limits.is_ready_only {
+            (ready, self.counts.bodies.ready())
+        } else {
+            self.counts.live()
+        };
+
+        let excess_messages = messages.saturating_sub(limits.messages);
+        let excess_bytes = bytes.saturating_sub(limits.bytes);
+        let by_bytes =
+            (u128::from(excess_bytes) * u128::from(messages)).div_ceil(u128::from(bytes.max(1)));
+        Overflow {
+            excess_messages,
+            excess_bytes,
+            counts_bodies: limits.is_ready_only,
+            messages: excess_messages.max(by_bytes as u64).min(ready),
+        }
     }
 
     /// Returns whether the queue drops its oldest entries when it is full.

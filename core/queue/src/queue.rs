@@ -22,7 +22,7 @@ use crate::lanes::{
     Reclaim, Resolved,
 };
 use crate::latency::Latency;
-use crate::limits::{Limit, OpenWork};
+use crate::limits::{Limit, OpenWork, Overflow};
 use crate::marks::Marks;
 use crate::matching::{Contents, MatchingStats, NoContents};
 use crate::operator::{Commands, MoveKind, Removals};
@@ -1263,6 +1263,11 @@ impl Queue {
     #[inline]
     pub fn full(&self) -> Option<Limit> {
         self.entries.base.capacity.full()
+    }
+
+    /// Returns what the queue would drop at once with the settings in `policy`.
+    pub fn overflow_under(&self, policy: &Policy) -> Overflow {
+        self.entries.base.overflow_under(policy)
     }
 
     /// Returns what the queue does when it is full. A dead-letter queue blocks instead of dropping.

@@ -22,6 +22,7 @@ pub mod config;
 pub mod definitions;
 pub mod escape;
 pub mod filter;
+pub mod impact;
 pub mod messages;
 pub mod network;
 pub mod nodes;

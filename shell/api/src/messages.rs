@@ -209,7 +209,25 @@ pub struct BulkArguments {
     /// Required to delete without any other field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub all: Option<bool>,
+    /// Only count the messages that a deletion would remove.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dry_run: Option<bool>,
 }
+
+/// The result of deleting one message.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct DeletedMessage {
+    /// Name of the queue.
+    pub name: String,
+    /// Number of messages removed.
+    pub messages: u64,
+    /// Present if the message would be removed, and has stayed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+responses!(DeletedMessage);
 
 /// A sequence number.
 #[derive(Deserialize, Serialize)]

@@ -1,5 +1,6 @@
 //! Policies: settings that apply to the queues, topics and exchanges whose names match.
 
+use crate::impact::Impact;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,6 +25,12 @@ pub struct Policy {
     /// Address settings and keys of RabbitMQ's policies.
     #[cfg_attr(feature = "schema", schema(value_type = Object))]
     pub definition: Definition,
+    /// What the change does. Only the response to a PUT or a DELETE has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Impact>,
+    /// Present if a change is valid, but probably needs attention.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One page of policies.
@@ -36,7 +43,7 @@ pub struct PolicyPage {
 }
 
 /// The definition of a policy. It needs either `match` or `regex`.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PolicyArguments {

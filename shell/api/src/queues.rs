@@ -1,5 +1,6 @@
 //! Queues and their statistics.
 
+use crate::impact::Impact;
 use crate::settings::Settings;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,12 @@ pub struct Queue {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_since_ms: Option<i64>,
     pub settings: Settings,
+    /// What the change does. Only the response to a PATCH has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Impact>,
+    /// Present if a change is valid, but probably needs attention.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Statistics of one queue, or their sums over all queues.

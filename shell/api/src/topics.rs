@@ -1,5 +1,6 @@
 //! Topics and subscriptions.
 
+use crate::impact::Impact;
 use serde::{Deserialize, Serialize};
 
 /// A topic. Totals count since the broker started.
@@ -51,6 +52,12 @@ pub struct Subscription {
     /// Unacknowledged messages.
     pub messages: u64,
     pub bytes: u64,
+    /// What the change does. Only the response to a POST that sets the retention of an existing one has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Impact>,
+    /// Present if a change is valid, but probably needs attention.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One page of subscriptions.

@@ -97,12 +97,14 @@ fn invalid(
         .unwrap_or_default();
 
     if let Some(rule) = find_rule(rules, &key) {
+        let rule = crate::values::ambiguity(&key, &object[&key])
+            .unwrap_or_else(|| format!("must be {rule}"));
         let value = if secret.contains(&key.as_str()) {
             "(hidden)".into()
         } else {
             object[&key].to_string()
         };
-        let detail = format!("{key} = {value}: must be {rule}");
+        let detail = format!("{key} = {value}: {rule}");
         Problem::bad("invalid-argument", detail)
     } else {
         let known: Vec<_> = rules.iter().map(|(name, _)| *name).collect();

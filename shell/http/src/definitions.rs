@@ -80,6 +80,17 @@ impl QueueState {
 }
 
 impl Definition {
+    /// Returns whether the definition turns on retention, and does not limit its size.
+    fn retains_without_limit(&self) -> bool {
+        match self {
+            Definition::Queue(_, state) | Definition::Subscription(_, state) => {
+                crate::values::lacks_size_limit(&state.own)
+            }
+            Definition::Policy(policy) => crate::values::lacks_size_limit(&policy.settings),
+            _ => false,
+        }
+    }
+
     /// Fails if the broker would not create a queue or topic with this name.
     fn check_new_name(&self) -> Result<(), String> {
         let (Definition::Queue(name, _) | Definition::Topic(name)) = self else {
@@ -220,6 +231,13 @@ pub(crate) async fn import_definitions(
     let (changes, mut summary) = import::plan(definitions, current, &app.node.access())?;
     limits::check(&app, &changes).await?;
     summary.warnings.extend(warnings);
+
+    let mut changed = changes.iter().map(|change| &change.definition);
+    let is_unlimited = changed.any(Definition::retains_without_limit);
+    summary
+        .warnings
+        .extend(crate::impact::retention_warnings(&app, is_unlimited));
+
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
         // The first user locks the anonymous caller out, who could then not poll for the result.
         wait = Wait::default();

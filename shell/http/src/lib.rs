@@ -26,6 +26,7 @@ mod exchanges;
 mod failpoints;
 mod forwards;
 mod gateway;
+mod impact;
 mod json_size;
 mod listeners;
 mod messages;

@@ -12,6 +12,7 @@ mod downloads;
 mod explanations;
 mod holds;
 mod lists;
+pub(crate) mod previews;
 mod reach;
 mod restoration;
 mod serving;

@@ -5,11 +5,14 @@ use crate::api::{Answer, App, Shared, StatusAnswer, created_if};
 use crate::arguments::{Arguments, Body};
 use crate::exchanges::{read_arguments, show_arguments};
 use crate::forwards;
+use crate::impact::{self, Proposal};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
-use crate::values::{find_address_setting, parse_setting_value};
+use crate::values::{find_address_setting, lacks_size_limit, parse_setting_value};
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
+use packhorse_api::impact::DRY_RUN;
 use packhorse_api::policies::{self as api, Definition, Policy, PolicyArguments, PolicyPage};
 use packhorse_api::settings::settings_json;
 use packhorse_broker::{
@@ -18,6 +21,7 @@ use packhorse_broker::{
 };
 use packhorse_model::PolicyPatch;
 use serde_json::Value;
+use std::sync::Arc;
 
 impl Arguments for PolicyArguments {
     const RULES: &[(&str, &str)] = &[
@@ -92,6 +96,8 @@ pub(crate) fn shape(policy: PolicyDefinition) -> Policy {
         apply_to: policy.apply_to,
         priority: policy.priority,
         definition: show_definition(&policy.settings, &policy.arguments),
+        impact: None,
+        warnings: Vec::new(),
     }
 }
 
@@ -157,6 +163,40 @@ async fn run(app: &App, caller: &Caller, command: PolicyCommand) -> StatusAnswer
     }
 }
 
+/// Makes a change or its dry run, and reports what it does to the queues.
+async fn change(
+    app: &Arc<App>,
+    caller: &Caller,
+    command: PolicyCommand,
+    proposal: &Proposal,
+    is_dry_run: bool,
+) -> StatusAnswer<Policy> {
+    let (status, Json(mut policy)) = if is_dry_run {
+        let dry_run = PolicyCommand::DryRun(Box::new(command));
+        let (status, mut policy) = run(app, caller, dry_run).await?;
+        policy.impact = Some(impact::preview(app, caller, proposal, is_dry_run).await?);
+        (status, policy)
+    } else {
+        let impact = impact::before_change(app, caller, proposal).await?;
+        let (status, mut policy) = run(app, caller, command).await?;
+        policy.impact = impact;
+        (status, policy)
+    };
+
+    if let Some(impact) = &mut policy.impact {
+        impact.creates_policy = status == StatusCode::CREATED;
+    }
+    policy.warnings = impact::warnings(app, policy.impact.as_ref());
+
+    let status = if is_dry_run { StatusCode::OK } else { status };
+    Ok((status, Json(policy)))
+}
+
+fn take_dry_run(request: &mut ApiRequest) -> Result<bool, Problem> {
+    request.query.allow(&["vhost", "operator", DRY_RUN])?;
+    request.query.split_off(DRY_RUN).flag(DRY_RUN)
+}
+
 fn requested_id(request: &ApiRequest) -> Result<PolicyId, Problem> {
     request.query.allow(&["vhost", "operator"])?;
     let vhost = request.query.get("vhost").map_or("/", String::as_str);
@@ -218,6 +258,7 @@ pub(crate) async fn get_policy(State(app): Shared, request: ApiRequest) -> Statu
         ("name" = String, Path, description = "Name of the policy, percent-encoded"),
         ("vhost" = Option<String>, Query, description = "Its virtual host; / by default"),
         ("operator" = Option<bool>, Query, description = "It is an operator policy"),
+        ("dry_run" = Option<bool>, Query, description = "Only report what would change, with status 200"),
     ),
     request_body = PolicyArguments,
     responses(
@@ -227,17 +268,30 @@ pub(crate) async fn get_policy(State(app): Shared, request: ApiRequest) -> Statu
 ))]
 pub(crate) async fn put_policy(
     State(app): Shared,
-    request: ApiRequest,
+    mut request: ApiRequest,
     content: Body,
 ) -> StatusAnswer<Policy> {
+    let is_dry_run = take_dry_run(&mut request)?;
     let id = requested_id(&request)?;
-    let policy = definition(id, PolicyArguments::parse(content)?)
-        .map_err(|why| Problem::bad("invalid-policy", why))?;
+    let arguments = PolicyArguments::parse(content)?;
+    let proposal = Proposal::of_policy(&id, Some(arguments.clone()));
+    let policy = definition(id, arguments).map_err(|why| Problem::bad("invalid-policy", why))?;
     request.caller.check_unchanged(&app.node.access())?;
 
     let shown = serde_json::json!(shape(policy.clone())).to_string();
     request.caller.record_change(format!("{shown:.1000}"));
-    run(&app, &request.caller, PolicyCommand::Put(Box::new(policy))).await
+
+    let is_unlimited = lacks_size_limit(&policy.settings);
+    let command = PolicyCommand::Put(Box::new(policy));
+    let (status, mut policy) =
+        change(&app, &request.caller, command, &proposal, is_dry_run).await?;
+
+    // If no existing queue shows which limit the retention gets, the policy itself must have one.
+    let mut settings = policy.impact.iter().flat_map(|impact| &impact.settings);
+    if policy.warnings.is_empty() && !settings.any(|change| change.setting == "retain_ms") {
+        policy.warnings = impact::retention_warnings(&app, is_unlimited);
+    }
+    Ok((status, policy))
 }
 
 /// Delete a policy
@@ -247,10 +301,18 @@ pub(crate) async fn put_policy(
         ("name" = String, Path, description = "Name of the policy, percent-encoded"),
         ("vhost" = Option<String>, Query, description = "Its virtual host; / by default"),
         ("operator" = Option<bool>, Query, description = "It is an operator policy"),
+        ("dry_run" = Option<bool>, Query, description = "Only report what would change, with status 200"),
     ),
     responses((status = 200, body = Policy, description = "The deletion is durable and in force"))
 ))]
-pub(crate) async fn delete_policy(State(app): Shared, request: ApiRequest) -> StatusAnswer<Policy> {
-    let command = PolicyCommand::Delete(requested_id(&request)?);
-    run(&app, &request.caller, command).await
+pub(crate) async fn delete_policy(
+    State(app): Shared,
+    mut request: ApiRequest,
+) -> StatusAnswer<Policy> {
+    let is_dry_run = take_dry_run(&mut request)?;
+    let id = requested_id(&request)?;
+    let proposal = Proposal::of_policy(&id, None);
+
+    let command = PolicyCommand::Delete(id);
+    change(&app, &request.caller, command, &proposal, is_dry_run).await
 }

@@ -8,13 +8,14 @@ use crate::problem::Problem;
 use crate::render;
 use crate::request::{ApiRequest, next_cursor};
 use crate::settings::{add_configured, declaration};
+use crate::values::lacks_size_limit;
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::queues::{Queue, QueuePage, Removed};
 #[cfg(test)]
 use packhorse_api::settings::Settings;
 use packhorse_api::transactions::DecisionArguments;
-use packhorse_broker::{By, Command, QueueReport, Reply};
+use packhorse_broker::{By, Command, QueueReport, Reply, SettingsCommand};
 use packhorse_model::{Address, ShardId, sort_by};
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such
@@ -133,10 +134,22 @@ pub(crate) async fn put_queue(
     let name = request.name()?;
     request.query.allow(&[])?;
     let command = declaration(name, content)?;
-    match app.ask(request.caller.command(command)).await? {
-        Reply::Created { queue, new } => created_if(new, describe(&app, *queue).await?),
-        other => Err(refusal(other)),
-    }
+    let is_unlimited = matches!(
+        &command,
+        Command::Settings(SettingsCommand::Declare { own, .. }) if lacks_size_limit(own)
+    );
+
+    let (report, new) = match app.ask(request.caller.command(command)).await? {
+        Reply::Created { queue, new } => (queue, new),
+        other => return Err(refusal(other)),
+    };
+    let mut queue = describe(&app, *report).await?;
+
+    // A policy or an address pattern may provide the limit.
+    let limit = queue.settings.0.get("retain_bytes");
+    let is_unlimited = is_unlimited && limit.is_none_or(|limit| limit.is_null());
+    queue.warnings = crate::impact::retention_warnings(&app, is_unlimited);
+    created_if(new, queue)
 }
 
 /// Delete a queue

@@ -24,6 +24,8 @@ pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
             Limit::Bytes => QueueLimit::Bytes,
         }),
         settings: crate::settings::of_queue(report.settings),
+        impact: None,
+        warnings: Vec::new(),
     }
 }
 

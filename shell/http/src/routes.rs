@@ -23,8 +23,8 @@ use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage, Session
 use packhorse_api::config::Reloaded;
 use packhorse_api::definitions::Imported;
 use packhorse_api::messages::{
-    BulkArguments, DeadLetterGroups, DeadLetterQueues, Enqueued, Explanation, Message,
-    MessageCount, MessageFields, MessagePage, Published,
+    BulkArguments, DeadLetterGroups, DeadLetterQueues, DeletedMessage, Enqueued, Explanation,
+    Message, MessageCount, MessageFields, MessagePage, Published,
 };
 use packhorse_api::network::{
     Bridge, BridgeArguments, BridgePage, ClusterStatus, LanePage, RemovedBridge,
@@ -150,7 +150,7 @@ routes! {
         GET "/queues/{name}/messages/{sequence}" Login
             => single::get_message(name, sequence) -> Message;
         DELETE "/queues/{name}/messages/{sequence}" Permission
-            => single::delete_message(name, sequence) -> Removed;
+            => single::delete_message(name, sequence) -> DeletedMessage;
         GET "/queues/{name}/messages/{sequence}/body" Login
             => single::get_body(name, sequence) -> Untyped;
         GET "/queues/{name}/messages/{sequence}/explain" Login

@@ -1,19 +1,23 @@
 //! Address rules and the settings of queues.
 
+use crate::access::Caller;
 use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::{Arguments, Body, QueueArguments};
+use crate::impact::{self, Proposal};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::values::{find_address_setting, parse_setting_value, text_of};
 use axum::Json;
 use axum::extract::State;
+use packhorse_api::impact::{DRY_RUN, Impact};
 use packhorse_api::queues::Queue;
 use packhorse_api::settings::{
     AddressPattern, AddressPatterns, AddressSettings, Settings, json_value, settings_json,
 };
-use packhorse_broker::{Command, Reply, SettingsCommand};
+use packhorse_broker::{Command, QueueReport, Reply, SettingsCommand};
 use packhorse_model::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueSettings, ShardId};
 use serde_json::{Map, Value};
+use std::sync::Arc;
 
 fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
     let value =
@@ -99,7 +103,7 @@ fn parse_body(content: Body) -> Result<Map<String, Value>, Problem> {
 }
 
 /// Converts the result of [`parse_body`]. Settings that are null are left out.
-fn to_patch(fields: &Map<String, Value>) -> Result<PolicyPatch, Problem> {
+pub(crate) fn to_patch(fields: &Map<String, Value>) -> Result<PolicyPatch, Problem> {
     let mut patch = PolicyPatch::default();
     for (key, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
         patch
@@ -107,6 +111,12 @@ fn to_patch(fields: &Map<String, Value>) -> Result<PolicyPatch, Problem> {
             .map_err(|problem| Problem::bad("invalid-argument", problem))?;
     }
     Ok(patch)
+}
+
+/// Returns the settings that are null in the result of [`parse_body`].
+pub(crate) fn unset_names(fields: &Map<String, Value>) -> Vec<String> {
+    let unset = fields.iter().filter(|(_, value)| value.is_null());
+    unset.map(|(key, _)| key.clone()).collect()
 }
 
 /// Returns the command that creates a queue: [`Command::QueuePut`] if that can express the request.
@@ -193,7 +203,10 @@ pub(crate) async fn get_address(
 /// Omitted settings stay as they are. Null returns a setting to the value of the address patterns or the default.
 #[cfg_attr(test, utoipa::path(
     patch, path = "/api/v1/queues/{name}",
-    params(("name" = String, Path, description = "Name or address of the queue, percent-encoded")),
+    params(
+        ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
+        ("dry_run" = Option<bool>, Query, description = "Only report what would change"),
+    ),
     request_body = Settings,
     responses((status = 200, body = Queue, description = "The change is durable"))
 ))]
@@ -203,21 +216,63 @@ pub(crate) async fn update_queue(
     content: Body,
 ) -> Answer<Queue> {
     let name = request.name()?;
-    request.query.allow(&[])?;
+    request.query.allow(&[DRY_RUN])?;
+    let is_dry_run = request.query.flag(DRY_RUN)?;
     let fields = parse_body(content)?;
-    let unset = fields
-        .iter()
-        .filter(|(_, value)| value.is_null())
-        .map(|(key, _)| key.clone())
-        .collect();
-    let command = Command::Settings(SettingsCommand::Update {
-        name,
-        set: to_patch(&fields)?,
-        unset,
-    });
 
-    match app.ask(request.caller.command(command)).await? {
-        Reply::Changed { queue } => Ok(Json(crate::queues::describe(&app, *queue).await?)),
+    let queue = if is_dry_run {
+        preview_update(&app, &request.caller, name, fields).await?
+    } else {
+        update(&app, &request.caller, name, fields).await?
+    };
+    Ok(Json(queue))
+}
+
+/// Changes a queue's own settings, and returns the queue with the impact of that.
+pub(crate) async fn update(
+    app: &Arc<App>,
+    caller: &Caller,
+    name: String,
+    settings: Map<String, Value>,
+) -> Result<Queue, Problem> {
+    let command = Command::Settings(SettingsCommand::Update {
+        name: name.clone(),
+        set: to_patch(&settings)?,
+        unset: unset_names(&settings),
+    });
+    let impact = impact::before_change(app, caller, &Proposal::Queue { name, settings }).await?;
+
+    match app.ask(caller.command(command)).await? {
+        Reply::Changed { queue } => describe_with(app, *queue, impact).await,
         other => Err(refusal(other)),
     }
+}
+
+/// Returns the queue as it is, with the impact that a change of its own settings would have.
+async fn preview_update(
+    app: &Arc<App>,
+    caller: &Caller,
+    name: String,
+    settings: Map<String, Value>,
+) -> Result<Queue, Problem> {
+    let command = Command::QueueGet { name: name.clone() };
+    let proposal = Proposal::Queue { name, settings };
+    let is_dry_run = true;
+    let impact = impact::preview(app, caller, &proposal, is_dry_run).await?;
+
+    match app.ask(caller.command(command)).await? {
+        Reply::Queue(queue) => describe_with(app, *queue, Some(impact)).await,
+        other => Err(refusal(other)),
+    }
+}
+
+async fn describe_with(
+    app: &App,
+    report: QueueReport,
+    impact: Option<Impact>,
+) -> Result<Queue, Problem> {
+    let mut queue = crate::queues::describe(app, report).await?;
+    queue.warnings = impact::warnings(app, impact.as_ref());
+    queue.impact = impact;
+    Ok(queue)
 }

@@ -11,13 +11,16 @@ use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::queues::forced;
 use crate::request::{ApiRequest, next_cursor};
+use crate::settings;
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
 use packhorse_api::queues::Removed;
+use packhorse_api::settings::settings_json;
 use packhorse_api::topics::{
     Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
 };
-use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
+use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::PolicyPatch;
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {
@@ -181,20 +184,21 @@ pub(crate) async fn create_subscription(
     let arguments = SubscriptionArguments::parse(content)?;
     let retention = shapes::retention(&arguments)?;
     let command = TopicCommand::SubscriptionPut(subscription_definition(arguments)?);
-    let (status, created) = subscription(ask(&app, &request.caller, command).await?)?;
+    let (status, mut created) = subscription(ask(&app, &request.caller, command).await?)?;
 
     if retention != PolicyPatch::default() {
-        let update = Command::Settings(SettingsCommand::Update {
-            name: created.queue.clone(),
-            set: retention,
-            unset: Vec::new(),
-        });
-        if let Reply::Refused(mut refusal) = app.ask(request.caller.command(update)).await? {
-            refusal.detail.insert_str(
-                0,
-                "the subscription exists, but its retention was not set: ",
-            );
-            return Err(refusal.into());
+        let name = created.queue.clone();
+        let updated =
+            settings::update(&app, &request.caller, name, settings_json(&retention)).await;
+        let queue = updated.map_err(|mut problem| {
+            let preface = "the subscription exists, but its retention was not set: ";
+            problem.detail.insert_str(0, preface);
+            problem
+        })?;
+
+        created.warnings = queue.warnings;
+        if status != StatusCode::CREATED {
+            created.impact = queue.impact;
         }
     }
     Ok((status, created))

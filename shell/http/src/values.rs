@@ -4,9 +4,14 @@ mod caution;
 mod time;
 mod units;
 
-pub use caution::{duration_caution, name_caution, setting_caution};
+pub use caution::{
+    UNLIMITED_RETENTION, duration_caution, lacks_size_limit, name_caution, setting_caution,
+};
 pub use time::{Time, format_time, parse_time};
-pub use units::{parse_count, parse_duration, parse_flag, parse_millis, parse_size};
+pub use units::{
+    check_unambiguous, format_period, parse_count, parse_duration, parse_flag, parse_millis,
+    parse_period, parse_size,
+};
 
 use packhorse_model::{PolicyPatch, PolicySetting, SettingKind};
 use serde_json::Value;
@@ -86,7 +91,7 @@ pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<Stri
         {
             "0".into()
         }
-        SettingKind::Millis => parse_millis(text)?.to_string(),
+        SettingKind::Millis => parse_period(text)?.to_string(),
         SettingKind::Flag => parse_flag(text).ok_or(&rule)?.to_string(),
         SettingKind::Factor | SettingKind::Overflow => word.replace('_', "-"),
         _ => text.into(),
@@ -125,10 +130,21 @@ pub(crate) fn unquote(key: &str, rule: &str, value: &Value) -> Option<Value> {
     if rule == "true or false" {
         parse_flag(text).map(Value::from)
     } else if key.ends_with("_ms") {
-        parse_millis(text).ok().map(Value::from)
+        parse_period(text).ok().map(Value::from)
+    } else if rule == "an integer" {
+        text.trim().parse::<i64>().ok().map(Value::from)
     } else if rule.contains("whole number") {
         parse_count(text).map(Value::from)
     } else {
         None
     }
+}
+
+/// Returns the rule that the value of a field breaks, if it is an ambiguous duration.
+pub(crate) fn ambiguity(key: &str, value: &Value) -> Option<String> {
+    let text = value.as_str()?;
+    if !key.ends_with("_ms") || parse_millis(text).is_err() {
+        return None;
+    }
+    check_unambiguous(text).err()
 }

@@ -5,13 +5,16 @@ use crate::reload::{Commit, Reloadable};
 use crate::value::Value;
 use packhorse_broker::{Command, SettingsCommand};
 use packhorse_http::values::{
-    find_address_setting, name_caution, parse_address_setting, setting_caution,
+    check_unambiguous, find_address_setting, lacks_size_limit, name_caution, parse_address_setting,
+    parse_millis, setting_caution,
 };
 use packhorse_model::{Address, AddressRule, Pattern, PolicyPatch, QueueName, SettingKind};
 use packhorse_net::{Mailbox, Post};
 use std::sync::Arc;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+
+const MINUTES: &str = "the unit M is ambiguous, and is read as minutes; write min, or months";
 
 /// Reads the name or address of a dead-letter or expiry queue.
 pub(crate) fn target(text: &str) -> Result<QueueName, String> {
@@ -110,7 +113,16 @@ fn parse_rules(
         }
 
         let kind = setting.map(|setting| &setting.kind);
-        let value = value_text(kind, value.get_ref(), written).map_err(invalid)?;
+        let mut value = value_text(kind, value.get_ref(), written).map_err(invalid)?;
+
+        // Commands refuse the unit `M`, but a broker must start with a file that it has accepted.
+        if kind == Some(&SettingKind::Millis)
+            && parse_millis(&value).is_ok()
+            && check_unambiguous(&value).is_err()
+        {
+            warn(at, format!("address.{key} = {written:.60}: {MINUTES}"));
+            value.make_ascii_lowercase();
+        }
 
         let caution = match setting {
             Some(setting) => setting_caution(setting, key, &value),
@@ -191,6 +203,25 @@ pub(crate) fn rules(settings: &Effective) -> Vec<AddressRule> {
         .collect()
 }
 
+/// Returns where the first rule is that turns on retention, if no rule limits its size.
+pub(crate) fn find_unlimited_retention(rules: &[(AddressRule, Origin)]) -> Option<&Origin> {
+    let is_limited = |rule: &AddressRule| {
+        rules.iter().any(|(other, _)| {
+            let limit = other.settings.get("retain_bytes").unwrap_or_default();
+            let covers_kinds = rule.topics_only || !other.topics_only;
+            !limit.is_empty() && covers_kinds && other.pattern.covers(rule.pattern.as_str())
+        })
+    };
+
+    for (rule, origin) in rules {
+        let lifts_limit = rule.settings.get("retain_bytes") == Some("");
+        if lacks_size_limit(&rule.settings) && (lifts_limit || !is_limited(rule)) {
+            return Some(origin);
+        }
+    }
+    None
+}
+
 /// Sends new rules to every shard.
 pub(crate) struct Reload(pub(crate) Arc<[Arc<Mailbox>]>);
 
@@ -237,6 +268,34 @@ mod tests {
                 read(&format!("match = '#'\n{line}")).unwrap().get(name),
                 Some(value)
             );
+        }
+    }
+
+    #[test]
+    fn the_unit_m_in_a_file_is_minutes_with_a_warning() {
+        let mut all = Effective::defaults();
+        let text = "[[address]]\nmatch = '#'\nretain = '6M'\n";
+        all.file("p.toml".as_ref(), text).unwrap();
+
+        assert_eq!(rules(&all)[0].settings.get("retain_ms"), Some("360000"));
+        assert_eq!(
+            all.warnings(),
+            [format!("p.toml:3: address.retain = '6M': {MINUTES}")]
+        );
+    }
+
+    #[test]
+    fn retention_is_unlimited_unless_a_rule_that_covers_it_has_a_size() {
+        for (other_pattern, is_unlimited) in [("#", false), ("a.#", false), ("a.b", true)] {
+            let text = format!(
+                "[[address]]\nmatch = 'a.#'\nretain = '1h'\n\
+                 [[address]]\nmatch = '{other_pattern}'\nretain_bytes = '1GiB'\n"
+            );
+            let mut all = Effective::defaults();
+            all.file("p.toml".as_ref(), &text).unwrap();
+
+            let found = find_unlimited_retention(all.addresses());
+            assert_eq!(found.is_some(), is_unlimited, "{other_pattern}");
         }
     }
 

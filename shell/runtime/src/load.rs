@@ -9,6 +9,7 @@ use crate::secret::redact;
 use crate::settings::{self, SETTINGS, Setting};
 use crate::value::Value;
 use crate::{addresses, logging, paths};
+use packhorse_http::values::UNLIMITED_RETENTION;
 use packhorse_model::AddressRule;
 use packhorse_sql::Database;
 use std::collections::BTreeMap;
@@ -163,6 +164,7 @@ impl Effective {
         all.expand_paths();
         all.warn_of_unused_data_dir();
         all.warn_of_doubtful_values();
+        all.warn_of_unlimited_retention();
         Ok(all)
     }
 
@@ -183,6 +185,9 @@ impl Effective {
             .filter(|(_, (_, origin))| matches!(origin, Origin::Environment(_) | Origin::Flag(_)));
         new.values
             .extend(overrides.map(|(name, entry)| (*name, entry.clone())));
+
+        // Only now is it known whether a flag or the environment names the database.
+        new.warn_of_unlimited_retention();
         Ok(new)
     }
 
@@ -228,14 +233,29 @@ impl Effective {
     /// Warns if a flag names a data directory although the store is PostgreSQL. A `data.dir` in a
     /// file causes no warning, because the packaged files set it for every store.
     fn warn_of_unused_data_dir(&mut self) {
-        let has_url = matches!(self.get("store.url").0, Value::Secret(url) if !url.0.is_empty());
         if let (_, origin @ Origin::Flag(_)) = self.get("data.dir")
-            && (has_url || !self.text("store.url_file").is_empty())
+            && self.names_database()
         {
             let advice = "`packhorse store migrate` moves a data directory there";
             self.warn(&format!(
                 "{origin} is ignored, because the store is PostgreSQL; {advice}"
             ));
+        }
+    }
+
+    fn names_database(&self) -> bool {
+        let has_url = matches!(self.get("store.url").0, Value::Secret(url) if !url.0.is_empty());
+        has_url || !self.text("store.url_file").is_empty()
+    }
+
+    fn warn_of_unlimited_retention(&mut self) {
+        if self.names_database()
+            && let Some(origin) = addresses::find_unlimited_retention(&self.addresses)
+        {
+            let warning = format!("{origin}: {UNLIMITED_RETENTION}");
+            if !self.warnings.contains(&warning) {
+                self.warn(&warning);
+            }
         }
     }
 

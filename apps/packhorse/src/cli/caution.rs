@@ -5,7 +5,8 @@ use crate::output::escape;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use packhorse_http::values::{
-    duration_caution, name_caution, parse_count, parse_millis, setting_caution,
+    duration_caution, find_address_setting, name_caution, parse_count, parse_millis,
+    setting_caution,
 };
 use packhorse_model::PolicySetting;
 
@@ -64,6 +65,12 @@ fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
     match arg.get_value_names()?.first()?.as_str() {
         // The durations of a benchmark default to seconds.
         "DURATION" if command != "bench" => duration_caution(text),
+        "KEY=VALUE"
+            if command == "set"
+                && let Some(caution) = policy_caution(text) =>
+        {
+            Some(caution)
+        }
         "KEY=VALUE" | "FIELD=VALUE" => {
             let (key, value) = text.split_once('=')?;
             let parts = [("key", key), ("value", value)]
@@ -77,6 +84,13 @@ fn caution(command: &str, arg: &Arg, text: &str) -> Option<String> {
         name if NAMES.contains(&name) => name_caution(text),
         _ => None,
     }
+}
+
+/// Says how a doubtful value in the definition of a policy is understood.
+fn policy_caution(assignment: &str) -> Option<String> {
+    let (key, value) = assignment.split_once('=')?;
+    let caution = setting_caution(find_address_setting(key).ok()?, key, value)?;
+    Some(format!("{key}: {caution}"))
 }
 
 fn meaning_of_zero(command: &str, flag: &str) -> Option<&'static str> {

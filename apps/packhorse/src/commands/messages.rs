@@ -17,6 +17,7 @@ use crate::output::escape;
 use crate::output::format::count;
 use arguments::{Filter, Message, Queue, not_empty};
 use clap::{Args, Subcommand};
+use packhorse_api::impact::DRY_RUN;
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
 use packhorse_api::queues::Removed;
 
@@ -132,6 +133,9 @@ pub(crate) enum Verb {
         /// Delete every message that nobody holds
         #[arg(long)]
         all: bool,
+        /// Only count the messages that would be deleted
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         undo: Undo,
     },
@@ -209,8 +213,13 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
             bulk,
             messages,
             all,
+            dry_run,
             undo,
         } => {
+            if dry_run {
+                return count_deletion(bulk, messages, all);
+            }
+
             let Queue { name, online } = bulk.queue.clone();
             undo.run(&online, Some(&name), || delete(bulk, messages, all, undo))
         }
@@ -245,6 +254,31 @@ fn delete(mut bulk: Bulk, mut messages: Vec<String>, all: bool, undo: Undo) -> C
     )
 }
 
+/// Prints what [`delete`] would remove.
+fn count_deletion(mut bulk: Bulk, mut messages: Vec<String>, all: bool) -> CommandResult {
+    if messages.len() != 1 {
+        bulk.sequence.extend(messages);
+        return bulk.run(&format!("delete?{DRY_RUN}=true"), None, Some(all));
+    }
+
+    let message = Message {
+        queue: bulk.queue,
+        message: messages.remove(0),
+    };
+    let path = format!("{}?{DRY_RUN}=true", message.path());
+    let Some(reply) = fetch(&message.queue.online, &Method::DELETE, &path, "")? else {
+        return Ok(());
+    };
+
+    let removed = reply.widened().decode::<Removed>()?.body;
+    outln!(
+        "{} would be deleted from {}",
+        count(removed.messages),
+        escape(&removed.name)
+    );
+    Ok(())
+}
+
 impl Bulk {
     fn run(self, action: &str, to: Option<String>, all: Option<bool>) -> CommandResult {
         let Filter {
@@ -270,6 +304,7 @@ impl Bulk {
             sequences,
             limit: self.limit,
             all,
+            dry_run: None,
         };
 
         let online = &self.queue.online;

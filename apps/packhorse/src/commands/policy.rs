@@ -1,7 +1,8 @@
 //! `packhorse policy`.
 
 use super::address::summary;
-use crate::client::http::{Answer, Method, body, get, request};
+use super::impact::{DryRun, Headline};
+use crate::client::http::{Answer, Method, body, get};
 use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::url::{encode, query};
@@ -31,7 +32,12 @@ pub(crate) enum PolicyVerb {
     Set(Set),
     /// Delete a policy
     #[command(alias = "remove", alias = "clear")]
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
 }
 
 /// The policy that a command is about.
@@ -75,6 +81,8 @@ pub(crate) struct Set {
         allow_negative_numbers = true
     )]
     priority: i64,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 fn parse_assignment(text: &str) -> Result<(String, String), String> {
@@ -91,17 +99,23 @@ impl Target {
         format!("{PATH}/{}{query}", encode(&self.name))
     }
 
-    fn change(&self, method: Method, body: &str, done: &str) -> CommandResult {
-        let report = |answer: Answer<Policy>| {
-            let done = if answer.status == 201 {
-                "created"
-            } else {
-                done
-            };
+    fn change(
+        &self,
+        dry_run: DryRun,
+        method: Method,
+        body: &str,
+        done: &'static str,
+    ) -> CommandResult {
+        let headline = |answer: &Answer<Policy>| {
             let policy = &answer.body;
-            outln!("{} {} {done}", sort_of(policy), escape(&policy.name));
+            let impact = policy.impact.as_ref();
+            let is_new = answer.status == 201 || impact.is_some_and(|impact| impact.creates_policy);
+            Headline {
+                subject: format!("{} {}", sort_of(policy), escape(&policy.name)),
+                participle: if is_new { "created" } else { done },
+            }
         };
-        request(&self.online, method, &self.path(), body, report)
+        dry_run.change(&self.online, method, &self.path(), body, headline)
     }
 }
 
@@ -130,7 +144,9 @@ pub(crate) fn run(verb: PolicyVerb) -> CommandResult {
         }
         PolicyVerb::Show(target) => get(&target.online, &target.path(), show),
         PolicyVerb::Set(arguments) => set(arguments),
-        PolicyVerb::Delete(target) => target.change(Method::DELETE, "", "deleted"),
+        PolicyVerb::Delete { target, dry_run } => {
+            target.change(dry_run, Method::DELETE, "", "deleted")
+        }
     }
 }
 
@@ -152,7 +168,7 @@ fn set(arguments: Set) -> CommandResult {
     };
     arguments
         .target
-        .change(Method::PUT, &body(&policy), "replaced")
+        .change(arguments.dry_run, Method::PUT, &body(&policy), "replaced")
 }
 
 fn row(policy: &Policy) -> Vec<String> {

@@ -6,6 +6,7 @@ use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::scope;
 use crate::client::url::{encode, query};
+use crate::commands::impact::{print_impact, print_warnings};
 use crate::commands::queue::settings::{Changes, change_settings};
 use crate::commands::undo::Undo;
 use crate::output::escape;
@@ -15,7 +16,7 @@ use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
-use packhorse_runtime::{parse_millis, parse_size};
+use packhorse_runtime::{parse_period, parse_size};
 
 const TOPIC_HEADINGS: [&str; 6] = [
     "TOPIC",
@@ -104,7 +105,7 @@ pub(crate) enum SubscriptionVerb {
         #[arg(long, requires = "client_id")]
         no_local: bool,
         /// Keep the messages that leave it for this long, for traces and replays
-        #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_period)]
         retain: Option<u64>,
         /// Maximum size of the retained messages
         #[arg(long, alias = "retain-size", value_name = "SIZE", value_parser = parse_size)]
@@ -233,6 +234,8 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                     escape(&answer.body.queue),
                     creation(answer.status)
                 );
+                print_impact(&subscription.online, answer.body.impact.as_ref());
+                print_warnings(&answer.body.warnings);
             };
             request(
                 &subscription.online,

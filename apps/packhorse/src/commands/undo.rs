@@ -119,7 +119,7 @@ fn is_disk_low(online: &Online) -> bool {
 }
 
 /// Repeats `--url` without its credentials, so that the pasted command reaches the same broker.
-fn url_flag(online: &Online) -> Option<String> {
+pub(crate) fn url_flag(online: &Online) -> Option<String> {
     std::env::args_os().find(|word| word.to_string_lossy().starts_with("--url"))?;
     let endpoint = Endpoint::http(&online.url).ok()?;
     let scheme = if endpoint.tls { "https" } else { "http" };

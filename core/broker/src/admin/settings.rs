@@ -4,7 +4,7 @@ use super::{Executor, Step, not_found};
 use packhorse_access::Right;
 use packhorse_catalog::{self as catalog, Kind};
 use packhorse_engine::command::{
-    Command, Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport,
+    Command, ProposedChange, Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport,
 };
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{CommandStep, DefinitionsMail, Principal, REGISTRY, ReportAs};
@@ -35,7 +35,11 @@ impl Executor<'_> {
                     .try_for_each(|target| self.need_letter_target(user, target))
             }
 
-            SettingsCommand::Update { name, set, .. } => {
+            SettingsCommand::Update { name, set, .. }
+            | SettingsCommand::Preview {
+                change: ProposedChange::UpdateQueue { name, set, .. },
+                ..
+            } => {
                 need(Right::Manage, name)?;
                 if set.get("auto_delete") == Some("true") {
                     need(Right::Delete, name)?;
@@ -43,6 +47,9 @@ impl Executor<'_> {
                 set.targets()
                     .try_for_each(|target| self.need_letter_target(user, target))
             }
+
+            // The topology checks the rights for policies.
+            SettingsCommand::Preview { .. } => Ok(()),
 
             SettingsCommand::Show { name }
                 if self.is_visible(user, self.address_name(name)?.as_str()) =>
@@ -73,6 +80,7 @@ impl Executor<'_> {
             SettingsCommand::Update { name, set, unset } => {
                 self.update_settings(id, user, &name, &set, &unset)
             }
+            SettingsCommand::Preview { change, after } => self.preview(user, &change, after),
             SettingsCommand::Show { name } => self.show_settings(&name),
             SettingsCommand::SetRules(rules) if rules != self.topology.rules() => {
                 self.topology.set_rules(self.cx, rules.clone());
@@ -248,7 +256,7 @@ impl Executor<'_> {
         Ok(change.put(key.kind, &key.name, record.encode()))
     }
 
-    fn updated_settings(
+    pub(super) fn updated_settings(
         &self,
         before: &PolicyPatch,
         set: &PolicyPatch,

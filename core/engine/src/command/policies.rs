@@ -1,6 +1,6 @@
 //! Commands about policies: settings that are stored in the catalog, and apply by name.
 
-use super::Arguments;
+use super::{Arguments, PreviewSlice};
 use packhorse_model::{PolicyPatch, host_prefix};
 
 /// Identifies a policy.
@@ -136,6 +136,8 @@ pub enum PolicyCommand {
     OfQueues(Vec<String>),
     /// Looks up the policies of these exchanges. Answered by [`PolicyReply::Applied`].
     OfExchanges(Vec<String>),
+    /// Answers or refuses as the command would, and changes nothing.
+    DryRun(Box<PolicyCommand>),
 }
 
 /// The reply to a [`PolicyCommand`].
@@ -153,4 +155,6 @@ pub enum PolicyReply {
     },
     /// One item for each requested name.
     Applied(Vec<AppliedPolicies>),
+    /// The reply to [`super::SettingsCommand::Preview`].
+    Preview(PreviewSlice),
 }

@@ -1,7 +1,7 @@
 //! Commands about address rules and the settings of single queues.
 
-use super::{AppliedPolicies, PolicyId};
-use packhorse_model::{AddressRule, Policy, PolicyPatch};
+use super::{AppliedPolicies, PolicyId, ProposedChange};
+use packhorse_model::{AddressRule, Policy, PolicyPatch, QueueId};
 
 /// A command about address rules or the settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +34,18 @@ pub enum SettingsCommand {
     /// Replaces the address rules until the next start (per shard). Answered by
     /// [`crate::command::Reply::Rules`].
     SetRules(Vec<AddressRule>),
+    /// Reports what a change would do to the next few queues (per shard). Answered by
+    /// [`super::PolicyReply::Preview`].
+    ///
+    /// It is refused with the code `erases-retained` if the change would erase retained messages
+    /// that the user may not erase. A change of a policy does not check this itself, because no
+    /// shard knows what the others retain.
+    Preview {
+        /// The change.
+        change: ProposedChange,
+        /// Where the previous slice has ended.
+        after: Option<QueueId>,
+    },
 }
 
 /// The settings of an address, and where they come from.

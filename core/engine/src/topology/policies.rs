@@ -12,10 +12,13 @@
 
 mod defaults;
 mod layers;
+mod preview;
 mod provisional;
 mod roles;
 pub(super) mod stored;
 mod templates;
+
+pub use preview::{Revision, Revisions};
 
 use super::{Topology, default_settings};
 use crate::command::PolicyId;
@@ -26,7 +29,7 @@ use crate::mail::{
 };
 use crate::options::Options;
 use layers::Layers;
-use packhorse_access::Right;
+use packhorse_access::{Access, Right};
 use packhorse_catalog::DeclaredQueue;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
@@ -38,7 +41,7 @@ use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
-use stored::{Selection, StoredPolicies};
+use stored::{SIZE_LIMIT, Selection, StoredPolicies};
 use templates::Template;
 
 /// The suffix of a stored line that names the chooser of a setting, as in `dead_letter.by=alice`.
@@ -60,6 +63,8 @@ pub(super) struct Policies {
     discard_expired: bool,
     rules: Vec<AddressRule>,
     stored: StoredPolicies,
+    /// The users, whose rights decide whether a policymaker's `retain_bytes` applies.
+    access: Arc<Access>,
     /// The cluster may have changed the stored policies.
     is_provisional: bool,
     declared: SortedMap<QueueId, Arc<Declared>>,
@@ -79,6 +84,7 @@ impl Policies {
             discard_expired: options.discard_expired,
             rules: options.addresses.clone(),
             stored: StoredPolicies::default(),
+            access: Arc::default(),
             is_provisional: false,
             declared: SortedMap::new(),
             recent_declared: Arc::default(),
@@ -176,14 +182,37 @@ impl Topology {
         address: &str,
         own: Option<&PolicyPatch>,
     ) -> Policy {
+        let policies = self.selection_for_address(address);
+        let no_settings = PolicyPatch::default();
         let layers = Layers {
-            address,
-            rules: self.rules_for(address, QueueKind::Queue),
-            policies: &self.selection_for_address(address),
-            own: &own.cloned().unwrap_or_default(),
             is_declared: own.is_some(),
+            ..self.layers(address, None, &policies, own.unwrap_or(&no_settings))
         };
         layers.apply_to(self.default_policy(config, default_settings(config)))
+    }
+
+    /// Gathers the layers of settings for a queue, or for a missing one at `address`.
+    fn layers<'a>(
+        &'a self,
+        address: &'a str,
+        queue: Option<&QueueDefinition>,
+        policies: &'a Selection,
+        own: &'a PolicyPatch,
+    ) -> Layers<'a> {
+        let kind = queue.map_or(QueueKind::Queue, |queue| queue.id.kind());
+        let has_unauthorized_size_limit = policies.sets(SIZE_LIMIT) && {
+            let scope = self.scope(address, kind != QueueKind::Queue);
+            self.has_unauthorized_size_limit(&self.policies.access, policies, scope)
+        };
+
+        Layers {
+            address,
+            rules: self.rules_for(address, kind),
+            policies,
+            own,
+            is_declared: queue.is_some_and(|queue| self.is_declared(queue.id)),
+            has_unauthorized_size_limit,
+        }
     }
 
     fn default_policy(&self, config: &Config, stored: QueueSettings) -> Policy {
@@ -207,18 +236,9 @@ impl Topology {
             None => self.selection_for_address(address),
         };
         let own = queue.map(|queue| self.own_settings_under(config, queue, &policies));
+        let own = own.unwrap_or_default();
 
-        let layers = Layers {
-            address,
-            rules: self.rules_for(
-                address,
-                queue.map_or(QueueKind::Queue, |queue| queue.id.kind()),
-            ),
-            policies: &policies,
-            own: &own.unwrap_or_default(),
-            is_declared: queue.is_some_and(|queue| self.is_declared(queue.id)),
-        };
-        let mut sources = layers.sources();
+        let mut sources = self.layers(address, queue, &policies, &own).sources();
         sources
             .extend(policies.sources_of_keys(queue.and_then(|queue| self.declaration_of(queue))));
         sources
@@ -284,13 +304,23 @@ impl Topology {
         policies: &Selection,
     ) -> PolicyPatch {
         let mut own = self.own_settings(config, queue);
-        if let Some(declaration) = self.declaration_of(queue)
-            && let Some(choosers) = self.policies.choosers(queue.id)
-        {
-            let rules = self.rules_for(queue.address(), queue.id.kind());
-            defaults::remove_overridden(&mut own, choosers, declaration, &rules, policies);
+        if let Some(choosers) = self.policies.choosers(queue.id) {
+            self.remove_overridden_defaults(queue, &mut own, choosers, policies);
         }
         own
+    }
+
+    fn remove_overridden_defaults(
+        &self,
+        queue: &QueueDefinition,
+        own: &mut PolicyPatch,
+        choosers: &Choosers,
+        policies: &Selection,
+    ) {
+        if let Some(declaration) = self.declaration_of(queue) {
+            let rules = self.rules_for(queue.address(), queue.id.kind());
+            defaults::remove_overridden(own, choosers, declaration, &rules, policies);
+        }
     }
 
     /// Computes a queue's policy from the defaults, the address rules, its stored `policies` and its
@@ -301,6 +331,16 @@ impl Topology {
         queue: &QueueDefinition,
         policies: &Selection,
         own: &PolicyPatch,
+    ) -> Policy {
+        let layers = self.layers(queue.address(), Some(queue), policies, own);
+        self.apply_layers(config, queue, &layers)
+    }
+
+    fn apply_layers(
+        &self,
+        config: &Config,
+        queue: &QueueDefinition,
+        layers: &Layers<'_>,
     ) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
             // A system queue holds messages on their way to other queues. If the destination
@@ -316,13 +356,6 @@ impl Topology {
         let stored = QueueSettings {
             delivery_limit: queue.settings.delivery_limit,
             ..QueueSettings::default()
-        };
-        let layers = Layers {
-            address: queue.address(),
-            rules: self.rules_for(queue.address(), queue.id.kind()),
-            policies,
-            own,
-            is_declared: self.is_declared(queue.id),
         };
         let mut policy = layers.apply_to(self.default_policy(config, stored));
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);

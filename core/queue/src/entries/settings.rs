@@ -1,6 +1,7 @@
 //! The queue's settings and roles, and their effect on an arriving message.
 
 use super::{Entries, Setting};
+use crate::limits::Overflow;
 use alloc::sync::Arc;
 use packhorse_model::{Head, HeadFlags, Policy, QueueKind, QueueSettings, QueueType};
 
@@ -123,6 +124,12 @@ impl Entries {
         }
         self.capacity
             .set_limits(&self.policy, self.dead_letters, self.fans_out);
+    }
+
+    /// Returns what the queue would drop at once with the settings in `policy`.
+    pub(crate) fn overflow_under(&self, policy: &Policy) -> Overflow {
+        self.capacity
+            .overflow_under(policy, self.dead_letters, self.fans_out)
     }
 
     /// Returns whether delays and expiry apply in this queue.

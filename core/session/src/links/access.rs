@@ -247,6 +247,7 @@ impl Broker<'_> {
     ) {
         let before = std::mem::replace(&mut self.cx.access, access);
         self.topology.record_rights_of_declarers(self.cx);
+        self.topology.follow_rights_of_policymakers(self.cx);
 
         self.end_revoked_links(None, deliver);
         self.branches().fail_revoked_work(&before);

@@ -55,7 +55,16 @@ fn audited_parameters(query: &str) -> String {
     let is_known = |pair: &&str| {
         matches!(
             pair.split('=').next(),
-            Some("force" | "permanent" | "reason" | "who" | "rights" | "cluster" | "node")
+            Some(
+                "force"
+                    | "permanent"
+                    | "reason"
+                    | "who"
+                    | "rights"
+                    | "cluster"
+                    | "node"
+                    | "dry_run"
+            )
         )
     };
     query

@@ -4,8 +4,10 @@
 mod broker;
 mod definitions;
 mod edit;
+mod impact;
 mod input;
 mod messages;
+mod policies;
 mod queues;
 mod retention;
 mod rights;
@@ -30,6 +32,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use input::{FLAG, Input, Kind};
 use packhorse_api::Response as _;
 use packhorse_api::config::Reloaded;
+use packhorse_api::impact::DRY_RUN;
 use packhorse_api::messages::Enqueued;
 use packhorse_api::nodes::{CLUSTER, NODES_BEHIND, WARNINGS, items};
 use packhorse_api::operations::{Operation, OperationState};
@@ -59,6 +62,10 @@ struct Action<B = Untyped> {
     dry_run: Option<Field<B>>,
     /// The result of that count.
     selected: Option<String>,
+    /// The request reports what it does to queues, also as a dry run. The form has a button for that.
+    has_impact: bool,
+    /// The result of that dry run.
+    impact: Option<impact::Report>,
     request: Request<Untyped, B>,
     /// The fixed part of the request's body, to which the inputs are added.
     body: Draft<B>,
@@ -96,6 +103,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "delete-topic" => queues::delete_topic(query),
         "create-subscription" => queues::create_subscription(query).untyped(),
         "delete-subscription" => queues::delete_subscription(query),
+        "create-policy" => policies::create(form).untyped(),
+        "edit-policy" => policies::edit(visit).await?.untyped(),
+        "delete-policy" => policies::delete(visit, form).await?,
         "create-vhost" => routing::create_vhost(form).untyped(),
         "delete-vhost" => routing::delete_vhost(query),
         "create-exchange" => routing::create_exchange(form).untyped(),
@@ -231,6 +241,8 @@ impl<B> Action<B> {
             preview: None,
             dry_run: None,
             selected: None,
+            has_impact: false,
+            impact: None,
             request: request.any_response(),
             body: Draft::empty(),
             done: "",
@@ -250,6 +262,8 @@ impl<B> Action<B> {
             preview: self.preview,
             dry_run: self.dry_run.map(|field| Field::unchecked(field.name())),
             selected: self.selected,
+            has_impact: self.has_impact,
+            impact: self.impact,
             request: self.request.untyped(),
             body: self.body.untyped(),
             done: self.done,
@@ -291,11 +305,9 @@ impl Action {
 
     async fn run(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
         let mut body = self.body.clone();
-        for input in self
-            .inputs
-            .iter()
-            .filter(|input| ![scope::FIELD, Permanence::PARAMETER].contains(&input.name))
-        {
+        for input in self.inputs.iter().filter(|input| {
+            ![scope::FIELD, Permanence::PARAMETER, policies::OPERATOR].contains(&input.name)
+        }) {
             let invalid =
                 |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
             if let Some(value) = input.parse(form.get(input.name)).map_err(invalid)? {
@@ -308,7 +320,15 @@ impl Action {
             body.set(field, true);
         }
 
-        let reply = visit.call(self.request.clone().draft(&body)).await?;
+        let request = self.request.clone().draft(&body);
+        let cautions = impact::cautions(&self.inputs, form);
+        if self.has_impact && form.find(impact::PREVIEW).is_some() {
+            let reply = visit.call(request.flag(DRY_RUN)).await?;
+            self.impact = Some(impact::Report::of(reply.json(), cautions));
+            return Ok(Outcome::Previewed);
+        }
+
+        let reply = visit.call(request).await?;
         let continues = Operation::from_json(reply.json())
             .is_ok_and(|operation| operation.state != OperationState::Done);
         Ok(if continues {
@@ -317,7 +337,9 @@ impl Action {
             self.selected = Some(describe_selection(reply.json()));
             Outcome::Previewed
         } else {
-            Outcome::Done(self.notice(reply.json()))
+            let mut lines = vec![self.notice(reply.json())];
+            lines.extend(impact::Report::of(reply.json(), cautions).into_lines());
+            Outcome::Done(lines.join("\n"))
         })
     }
 

@@ -13,11 +13,12 @@ use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use packhorse_api::impact::DRY_RUN;
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
 #[cfg(test)]
 use packhorse_api::operations::Operation;
 use packhorse_api::operations::OperationKind;
-use packhorse_broker::{MessageReport, Removal, Scan};
+use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 
 /// Maximum origins to which a retry returns messages at once. Their commands share flushes.
@@ -49,6 +50,7 @@ impl Arguments for BulkArguments {
         ("sequences", "a list of sequence numbers"),
         ("limit", "a whole number"),
         ("all", "true or false"),
+        ("dry_run", "true or false"),
     ];
 }
 
@@ -87,7 +89,12 @@ pub(crate) async fn retry_messages(app: Shared, request: ApiRequest, body: Body)
 /// Delete selected messages
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/delete",
-    params(QueuePath, Wait, Permanence),
+    params(
+        QueuePath,
+        Wait,
+        Permanence,
+        ("dry_run" = Option<bool>, Query, description = "As the field of the body"),
+    ),
     request_body = BulkArguments,
     responses(
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
@@ -100,8 +107,10 @@ pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body
 
 async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: Body) -> Started {
     let mut queue = open(app, &request)?;
+    let mut is_dry_run = false;
     if kind == OperationKind::Delete {
         queue.permanence = Permanence::take(&mut request.query)?;
+        is_dry_run = request.query.split_off(DRY_RUN).flag(DRY_RUN)?;
     }
     let wait = Wait::parse(&request.query)?;
     let text = body
@@ -109,7 +118,10 @@ async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: 
         .map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes)))
         .unwrap_or_default();
 
-    let arguments = BulkArguments::parse(body)?;
+    let mut arguments = BulkArguments::parse(body)?;
+    if is_dry_run {
+        arguments.dry_run = Some(true);
+    }
     request.caller.record_change(text);
     let target = arguments.to.clone();
     let mut job = Job::new(&kind, arguments)?;
@@ -122,7 +134,15 @@ async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: 
     job.check_removal(&queue, slice.queue.id).await?;
     job.scan.below = probe.below;
 
-    let progress = Progress::begin(&queue, kind, target, slice.queue.counters.depth)?;
+    // A dry run reports the selected messages as its total.
+    let total = if job.is_dry_run {
+        0
+    } else {
+        slice.queue.counters.depth
+    };
+    let progress = Progress::begin(&queue, kind, target, total)?;
+    progress.update(|operation| operation.dry_run = job.is_dry_run);
+
     let work = Box::pin(job.run(queue, slice.queue.id, progress.clone()));
     operations::run(progress, wait, work).await
 }
@@ -133,6 +153,8 @@ struct Job {
     filter: Filter,
     /// `None` returns each message to its origin.
     removal: Option<Removal>,
+    /// The job only counts what it would delete.
+    is_dry_run: bool,
     /// How many more messages the request's limit allows.
     remaining: u64,
     /// Origins that have refused a message. They get no later ones, which would overtake it.
@@ -151,7 +173,15 @@ impl Job {
             sequences,
             limit,
             all,
+            dry_run,
         } = arguments;
+
+        let is_dry_run = dry_run == Some(true);
+        if is_dry_run && *kind != OperationKind::Delete {
+            return Err(invalid(
+                "dry_run is for a deletion, not for a move or a retry",
+            ));
+        }
 
         let conditions = Conditions {
             state,
@@ -209,6 +239,7 @@ impl Job {
             scan,
             filter,
             removal,
+            is_dry_run,
             remaining: limit.unwrap_or(u64::MAX),
             refusals: SortedMap::new(),
         })
@@ -254,6 +285,7 @@ impl Job {
                 rest = &rest[batch_size..];
 
                 match self.removal.clone() {
+                    _ if self.is_dry_run => self.count(batch, &progress),
                     Some(removal) => {
                         let sequences = batch.iter().map(|message| message.sequence).collect();
                         let result = queue.remove(id, sequences, removal).await;
@@ -271,6 +303,14 @@ impl Job {
             Some((_, problem)) => Err(problem),
             None => Ok(()),
         }
+    }
+
+    /// Counts the messages of a batch that a deletion would remove.
+    fn count(&mut self, batch: &[MessageReport], progress: &Progress) {
+        let deletable = batch.iter().filter(|message| is_deletable(message)).count() as u64;
+        self.remaining -= deletable;
+        progress.update(|operation| operation.total += deletable);
+        progress.skip(batch.len() as u64 - deletable, IN_USE);
     }
 
     /// Counts the result of a command that was offered this many messages.
@@ -374,6 +414,14 @@ impl Job {
         }
         by_origin
     }
+}
+
+/// Returns whether nobody holds a message, so that a deletion removes it.
+pub(super) fn is_deletable(message: &MessageReport) -> bool {
+    matches!(
+        message.state,
+        MessageState::Available | MessageState::Scheduled | MessageState::Damaged
+    )
 }
 
 /// Adds the remedy to the error of a retry, if the error is that `origin` does not exist.

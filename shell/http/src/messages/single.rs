@@ -1,6 +1,6 @@
 //! Showing, deleting and retrying one message.
 
-use super::bulk::advise_on_missing_origin;
+use super::bulk::{advise_on_missing_origin, is_deletable};
 use super::filter::state_name;
 use super::sections::{self, SECTIONS};
 use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, QueueHandle, invalid_message, json};
@@ -15,10 +15,10 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use packhorse_api::impact::DRY_RUN;
 #[cfg(test)]
 use packhorse_api::messages::MessageFields;
-use packhorse_api::messages::{Enqueued, Message};
-use packhorse_api::queues::Removed;
+use packhorse_api::messages::{DeletedMessage, Enqueued, Message};
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_content::amqp091::mark_retried;
 use packhorse_model::{QueueId, Sequence};
@@ -112,12 +112,29 @@ impl Subject {
         }
 
         let (_, current) = self.require(0).await?;
-        let state = state_name(current.state);
+        Err(self.in_use(&current))
+    }
+
+    /// Fails as the deletion of the message would, and changes nothing.
+    async fn check_deletion(&self, (queue, message): &Found) -> Result<(), Problem> {
+        // A removal of no messages checks the rights.
+        self.queue
+            .remove(*queue, Vec::new(), Removal::Delete)
+            .await?;
+        if is_deletable(message) {
+            Ok(())
+        } else {
+            Err(self.in_use(message))
+        }
+    }
+
+    fn in_use(&self, message: &MessageReport) -> Problem {
+        let state = state_name(message.state);
         let detail = format!(
             "message {} is {state} and cannot be taken now; `packhorse message explain` says why",
             self.id
         );
-        Err(Problem::conflict("message-in-use", detail))
+        Problem::conflict("message-in-use", detail)
     }
 }
 
@@ -205,20 +222,30 @@ impl AsRef<[u8]> for Download {
 /// Fails with 409 while a consumer, a transaction or another broker has the message.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/queues/{name}/messages/{sequence}",
-    params(MessagePath, Permanence),
-    responses((status = 200, body = Removed, description = "The deletion is durable"))
+    params(
+        MessagePath,
+        Permanence,
+        ("dry_run" = Option<bool>, Query, description = "Only check that the message can be deleted"),
+    ),
+    responses((status = 200, body = DeletedMessage, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_message(app: Shared, mut request: ApiRequest) -> Answer<Removed> {
+pub(crate) async fn delete_message(app: Shared, mut request: ApiRequest) -> Answer<DeletedMessage> {
     let permanence = Permanence::take(&mut request.query)?;
+    let dry_run = request.query.split_off(DRY_RUN).flag(DRY_RUN)?;
     let mut subject = Subject::new(app, &request)?;
     subject.queue.permanence = permanence;
 
-    let messages = subject
-        .remove(&subject.require(0).await?, Removal::Delete)
-        .await?;
-    Ok(Json(Removed {
+    let found = subject.require(0).await?;
+    let messages = if dry_run {
+        subject.check_deletion(&found).await?;
+        1
+    } else {
+        subject.remove(&found, Removal::Delete).await?
+    };
+    Ok(Json(DeletedMessage {
         name: subject.queue.name,
         messages,
+        dry_run,
     }))
 }
 

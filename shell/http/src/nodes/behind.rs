@@ -2,11 +2,13 @@
 
 use super::answers::NodeAnswer;
 use crate::api::{App, Shared};
+use crate::request::Parameters;
 use crate::service::encode;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use packhorse_api::impact::DRY_RUN;
 use packhorse_api::nodes::{NODES_BEHIND, NODES_BEHIND_HEADER};
 use packhorse_broker::{
     Command, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, Reply,
@@ -51,9 +53,10 @@ impl Notice {
 pub(crate) async fn name_nodes(State(app): Shared, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>();
     let notice = route.and_then(|route| Notice::of(request.method(), route.as_str()));
+    let is_dry_run = Parameters::of(request.uri()).flag(DRY_RUN).unwrap_or(false);
 
     let mut response = next.run(request).await;
-    if notice.is_none() || !response.status().is_success() {
+    if notice.is_none() || is_dry_run || !response.status().is_success() {
         return response;
     }
     let names = list(&app).await;

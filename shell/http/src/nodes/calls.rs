@@ -48,9 +48,14 @@ impl Call {
     fn timeout_ms(&self) -> u64 {
         if !self.method.is_safe() || super::parameter(&self.uri, "wait").is_some() {
             CHANGE_TIMEOUT_MS
-        } else if ["/messages", "/dead-letters", "/trace?"]
-            .iter()
-            .any(|part| self.uri.contains(part))
+        } else if [
+            "/messages",
+            "/dead-letters",
+            "/trace?",
+            super::previews::PATH,
+        ]
+        .iter()
+        .any(|part| self.uri.contains(part))
         {
             SCAN_TIMEOUT_MS
         } else {

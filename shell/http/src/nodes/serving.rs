@@ -1,7 +1,7 @@
 //! Runs the requests of other nodes, under this node's access rules.
 
 use super::calls::{account_digest, command};
-use super::{holds, parameter, streams, survey, with_parameter};
+use super::{holds, parameter, previews, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::Service;
@@ -93,6 +93,9 @@ async fn run(
     }
     if uri == holds::PATH {
         return holds::answer(app, &principal, text("method"), text("body")).await;
+    }
+    if uri == previews::PATH {
+        return previews::answer(app, &principal, text("body")).await;
     }
 
     let owner = format!("{} {}", request["node"], request["user"]);

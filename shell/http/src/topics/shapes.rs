@@ -62,6 +62,8 @@ pub(super) fn subscription(report: SubscriptionReport) -> Subscription {
         consumers,
         messages,
         bytes,
+        impact: None,
+        warnings: Vec::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Points in time as people type them: `1h`, `yesterday 14:00`, `2026-03-01T14:00:00Z`.
 
-use super::parse_duration;
+use super::{check_unambiguous, parse_duration};
 use chrono::{DateTime, Datelike, FixedOffset, NaiveDate, NaiveTime, SecondsFormat, Weekday};
 
 const RULE: &str = "must be a duration such as 90m, or a time such as 14:30, \"yesterday 14:30\", \
@@ -53,8 +53,10 @@ pub fn parse_time(
         return Err(format!("must have at most {MAX_BYTES} bytes"));
     }
 
+    let typed = text;
     let text = text.trim().to_ascii_lowercase();
     if let Some(ms) = parse_ago(&text) {
+        check_unambiguous(typed)?;
         return Ok(Time::Ago(ms));
     }
     if let Some(ms) = parse_unix_time(&text) {

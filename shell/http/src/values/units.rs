@@ -5,6 +5,9 @@ use std::time::Duration;
 /// The digits of `u64::MAX`. Both parsing crates have unchecked overflows on longer input.
 const MAX_DIGITS: usize = 20;
 
+const AMBIGUOUS: &str = "must not have the unit M, which is ambiguous; write min for minutes, or \
+                         months";
+
 /// Parses a size in bytes: `4096`, `10MB`, `1.5 GiB`. Units are case-insensitive; `kB`, `MB` and
 /// `GB` are powers of 1000, and `KiB`, `MiB` and `GiB` are powers of 1024.
 ///
@@ -54,6 +57,54 @@ pub fn parse_millis(text: &str) -> Result<u64, String> {
     // Rounding down could produce 0, which disables most timeouts.
     u64::try_from(duration.as_nanos().div_ceil(1_000_000))
         .map_err(|_| format!("must be at most {} ms", u64::MAX))
+}
+
+/// As [`parse_millis`], for a duration that may be meant in months, such as a retention period.
+///
+/// # Errors
+/// The rule that `text` breaks, starting with "must".
+pub fn parse_period(text: &str) -> Result<u64, String> {
+    let millis = parse_millis(text)?;
+    check_unambiguous(text)?;
+    Ok(millis)
+}
+
+/// Fails if a valid duration has the unit `M`, which some tools read as minutes and others as
+/// months. After a number of hours, it can only be minutes.
+///
+/// # Errors
+/// The rule that `text` breaks, starting with "must".
+pub fn check_unambiguous(text: &str) -> Result<(), String> {
+    let units = text.split(|c: char| !c.is_alphabetic());
+    let mut follows_hours = false;
+    for unit in units.filter(|unit| !unit.is_empty()) {
+        if unit == "M" && !follows_hours {
+            return Err(AMBIGUOUS.into());
+        }
+        follows_hours = unit.starts_with(['h', 'H']);
+    }
+    Ok(())
+}
+
+/// Formats milliseconds in the largest unit that divides them, as in `30d` or `90min`.
+pub fn format_period(millis: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "min"),
+        (1_000, "s"),
+    ];
+    if millis == 0 {
+        return "0".into();
+    }
+
+    match UNITS
+        .iter()
+        .find(|(length, _)| millis.is_multiple_of(*length))
+    {
+        Some((length, unit)) => format!("{}{unit}", millis / length),
+        None => format!("{millis}ms"),
+    }
 }
 
 fn check_digits(text: &str) -> Result<(), String> {
@@ -109,6 +160,36 @@ mod tests {
         assert!(parse_size("184467440737095516159").is_err());
         assert!(parse_size("18446744073709551616").is_err());
         assert!(parse_duration("18446744073709551615s 1000ms").is_err());
+    }
+
+    #[test]
+    fn a_period_must_say_whether_it_means_minutes_or_months() {
+        for text in ["6M", " 6 M ", "1.5M", "1y6M", "6M 2d"] {
+            assert_eq!(parse_period(text), Err(AMBIGUOUS.into()), "{text}");
+        }
+
+        for (text, millis) in [
+            ("6m", 360_000),
+            ("6MIN", 360_000),
+            ("6MS", 6),
+            ("1H30M", 5_400_000),
+            ("1 Month", 2_630_016_000),
+        ] {
+            assert_eq!(parse_period(text), Ok(millis), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_formatted_period_is_read_back() {
+        for (millis, text) in [
+            (0, "0"),
+            (48, "48ms"),
+            (5_400_000, "90min"),
+            (172_800_000, "2d"),
+        ] {
+            assert_eq!(format_period(millis), text);
+            assert_eq!(parse_period(text), Ok(millis));
+        }
     }
 
     #[test]

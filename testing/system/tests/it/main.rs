@@ -25,6 +25,7 @@ mod matching;
 mod monitoring;
 mod network;
 mod node_life;
+mod previews;
 mod repair;
 mod reports;
 mod settings;

@@ -3,6 +3,7 @@
 use crate::client::http::{Answer, Method, body, request};
 use crate::client::options::Online;
 use crate::client::url::queue_path;
+use crate::commands::impact::{DryRun, Headline, print_warnings};
 use crate::output::escape;
 use crate::{CommandResult, End};
 use clap::error::ErrorKind;
@@ -98,6 +99,8 @@ pub(crate) struct Changes {
     /// Return a setting to the value of the address patterns or the default; may be repeated
     #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = find_address_setting)]
     unset: Vec<&'static PolicySetting>,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
@@ -117,6 +120,7 @@ pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online
                     "already exists with these settings"
                 }
             );
+            print_warnings(&queue.body.warnings);
         },
     )
 }
@@ -126,7 +130,11 @@ pub(crate) fn queue_update(update: &Update) -> CommandResult {
 }
 
 pub(crate) fn change_settings(name: &str, changes: &Changes, online: &Online) -> CommandResult {
-    let Changes { settings, unset } = changes;
+    let Changes {
+        settings,
+        unset,
+        dry_run,
+    } = changes;
 
     // The API removes a setting whose value is null.
     let mut changes: Map<_, _> = unset
@@ -134,19 +142,26 @@ pub(crate) fn change_settings(name: &str, changes: &Changes, online: &Online) ->
         .map(|setting| (setting.name.to_string(), Value::Null))
         .collect();
     changes.extend(settings_json(&settings.0));
+
+    // Null would unset the limit, and that of a policy could then erase retained messages.
+    if settings.0.get("retain_bytes") == Some("") {
+        changes.insert("retain_bytes".into(), "none".into());
+    }
+
     if changes.is_empty() {
         return Err(End::Usage(
             "give a setting to change; see `packhorse queue update --help`".into(),
         ));
     }
 
-    request(
+    dry_run.change(
         online,
         Method::PATCH,
         &queue_path(name),
         &body(&Settings(changes)),
-        |queue: Answer<Queue>| {
-            outln!("queue {} updated", escape(&queue.body.name));
+        |queue: &Answer<Queue>| Headline {
+            subject: format!("queue {}", escape(&queue.body.name)),
+            participle: "updated",
         },
     )
 }

@@ -2,7 +2,7 @@
 
 use super::templates;
 use crate::command::PolicyId;
-use crate::topology::policies::stored::{Contribution, Selection};
+use crate::topology::policies::stored::{Contribution, SIZE_LIMIT, Selection};
 use packhorse_model::{AddressRule, Policy, PolicyPatch, QueueSettings};
 
 const TARGETS: [&str; 2] = ["dead_letter", "expiry"];
@@ -16,6 +16,8 @@ pub(super) struct Layers<'a> {
     pub(super) own: &'a PolicyPatch,
     /// The queue was declared, and not created by its first use.
     pub(super) is_declared: bool,
+    /// The author of the ordinary policy may not erase what its `retain_bytes` would remove.
+    pub(super) has_unauthorized_size_limit: bool,
 }
 
 impl Layers<'_> {
@@ -29,6 +31,9 @@ impl Layers<'_> {
         let mut all = self.policies.contributions(self.own, ruled);
         if self.is_declared {
             all.retain(|found| found.setting.name != "auto_delete");
+        }
+        if self.has_unauthorized_size_limit {
+            all.retain(|found| !found.lowers_size_limit(ruled(SIZE_LIMIT)));
         }
         all
     }

@@ -7,13 +7,15 @@
 
 mod budget;
 mod changes;
-mod cost;
+pub(super) mod cost;
 mod keys;
 mod literal_start;
 mod policy;
 mod precedence;
+mod proposal;
 mod restriction;
 mod rights;
+mod size_limits;
 mod sweep;
 mod table;
 
@@ -21,6 +23,7 @@ pub(in crate::topology) use policy::StoredPolicy;
 pub(in crate::topology) use table::Table;
 
 pub(super) use precedence::Contribution;
+pub(super) use size_limits::SIZE_LIMIT;
 pub(super) use sweep::schedule_slice;
 pub(super) use table::Selection;
 
@@ -53,13 +56,15 @@ pub(super) struct StoredPolicies {
     pub(super) next_to_restore: Option<QueueId>,
 }
 
+/// Returns whether a name is that of one of the broker's own queues, to which no policy applies.
+fn is_exempt(name: &str) -> bool {
+    is_system_queue(name) || holds_private_letters(name)
+}
+
 impl StoredPolicies {
-    /// Returns whether a policy could apply to a name. The broker's own queues are exempt.
+    /// Returns whether a policy could apply to a name.
     fn may_apply(&self, name: &str) -> bool {
-        self.is_recovered
-            && self.table.count_in_host_of(name) > 0
-            && !is_system_queue(name)
-            && !holds_private_letters(name)
+        self.is_recovered && self.table.count_in_host_of(name) > 0 && !is_exempt(name)
     }
 
     /// Chooses the policies for a name, starting from an earlier choice. Also returns the cost.

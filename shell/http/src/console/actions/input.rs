@@ -131,8 +131,8 @@ impl<B> Input<B> {
             {
                 Value::Null
             }
-            Kind::Duration => crate::values::parse_millis(word)
-                .map_err(|_| format!("be a time such as 30s, got {word:?}"))?
+            Kind::Duration => crate::values::parse_period(word)
+                .map_err(|rule| format!("{}, got {word:?}", rule.trim_start_matches("must ")))?
                 .into(),
             Kind::List => word
                 .lines()

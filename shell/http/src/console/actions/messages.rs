@@ -265,6 +265,7 @@ pub(super) fn delete(query: &Fields) -> Action<BulkArguments> {
     Action {
         consequence: "Messages that a consumer or transaction holds stay.".into(),
         destructive: true,
+        dry_run: Some(body_field!(BulkArguments.dry_run)),
         done: "Deleted",
         ..bulk(query, "Delete", routes::delete_messages)
     }

@@ -75,6 +75,7 @@ pub(super) async fn configure(visit: &Visit) -> Result<Action<Settings>, Problem
         consequence: SETTINGS_HINT.into(),
         button: "Save",
         inputs: settings(&own).collect(),
+        has_impact: true,
         done: "Settings changed",
         ..on_queue(&visit.query, routes::update_queue)
     })
@@ -117,6 +118,7 @@ pub(super) async fn limit(visit: &Visit) -> Result<Action<Settings>, Problem> {
             )
             .hint("With drop-oldest, messages above a limit leave the queue at once."),
         ],
+        has_impact: true,
         done: "Limits changed",
         ..on_queue(&visit.query, routes::update_queue)
     })

@@ -39,11 +39,12 @@ pub(super) async fn retain(visit: &Visit) -> Result<Action<Settings>, Problem> {
         inputs: vec![
             Input::new(RETAIN, "Keep for", Kind::Duration)
                 .value(period.unwrap_or_default())
-                .hint("Such as 24h. A shorter time drops older messages, and 0 turns it off."),
+                .hint("Such as 24h, or 0 for off. Messages that are already retained keep their deadlines."),
             Input::new(RETAIN_BYTES, "Maximum size", Kind::Size)
                 .value(size.unwrap_or_default())
                 .hint("Such as 10 GiB. Empty for the default."),
         ],
+        has_impact: true,
         done: "Retention changed",
         back: visit.query.forward("/console/retained", &["name"]),
         ..Action::new(routes::update_queue(&queue.name))

@@ -5,7 +5,7 @@
 
 use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, value_json};
 use crate::json_size;
-use crate::values::parse_millis;
+use crate::values::{ambiguity, parse_period};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
 use packhorse_amqp10::message::{
@@ -179,11 +179,17 @@ impl Fields {
         original: Option<T>,
         max: T,
     ) -> Result<Option<T>, String> {
+        if let Some(json) = self.0.get(key)
+            && let Some(rule) = ambiguity(key, json)
+        {
+            return Err(format!("{key} = {:.100}: {rule}", json.to_string()));
+        }
+
         let duration = |json: &Json| {
             if !key.ends_with("_ms") {
                 return None;
             }
-            parse_millis(json.as_str()?).ok()?.try_into().ok()
+            parse_period(json.as_str()?).ok()?.try_into().ok()
         };
         self.get(
             key,

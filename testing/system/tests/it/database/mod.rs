@@ -9,6 +9,7 @@ mod operator;
 mod outbox;
 #[cfg(target_os = "linux")]
 mod patroni;
+mod previews;
 mod replica;
 mod server;
 mod standby;

@@ -84,6 +84,20 @@ impl Topology {
     }
 }
 
+/// Checks a policy that `user` sets, and returns its value for the catalog.
+pub(super) fn encode_as(
+    cx: &Context,
+    user: &Principal,
+    definition: &PolicyDefinition,
+) -> Result<Vec<u8>, Refusal> {
+    let author = match cx.access.role(user) {
+        Some(Role::Admin) => None,
+        _ => StoredUser::of(user),
+    };
+    policy::encode(definition, author)
+        .map_err(|why| invalid("invalid-policy", format!("{}: {why}", definition.id)))
+}
+
 /// Fails if no policy can be added to those of its host and of the broker.
 fn check_counts(id: &PolicyId, in_host: usize, total: usize) -> Result<(), String> {
     let limit = if in_host >= MAX_POLICIES_PER_HOST {
@@ -132,6 +146,10 @@ impl PolicyEditor<'_> {
                 return self.within_budget(definitions, prepared);
             }
             PolicyCommand::Delete(id) => return self.delete(id),
+            PolicyCommand::DryRun(command) => {
+                let (_change, reply) = self.prepare(command)?;
+                reply
+            }
             PolicyCommand::List(vhost) => self.list(vhost.as_deref())?,
             PolicyCommand::Get(id) => {
                 rights::authorize_reading(self.cx, self.user, &id.vhost)?;
@@ -204,12 +222,7 @@ impl PolicyEditor<'_> {
         rights::authorize_policymaker(self.cx, self.user, id)?;
         self.check_host(&id.vhost)?;
 
-        let author = match self.cx.access.role(self.user) {
-            Some(Role::Admin) => None,
-            _ => StoredUser::of(self.user),
-        };
-        let value = policy::encode(definition, author)
-            .map_err(|why| invalid("invalid-policy", format!("{id}: {why}")))?;
+        let value = encode_as(self.cx, self.user, definition)?;
         let new = StoredPolicy::decode(&key, &value).expect("a checked policy decodes");
         rights::authorize_effects(self.cx, self.user, &new)?;
         self.topology

@@ -2,7 +2,7 @@
 //!
 //! Of two limits the lower applies. Otherwise the queue's own value comes first, then that of the
 //! operator policy, and then that of the ordinary one. The exception is the overflow of a quorum
-//! queue, which a policy overrides.
+//! queue, which a policy overrides. An operator policy also caps a queue's own retention.
 
 use super::keys::{self, Key};
 use super::policy::{StoredPolicy, Subject};
@@ -12,6 +12,9 @@ use packhorse_catalog::DeclaredQueue;
 use packhorse_model::{PolicyPatch, PolicySetting, QueueType, SortedMap};
 
 const LENGTH_LIMITS: [&str; 2] = ["max_messages", "max_bytes"];
+
+/// The settings that an operator policy caps. An ordinary policy only gives them a default.
+const RETENTION_LIMITS: [&str; 3] = ["retain_ms", "retain_bytes", "undo_ms"];
 
 /// How RabbitMQ applies a length limit, unless it is told otherwise.
 const LENGTH_DEFAULTS: [(&str, &str); 2] = [("full", "drop-oldest"), ("limit_ready_only", "true")];
@@ -37,6 +40,12 @@ fn as_limit(setting: &str, value: &str) -> Option<u64> {
 /// Returns whether `value` is a lower limit than `other`, or `None` if the setting is no limit.
 fn is_lower(setting: &str, value: &str, other: &str) -> Option<bool> {
     Some(as_limit(setting, value)? < as_limit(setting, other)?)
+}
+
+/// Returns whether `value` retains less than `other`. The empty value means no limit.
+pub(super) fn retains_less(value: &str, other: &str) -> bool {
+    let limit = |text: &str| text.parse().unwrap_or(u64::MAX);
+    limit(value) < limit(other)
 }
 
 impl Selection {
@@ -109,8 +118,13 @@ impl Selection {
             return self.is_quorum() || own.get("full").is_none();
         }
 
-        own.get(name)
-            .is_none_or(|own| is_lower(name, offered.value, own) == Some(true))
+        let Some(own) = own.get(name) else {
+            return true;
+        };
+        if offered.source.id.is_operator && RETENTION_LIMITS.contains(&name) {
+            return retains_less(offered.value, own);
+        }
+        is_lower(name, offered.value, own) == Some(true)
     }
 
     /// Returns RabbitMQ's keys of both policies together.
@@ -154,7 +168,10 @@ impl Selection {
     }
 
     /// Returns a queue's declaration with the policies' keys among its arguments, if they have any.
-    pub(super) fn merge_into(&self, declared: Option<&DeclaredQueue>) -> Option<DeclaredQueue> {
+    pub(in crate::topology) fn merge_into(
+        &self,
+        declared: Option<&DeclaredQueue>,
+    ) -> Option<DeclaredQueue> {
         let keys = self.keys();
         if keys.is_empty() {
             return None;

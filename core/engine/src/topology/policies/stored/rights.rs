@@ -189,6 +189,14 @@ pub(super) fn authorize_effects(
         authorize_matches(cx, user, Right::Delete, policy)?;
     }
 
+    // A size limit erases retained messages.
+    if policy.has_size_limit() {
+        authorize_matches(cx, user, Right::Manage, policy).map_err(|error| Error {
+            text: format!("retain_bytes erases retained messages, and {}", error.text),
+            ..error
+        })?;
+    }
+
     for target in &policy.targets {
         let names = names_of_target(policy, target);
         need(Right::Send, &names)?;
