@@ -134,16 +134,19 @@ pub(crate) struct Retention {
     pub(crate) changes: Vec<RetentionChange>,
     /// Set when the queue's deletion begins.
     fetched_from: FetchedFrom,
+    /// The messages that have left without being retained, because they were not persistent.
+    unretained_total: u64,
 }
 
 impl Retention {
     pub(crate) const EMPTY: Retention = Retention {
         changes: Vec::new(),
         fetched_from: FetchedFrom::NOWHERE,
+        unretained_total: 0,
     };
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.changes.is_empty() && self.fetched_from.is_empty()
+        self.changes.is_empty() && self.fetched_from.is_empty() && self.unretained_total == 0
     }
 }
 
@@ -248,7 +251,11 @@ impl Entries {
     ) {
         let slot = *self.slot(level, place);
         let is_wanted = slot.packed.persistent() || removal.section == Section::Undo;
-        if !is_wanted || slot.packed.state() == State::Damaged {
+        if !is_wanted {
+            self.retention_mut().unretained_total += 1;
+            return;
+        }
+        if slot.packed.state() == State::Damaged {
             return;
         }
 

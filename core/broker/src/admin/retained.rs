@@ -33,6 +33,9 @@ impl Executor<'_> {
             RetainedCommand::Trace(query) => {
                 return reply(RetainedReply::Trace(self.answer_trace(&user, query)));
             }
+            RetainedCommand::Retaining => {
+                return reply(RetainedReply::Queues(self.list_retaining(&user)));
+            }
             RetainedCommand::Scan(queue, range) => (*queue, Query::Scan(self.retained_scan(range))),
             RetainedCommand::Find(queue, wanted) => {
                 let query = Query::Find {
@@ -131,12 +134,30 @@ impl Executor<'_> {
         reports.into_values().collect()
     }
 
+    fn list_retaining(&self, user: &Principal) -> Vec<RetentionReport> {
+        let mut reports = Vec::new();
+        for list in self.queues.retained_lists(self.cx) {
+            // The broker's own statistics cover every list.
+            if *user == Principal::System || self.need_on_list(user, Right::Browse, &list).is_ok() {
+                let mut report = RetentionReport::new(list.queue, list.name.to_string());
+                self.add_retention(&mut report, &list);
+                reports.push(report);
+            }
+        }
+        reports
+    }
+
     fn add_retention(&self, report: &mut RetentionReport, list: &ListReport) {
         report.messages = list.history.messages + list.undo.messages;
         report.bytes = list.history.bytes + list.undo.bytes;
+        report.restorable = list.undo.messages;
+        report.restorable_bytes = list.undo.bytes;
         report.since_ms = list.complete_since_ms.map(|ms| self.broker_to_wall_ms(ms));
         report.is_deleted = list.deleted_ms.is_some();
 
+        if let Some(queue) = self.queues.get(list.queue) {
+            report.unretained_total = queue.retention().unretained_total();
+        }
         if let Some(current) = self.topology.directory().by_name(list.name.as_str()) {
             let heir = self.admin.deleted.heir_of(list.queue);
             report.is_replaced = current.id != list.queue && heir != Some(current.id);

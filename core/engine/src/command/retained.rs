@@ -15,6 +15,9 @@ pub enum RetainedCommand {
     Queues(Option<String>),
     /// Completes a trace. Answered by [`RetainedReply::Trace`].
     Trace(super::TraceQuery),
+    /// Like `Queues(None)`, but skips the queues that have neither retention nor retained messages.
+    /// Its cost does not depend on their number.
+    Retaining,
     /// Reads the next messages, in their original order. Answered by [`RetainedReply::Slice`].
     Scan(QueueId, RetainedRange),
     /// Finds the latest messages with this message id or correlation id. Answered by
@@ -79,6 +82,12 @@ pub struct RetentionReport {
     pub messages: u64,
     /// Their size.
     pub bytes: u64,
+    /// The part of `messages` that a restore would bring back.
+    pub restorable: u64,
+    /// Their size.
+    pub restorable_bytes: u64,
+    /// The non-persistent messages that have left since the process started, and are not retained.
+    pub unretained_total: u64,
     /// Every persistent message that has left since then is retained. `None` without retention.
     pub since_ms: Option<i64>,
 }
@@ -94,6 +103,9 @@ impl RetentionReport {
             waiting: 0,
             messages: 0,
             bytes: 0,
+            restorable: 0,
+            restorable_bytes: 0,
+            unretained_total: 0,
             since_ms: None,
         }
     }

@@ -159,6 +159,11 @@ pub struct QueueFigures {
     pub keeps_up: bool,
     /// Part of `counters.moved_total`: messages that went to other nodes of the cluster.
     pub transferred_total: u64,
+    /// Retained and restorable messages. A shard leaves this 0, because it may not have those of a
+    /// restored queue; see [`RetainedCommand::Retaining`](super::RetainedCommand::Retaining).
+    pub retained: u64,
+    /// Their size.
+    pub retained_bytes: u64,
 }
 
 impl QueueFigures {
@@ -205,6 +210,8 @@ impl QueueFigures {
     pub fn add(&mut self, other: &QueueFigures) {
         self.counters.add(&other.counters);
         self.transferred_total += other.transferred_total;
+        self.retained += other.retained;
+        self.retained_bytes += other.retained_bytes;
         self.matching.selector_consumers += other.matching.selector_consumers;
         self.matching.groups += other.matching.groups;
         self.matching.examined_total += other.matching.examined_total;

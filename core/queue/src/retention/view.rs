@@ -38,6 +38,12 @@ impl RetentionRef<'_> {
         !self.entries.retention().changes.is_empty()
     }
 
+    /// Returns how many non-persistent messages have left despite retention, since the process
+    /// started. Those that a transaction has removed are not counted.
+    pub fn unretained_total(&self) -> u64 {
+        self.entries.retention().unretained_total
+    }
+
     /// Returns the earliest time of leaving that a commit in progress may still report.
     pub fn unreported_since_ms(&self) -> Option<u64> {
         self.transactions.retaining_since_ms()
