@@ -75,3 +75,49 @@ test("a purge and a deletion are undone, unless they are permanent", async (t) =
   await until("the restore", async () => (await broker.queue("payments")).ready > 0);
   assert.deepEqual(await bodies(broker, "payments"), ["saddle 4"]);
 });
+
+test("one message is found by its text and replayed, and times are those of the browser", async (t) => {
+  const broker = await Broker.start(t);
+  await broker.api("PUT", "/queues/orders", { retain_ms: 3_600_000 });
+  await broker.send("orders", order(1, "eu"), order(2, "eu"), order(3, "eu"));
+  await broker.cli("receive", "orders", "--count", "3");
+  const ui = await Console.open(broker, "admin", { timezoneId: "America/St_Johns" });
+  await ui.sees(/\d\d:\d\d:\d\d -0[23]:30/, ".x-axis");
+
+  await ui.follow("Queues", "orders", "Retained and replay");
+  const [{ retained }] = (await broker.api("GET", "/queues/orders/retained/messages")).messages;
+  const local = new Date(retained.left_ms).toLocaleString("sv", { timeZone: "America/St_Johns" });
+  await ui.sees(local, "td");
+  await ui.submit("Filter", { Since: "2025-07-01 14:00", Until: "2025-12-01 14:00" });
+  await ui.sees("since 2025-07-01 14:00:00 -02:30 until 2025-12-01 14:00:00 -03:30");
+  await ui.sees(/The period ends before .* -0[23]:30/);
+
+  await ui.submit("Filter", { Since: local, Until: "", "Text in the body": "SADDLE 2" });
+  await ui.act("Replay", "Count first");
+  await ui.sees("This selects 1 message");
+  await ui.submit("Count first", { Since: "", Until: `${new Date(retained.left_ms + 600_000).toLocaleString("sv", { timeZone: "America/St_Johns" })}` });
+  await ui.sees("This selects 1 message");
+
+  await ui.follow("Cancel");
+  for (const [again, copies] of [["no", 1], ["no", 1], ["yes", 2]]) {
+    await ui.submit("Filter", { "Text in the body": "saddle 2" });
+    await ui.act("Replay message", "Replay", { "Send again": [again] });
+    await ui.sees("Replayed");
+    assert.deepEqual(await bodies(broker, "orders"), Array(copies).fill("saddle 2"));
+  }
+  await ui.inspect("retained-replayed");
+
+  await ui.submit("Filter", { "Text in the body": "saddle 3" });
+  await ui.act("Erase", "Erase");
+  await until("the erasure", async () => (await broker.queue("orders")).retained === 2);
+  await ui.follow("orders");
+  await ui.act("Purge", "Purge");
+  await ui.act("Purge", "Purge", { Permanent: ["yes"] });
+  await ui.sees("Still retained from before: 4 messages");
+  await ui.follow("Queues", "Deleted and purged");
+  await ui.inspect("restorable");
+
+  const plain = await Console.open(broker, "admin", { timezoneId: "America/St_Johns", javaScriptEnabled: false });
+  await plain.page.goto("/console/retained?name=orders&since=2025-07-01+14:00");
+  await plain.sees("since 2025-07-01 14:00:00 UTC");
+});

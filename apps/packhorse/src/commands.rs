@@ -26,6 +26,7 @@ pub(crate) mod send;
 pub(crate) mod serve;
 pub(crate) mod status;
 pub(crate) mod store;
+mod suggestion;
 pub(crate) mod topics;
 pub(crate) mod tx;
 pub(crate) mod undo;

@@ -66,6 +66,9 @@ pub struct MessagePage {
     pub messages: Vec<Message>,
     /// The `after` value for the next page; null on the last page. A page before the last may be short or empty.
     pub next: Option<String>,
+    /// Present if no retained message was found: the likely cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 /// How many messages match a filter.
@@ -236,6 +239,15 @@ responses!(DeletedMessage);
 pub enum SequenceNumber {
     Number(u64),
     Text(String),
+}
+
+impl SequenceNumber {
+    pub fn into_text(self) -> String {
+        match self {
+            SequenceNumber::Number(number) => number.to_string(),
+            SequenceNumber::Text(text) => text,
+        }
+    }
 }
 
 /// The dead-letter and expiry queues that have messages.

@@ -48,7 +48,7 @@ pub struct Operation {
     pub messages: u64,
     /// Matching messages that stayed where they were.
     pub skipped: u64,
-    /// Why it failed, or why messages were skipped.
+    /// Why it failed, why messages were skipped, or why a replay found none.
     pub detail: Option<String>,
     pub elapsed_ms: u64,
     /// Present if it only counts.
@@ -60,6 +60,15 @@ pub struct Operation {
     /// Present once a replay has done all but the part of these nodes, which do not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_nodes: Vec<String>,
+}
+
+impl Operation {
+    /// Returns whether it has ended without some messages that it had selected.
+    pub fn is_partial(&self) -> bool {
+        let copies = matches!(self.kind, OperationKind::Replay | OperationKind::Restore);
+        let has_missed = copies && !self.dry_run && self.messages < self.total;
+        self.state != OperationState::Running && (has_missed || self.skipped > 0)
+    }
 }
 
 /// Running and recent operations.

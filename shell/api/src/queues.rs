@@ -30,11 +30,20 @@ pub struct Queue {
     pub full: bool,
     /// The limit that was reached; null if the queue is not full.
     pub full_limit: Option<QueueLimit>,
-    /// Messages that have left and are retained. Only a GET of one queue has this and the next two fields.
+    /// Messages that have left and are retained. This and the next five fields are absent
+    /// if the queue has neither retention nor retained messages, and in the response to a change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_bytes: Option<u64>,
+    /// The part of `retained` that a restore would bring back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restorable: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restorable_bytes: Option<u64>,
+    /// Non-persistent messages that have left since the start, outside of transactions, and are not retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unretained_total: Option<u64>,
     /// How far back retention really reaches, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_since_ms: Option<i64>,

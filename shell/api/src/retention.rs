@@ -1,5 +1,6 @@
 //! Retained messages: their outcomes, traces, replays and restores.
 
+use crate::messages::SequenceNumber;
 use serde::{Deserialize, Serialize};
 
 /// How a retained message left its queue.
@@ -20,6 +21,20 @@ pub struct Retained {
     pub deliveries: u32,
     /// Whether a restore would bring it back.
     pub restorable: bool,
+}
+
+/// What retention and undo keep. Sizes are those of the messages, so a shared body counts for each.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RetainedSpace {
+    /// Messages that have left their queue and are kept, including restorable ones.
+    pub retained: u64,
+    pub retained_bytes: u64,
+    /// The part of `retained` that a restore would bring back.
+    pub restorable: u64,
+    pub restorable_bytes: u64,
+    /// The part of `retained_bytes` that belongs to deleted queues.
+    pub deleted_queue_bytes: u64,
 }
 
 /// The messages with one message id or correlation id, and where they were looked for.
@@ -170,6 +185,15 @@ pub struct ReplayArguments {
     pub removal: Option<String>,
     /// For a replay: take the messages of the deleted queue of this name, and not of its successor. Needs `to`.
     pub deleted: Option<bool>,
+    /// For a replay: only these messages, as the list of retained messages names them. At most 1000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequences: Option<Vec<SequenceNumber>>,
+    /// For a replay: text that the body contains, in any case. At most 1000 messages of a node may match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<String>,
+    /// For a replay: also take the messages whose copies from an earlier replay are still in the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub again: Option<bool>,
 }
 
 /// Which retained messages to erase.
@@ -197,32 +221,18 @@ pub struct EraseArguments {
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct RestorableList {
-    /// The latest 1000 of each node, newest first.
+    /// One page, newest first. The first pages have the latest deleted queues, and the last ones the purges.
     pub removals: Vec<Restorable>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
     /// A restore with this `since` undoes only the removals that follow this response.
     pub next_since_ms: i64,
 }
 
 impl RestorableList {
-    /// Adds up the parts that the nodes have of each removal. The newest comes first.
-    pub fn merged(mut self) -> Vec<Restorable> {
-        packhorse_model::sort_by(&mut self.removals, |a, b| {
-            (&a.queue, &a.removal).cmp(&(&b.queue, &b.removal))
-        });
-
-        let mut merged = Vec::<Restorable>::new();
-        for part in self.removals {
-            match merged.last_mut() {
-                Some(sum) if sum.queue == part.queue && sum.removal == part.removal => {
-                    sum.messages = sum.messages.saturating_add(part.messages);
-                    sum.until_ms = sum.until_ms.min(part.until_ms);
-                }
-                _ => merged.push(part),
-            }
-        }
-
-        packhorse_model::sort_by(&mut merged, |a, b| b.removed_ms.cmp(&a.removed_ms));
-        merged
+    /// See [`Restorable::merge`].
+    pub fn merged(self) -> Vec<Restorable> {
+        Restorable::merge(self.removals)
     }
 }
 
@@ -246,4 +256,44 @@ pub struct Restorable {
     pub to: Option<String>,
 }
 
-responses!(Trace, RestorableList);
+impl Restorable {
+    /// Adds up the parts that the nodes have of each removal. The newest comes first.
+    pub fn merge(mut parts: Vec<Restorable>) -> Vec<Restorable> {
+        packhorse_model::sort_by(&mut parts, |a, b| {
+            (&a.queue, &a.removal).cmp(&(&b.queue, &b.removal))
+        });
+
+        let mut merged = Vec::<Restorable>::new();
+        for part in parts {
+            match merged.last_mut() {
+                Some(sum) if sum.queue == part.queue && sum.removal == part.removal => {
+                    sum.messages = sum.messages.saturating_add(part.messages);
+                    sum.until_ms = sum.until_ms.min(part.until_ms);
+                }
+                _ => merged.push(part),
+            }
+        }
+
+        packhorse_model::sort_by(&mut merged, |a, b| b.removed_ms.cmp(&a.removed_ms));
+        merged
+    }
+
+    /// Returns the key that divides the list into pages. It is the same on all nodes, so it omits the
+    /// time of a purge, which is not.
+    pub fn page_key(&self) -> String {
+        if !self.deleted {
+            return format!("purged:{}", self.queue);
+        }
+
+        let newest_first = i64::MAX - self.removed_ms.max(0);
+        format!("deleted:{newest_first:019}:{}:{}", self.removal, self.queue)
+    }
+
+    /// Returns whether a text has the form of a [`Restorable::page_key`].
+    pub fn is_page_key(text: &str) -> bool {
+        text.starts_with("purged:") || text.starts_with("deleted:")
+    }
+}
+
+responses!(Trace, RestorableList, Restorable, RetainedSpace);
+pages!(RestorableList.removals: Restorable);

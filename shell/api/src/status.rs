@@ -1,6 +1,7 @@
 //! The health and the status of the broker.
 
 use crate::queues::Counts;
+use crate::retention::RetainedSpace;
 use crate::transactions::Figures;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -58,6 +59,8 @@ pub struct Status {
     pub discarded: BTreeMap<String, u64>,
     /// Size of the message bodies held in memory.
     pub memory_bytes: u64,
+    /// Covers existing and deleted queues. Null while the node serves no clients.
+    pub retention: Option<RetainedSpace>,
     pub store: Store,
     /// Null if the store is a database.
     pub disk: Option<DiskStatus>,

@@ -1,11 +1,84 @@
-// Live updates, the theme switch, the file chooser and the search key. Pages work without this script.
+// Live updates, local time, the theme switch, the file chooser and the search key. Pages work without this script.
 "use strict";
 
 const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 15000;
 
+const DAY_MS = 86_400_000;
+/** How far back the broker learns the changes of the zone's offset. */
+const ZONE_DAYS = 3660;
+
 let paused = false;
 let updatedAt = new Date();
+
+/**
+ * Returns how many seconds local time is ahead of UTC.
+ * @param {number} ms
+ * @returns {number}
+ */
+function offsetAt(ms) {
+  return Math.round(-60 * new Date(ms).getTimezoneOffset());
+}
+
+/**
+ * Finds the second at which the offset changes between two times.
+ * @param {number} before
+ * @param {number} after
+ * @returns {number}
+ */
+function findChange(before, after) {
+  while (after - before > 1000) {
+    const middle = before + Math.floor((after - before) / 2000) * 1000;
+    if (offsetAt(middle) === offsetAt(before)) before = middle;
+    else after = middle;
+  }
+  return after;
+}
+
+/**
+ * Tells the broker what a typed time means: `START:OFFSET` in seconds for each period of the zone.
+ * @returns {void}
+ */
+function reportZone() {
+  const today = Math.floor(Date.now() / DAY_MS) * DAY_MS;
+  const first = today - ZONE_DAYS * DAY_MS;
+  const periods = [`0:${offsetAt(first)}`];
+  for (let day = first; day < today + 7 * DAY_MS; day += DAY_MS) {
+    const offset = offsetAt(day + DAY_MS);
+    if (offset !== offsetAt(day)) periods.push(`${findChange(day, day + DAY_MS) / 1000}:${offset}`);
+  }
+  document.cookie = `packhorse_zone=${periods.join("/")}; path=/; samesite=lax`;
+}
+
+/**
+ * Names an offset as the fields for times accept it.
+ * @param {number} seconds
+ * @returns {string}
+ */
+function nameOffset(seconds) {
+  if (seconds === 0) return "UTC";
+  return (seconds < 0 ? "-" : "+") + new Date(Math.abs(seconds) * 1000).toISOString().slice(11, 16);
+}
+
+/**
+ * Rewrites the times of a page, which come in UTC.
+ * @param {Document} page
+ * @returns {void}
+ */
+function showLocalTimes(page) {
+  for (const element of page.querySelectorAll("time")) {
+    const ms = Date.parse(element.dateTime);
+    const offset = offsetAt(ms);
+    // A message may carry a time that JavaScript cannot represent.
+    const local = new Date(ms + offset * 1000).toJSON();
+    if (!local) continue;
+
+    const [date, exact] = local.slice(0, -1).split("T");
+    const clock = element.matches(".exact") ? exact : exact?.slice(0, 8);
+    if (!element.matches(".clock")) element.textContent = `${date} ${clock} ${nameOffset(offset)}`;
+    else element.textContent = element.matches(":last-child") ? `${clock} ${nameOffset(offset)}` : `${clock}`;
+  }
+}
 
 /**
  * Makes `current` equal to `fresh`. Keeping its nodes preserves focus, selection and scroll positions.
@@ -40,6 +113,7 @@ async function refresh() {
   const response = await fetch(location.href, { headers: { "x-refresh": "1" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!response.ok) return page.getElementById("problem")?.textContent ?? `The server answered ${response.status}.`;
+  showLocalTimes(page);
   for (const region of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(region.id);
     // Otherwise the session has ended, or an error is over.
@@ -117,6 +191,7 @@ document.addEventListener("keydown", (event) => {
 });
 
 document.addEventListener("DOMContentLoaded", () => {
+  showLocalTimes(document);
   enable("theme", switchTheme);
   enableFileChooser();
   const banner = document.getElementById("stale");
@@ -128,4 +203,5 @@ document.addEventListener("DOMContentLoaded", () => {
   setTimeout(poll, INTERVAL_MS, banner);
 });
 
+reportZone();
 document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";

@@ -19,6 +19,7 @@ mod sessions;
 mod snapshot;
 mod sso;
 mod visit;
+mod zone;
 
 use crate::access::browser;
 use crate::api::{App, limit_time};

@@ -130,6 +130,7 @@ pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePa
             return Ok(Json(MessagePage {
                 messages,
                 next: next.map(|next| (next - 1).to_string()),
+                detail: None,
             }));
         }
     }

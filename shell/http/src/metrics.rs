@@ -7,11 +7,13 @@ mod network;
 mod nodes;
 mod queues;
 mod redundancy;
+mod retention;
 mod topics;
 
 use crate::{CompactionStatus, DiskStatus, ProcessStatus, ScrubStatus};
 pub(crate) use network::Network;
 pub(crate) use nodes::NodeSeries;
+use packhorse_api::retention::RetainedSpace;
 use packhorse_api::status::Redundancy;
 use packhorse_broker::{Alarm, DiscardReason, QueueInDoubt, ShardReport, Survey};
 use packhorse_model::SortedSet;
@@ -35,6 +37,8 @@ pub(crate) struct About {
     pub(crate) certificate_expiry: Option<u64>,
     /// The replication mode, and the standbys and replicas.
     pub(crate) redundancy: Option<(String, Redundancy)>,
+    /// What all shards retain.
+    pub(crate) retention: Option<RetainedSpace>,
     pub(crate) disk: Option<DiskStatus>,
     pub(crate) process: ProcessStatus,
     pub(crate) compaction: Option<CompactionStatus>,
@@ -101,6 +105,7 @@ pub fn describe_metrics() -> String {
         redundancy: Some(("sync".into(), redundancy)),
         version: env!("CARGO_PKG_VERSION"),
         certificate_expiry: Some(0),
+        retention: Some(RetainedSpace::default()),
         disk: Some(DiskStatus::default()),
         compaction: Some(CompactionStatus::default()),
         scrub: Some(ScrubStatus::default()),
@@ -159,6 +164,9 @@ impl Collector for Snapshot {
         directory(out, about)?;
         labeled(out, "alarm", alarm_help, "code", alarms)?;
 
+        if let Some(space) = &about.retention {
+            retention::encode(out, space)?;
+        }
         if let Some(survey) = survey {
             queues::encode(out, survey)?;
         }

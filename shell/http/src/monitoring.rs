@@ -1,9 +1,10 @@
 //! The settings of metrics and traces, and the survey of queues that metrics and the console share.
 
 use crate::api::{App, refusal};
+use crate::messages::retention::space::RetentionUsage;
 use crate::problem::Problem;
 use crate::{ProcessStatus, TraceCollector};
-use packhorse_broker::{Command, Reply, Survey, SurveyQuery};
+use packhorse_broker::{Command, QueueFilter, Reply, Survey, SurveyQuery};
 
 /// What the server observes besides the broker's status. Start from the default and assign fields.
 #[non_exhaustive]
@@ -34,6 +35,14 @@ pub(crate) async fn survey(app: &App, query: SurveyQuery) -> Result<Survey, Prob
             return Err(refusal(reply));
         };
         survey.merge(*part, &query);
+    }
+
+    let usage = match &query.filter {
+        QueueFilter::Named(name) if query.skips_others => RetentionUsage::of_name(app, name).await,
+        _ => RetentionUsage::of_all(app).await,
+    };
+    if let Some(usage) = usage {
+        usage.add_to_survey(&mut survey);
     }
     Ok(survey)
 }

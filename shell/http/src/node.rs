@@ -1,6 +1,6 @@
 //! The state of the process outside its shards: its phase, configuration, users and store.
 
-use crate::operations::Operations;
+use crate::operations::{Operations, Questions};
 use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
 use packhorse_access::Access;
 use packhorse_api::status::Redundancy;
@@ -51,6 +51,7 @@ pub struct Node {
     pub(crate) holder: OnceLock<Arc<dyn LeaseHolder>>,
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
     pub(crate) operations: Operations,
+    pub(crate) replay_questions: Questions,
     pub(crate) silent: crate::nodes::SilentNodes,
     pub(crate) streams: crate::nodes::Streams,
     pub(crate) uploads: Arc<Semaphore>,
@@ -83,6 +84,7 @@ impl Node {
             holder: OnceLock::new(),
             standby_alarms: OnceLock::new(),
             operations: Operations::default(),
+            replay_questions: Questions::default(),
             silent: Default::default(),
             streams: Default::default(),
             deep_scans: Arc::new(Semaphore::new(crate::messages::DEEP_SCANS)),

@@ -14,6 +14,7 @@ mod holds;
 mod lists;
 pub(crate) mod previews;
 mod reach;
+mod replays;
 mod restoration;
 mod serving;
 mod streams;
@@ -39,7 +40,8 @@ use calls::Call;
 use futures_util::future::BoxFuture;
 use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{CLUSTER, NODE, split_id};
-use packhorse_broker::MAX_MANAGEMENT_BYTES;
+use packhorse_api::queues::Queue;
+use packhorse_broker::{Command, MAX_MANAGEMENT_BYTES};
 use percent_encoding::percent_decode_str;
 
 /// The middleware between the access check and the handler. Decides which nodes run a request.
@@ -69,7 +71,7 @@ pub(crate) async fn extend(
     let query = Parameters::of(request.uri());
     let on_all = match query.get(CLUSTER) {
         Some(_) => Some(query.flag(CLUSTER)?),
-        None if reach::defaults_to_all(&route) && query.get(NODE).is_none() => Some(true),
+        None if reach::defaults_to_all(&route, &query) && query.get(NODE).is_none() => Some(true),
         None => None,
     };
 
@@ -166,7 +168,7 @@ impl ClusterRequest {
         }
 
         let scope = &self.scope;
-        if scope.remote.is_none() {
+        if scope.remote.is_none() && !self.is_replay() {
             if self.reach == Reach::Change && !scope.needs_all {
                 return Ok(changes::on_this_node(self.run_here(request, next).await));
             }
@@ -176,6 +178,11 @@ impl ClusterRequest {
         }
 
         Ok(self.forward(request, next).await?.into_response())
+    }
+
+    /// Returns whether the request begins a replay, whose body says which nodes must run it.
+    fn is_replay(&self) -> bool {
+        self.route.ends_with("/replay")
     }
 
     /// Returns a future that runs the handler of this node.
@@ -216,6 +223,12 @@ impl ClusterRequest {
             content_type: content_type(&head.headers),
         };
 
+        if self.is_replay()
+            && let Some(answer) = replays::run(self, &call).await?
+        {
+            return Ok(answer);
+        }
+
         if let Some(node) = &self.scope.remote {
             if let Some(cursor) = self.query.get("after")
                 && let Some(after) = cursor.strip_suffix(&format!("@{node}"))
@@ -231,6 +244,9 @@ impl ClusterRequest {
         }
 
         let local = self.run_here(Request::from_parts(head, body.into()), next);
+        if self.is_replay() {
+            return Ok(local.await);
+        }
         self.combine(local, &call).await
     }
 
@@ -252,6 +268,7 @@ impl ClusterRequest {
             }
             Reach::Chained(list) => lists::chain(nodes, local, call, list, &self.query).await?,
             Reach::Joined(fields) => lists::join(nodes.ask_all(local, call).await, fields),
+            Reach::Restorable => lists::join_removals(nodes.ask_all(local, call).await),
             Reach::Change if self.route.ends_with("/restore") => {
                 restoration::run(self, local, call).await?
             }
@@ -379,6 +396,29 @@ pub(crate) async fn explain(nodes: &Nodes, name: &str) -> Result<Explanation, Pr
     let mut body = explanations::combine(nodes.ask_all(local, &call).await).body;
     packhorse_api::nodes::widen(&mut body);
     packhorse_api::Response::from_json(&body).map_err(crate::service::unreadable)
+}
+
+/// Returns a queue with its statistics on this node, or with their sums over all nodes.
+pub(crate) async fn queue(nodes: &Nodes, name: &str, on_all: bool) -> Option<Queue> {
+    let lookup = Command::As {
+        user: nodes.principal.clone(),
+        command: Box::new(Command::QueueGet { name: name.into() }),
+    };
+    let here = crate::queues::read(&nodes.app, lookup).await;
+    if nodes.is_alone() || !on_all {
+        return here.ok();
+    }
+
+    let local = Box::pin(NodeAnswer::read(
+        &nodes.app.node.name,
+        here.map(axum::Json).into_response(),
+    ));
+    let call = Call::get(&format!("/api/v1/queues/{}", crate::service::encode(name)));
+    let answers = nodes.ask_all(local, &call).await;
+
+    let mut body = answers::sum(answers, &[]).body;
+    packhorse_api::nodes::widen(&mut body);
+    packhorse_api::Response::from_json(&body).ok()
 }
 
 /// Returns the status of each other node that answers, for metrics.

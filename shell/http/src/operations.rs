@@ -5,7 +5,7 @@
 
 mod jobs;
 
-pub(crate) use jobs::Jobs;
+pub(crate) use jobs::{Jobs, Questions};
 
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer};

@@ -3,6 +3,7 @@
 
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
+use crate::messages::retention::space::RetentionUsage;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::render;
@@ -67,10 +68,11 @@ pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answ
     reports.truncate(limit);
 
     let next = next_cursor(&reports, more, |report| &report.name);
-    Ok(Json(QueuePage {
-        queues: describe_all(&app, reports).await?,
-        next,
-    }))
+    let mut queues = describe_all(&app, reports).await?;
+    if let Some(usage) = RetentionUsage::of_all(&app).await {
+        usage.add_to_queues(&mut queues);
+    }
+    Ok(Json(QueuePage { queues, next }))
 }
 
 async fn describe_all(app: &App, reports: Vec<QueueReport>) -> Result<Vec<Queue>, Problem> {
@@ -101,15 +103,22 @@ pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Pr
 pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer<Queue> {
     let name = request.name()?;
     request.query.allow(&[])?;
-    let command = request.caller.command(Command::QueueGet { name });
-    match app.ask(command).await? {
-        Reply::Queue(report) => {
-            let mut queue = describe(&app, *report).await?;
-            crate::messages::retention::add_statistics(&app, &mut queue).await;
-            Ok(Json(queue))
-        }
-        other => Err(refusal(other)),
+    let lookup = request.caller.command(Command::QueueGet { name });
+    read(&app, lookup).await.map(Json)
+}
+
+/// Runs a [`Command::QueueGet`], and returns the queue as this node has it.
+pub(crate) async fn read(app: &App, lookup: Command) -> Result<Queue, Problem> {
+    let report = match app.ask(lookup).await? {
+        Reply::Queue(report) => report,
+        other => return Err(refusal(other)),
+    };
+
+    let mut queue = describe(app, *report).await?;
+    if let Some(usage) = RetentionUsage::of_name(app, &queue.name).await {
+        usage.add_to_queues(std::slice::from_mut(&mut queue));
     }
+    Ok(queue)
 }
 
 /// Create a queue

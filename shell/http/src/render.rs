@@ -18,6 +18,9 @@ pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
         full: report.full.is_some(),
         retained: None,
         retained_bytes: None,
+        restorable: None,
+        restorable_bytes: None,
+        unretained_total: None,
         retained_since_ms: None,
         full_limit: report.full.map(|limit| match limit {
             Limit::Messages => QueueLimit::Messages,

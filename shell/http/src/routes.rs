@@ -8,7 +8,7 @@
 use crate::access::Rule;
 use crate::api::App;
 use crate::erased::erase;
-use crate::messages::retention::{erase, listing, replay, trace};
+use crate::messages::retention::{erase, listing, replay, restorable, space, trace};
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
@@ -32,7 +32,9 @@ use packhorse_api::network::{
 use packhorse_api::operations::{Operation, OperationList};
 use packhorse_api::policies::{Policy, PolicyArguments, PolicyPage};
 use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
-use packhorse_api::retention::{EraseArguments, ReplayArguments, RestorableList, Trace};
+use packhorse_api::retention::{
+    EraseArguments, ReplayArguments, RestorableList, RetainedSpace, Trace,
+};
 use packhorse_api::routing::{
     Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Forward, ForwardArguments,
     ForwardPage, GlobalParameter, GlobalParameterArguments, GlobalParameterList, Route, Vhost,
@@ -157,12 +159,13 @@ routes! {
             => explain::explain_message(name, sequence) -> Explanation;
         POST "/queues/{name}/messages/{sequence}/retry" Permission
             => single::retry_message(name, sequence; MessageFields) -> Enqueued;
+        GET "/queues/{name}/retained" Login => space::count_retained(name) -> RetainedSpace;
         GET "/queues/{name}/retained/messages" Login => listing::browse_retained(name) -> MessagePage;
         GET "/queues/{name}/retained/messages/{sequence}" Login => listing::get_retained(name, sequence) -> Message;
         POST "/queues/{name}/retained/erase" Permission => erase::erase_retained(name; EraseArguments) -> Operation;
         POST "/queues/{name}/replay" Permission => replay::replay(name; ReplayArguments) -> Operation;
         POST "/queues/{name}/restore" Permission => replay::restore(name; ReplayArguments) -> Operation;
-        GET "/restorable" Login => replay::list_restorable() -> RestorableList;
+        GET "/restorable" Login => restorable::list_restorable() -> RestorableList;
         GET "/trace" Login => trace::trace() -> Trace;
         GET "/dead-letters" Login => dead_letters::list_dead_letter_queues() -> DeadLetterQueues;
         GET "/definitions" Viewer => definitions::export_definitions() -> Untyped;

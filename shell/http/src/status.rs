@@ -1,6 +1,7 @@
 //! The routes that describe the broker as a whole: its health, status, metrics and configuration.
 
 use crate::api::{Answer, App, Shared, ready, refusal};
+use crate::messages::retention::space::RetentionUsage;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
@@ -91,6 +92,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
 
     let directory = node.directory.get();
     let resources = Resources::measure(node);
+    let usage = RetentionUsage::of_all(&app).await;
     let status = Status {
         version: env!("CARGO_PKG_VERSION").into(),
         name: node.name.clone(),
@@ -107,6 +109,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
             .map(|reason| (reason.as_str().into(), report.discards.get(reason)))
             .into(),
         memory_bytes: report.memory_bytes,
+        retention: usage.map(|usage| usage.total()),
         store: render::store(report.store),
         warnings: resources.warnings(),
         process: resources.process,
@@ -159,6 +162,7 @@ fn describe_process(app: &App) -> About {
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),
+        retention: None,
         certificate_expiry: app.node.certificate_expiry(),
         process,
         disk,
@@ -171,10 +175,12 @@ fn describe_process(app: &App) -> About {
 async fn scrape_broker(
     app: &Arc<App>,
     request: &ApiRequest,
-    about: About,
+    mut about: About,
 ) -> Result<String, Problem> {
     ready(app)?;
     let report = node_report(app).await?;
+    let usage = RetentionUsage::of_all(app).await;
+    about.retention = usage.map(|usage| usage.total());
 
     // The other metrics are useful even if those of the network or of topics are unavailable.
     let network = tokio::try_join!(

@@ -29,6 +29,11 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("redelivery_delay_multiplier", "redelivery_multiplier"),
 ];
 
+/// Returns "1 message" or "2 messages".
+pub(crate) fn count_messages(messages: u64) -> String {
+    format!("{messages} message{}", if messages == 1 { "" } else { "s" })
+}
+
 /// Finds an address setting. Dashes may stand for underscores, and `_ms` may be left out.
 ///
 /// # Errors

@@ -145,6 +145,40 @@ pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> R
     reply
 }
 
+/// Like [`call`], but a change that only some nodes have made counts as a response. The caller must
+/// report it, and fail.
+pub(crate) fn call_nodes(
+    online: &Online,
+    method: Method,
+    path: &str,
+    body: &str,
+) -> Result<Reply, End> {
+    let (status, bytes) = transmit(online, &method, path, body, TIMEOUT)?;
+    if let Some(json) = incomplete_change(status, &bytes) {
+        return Ok(Reply {
+            status,
+            json,
+            body: (),
+        });
+    }
+
+    let reply = parse(status, &bytes);
+    if reply.is_err() && online.json {
+        output::write(&bytes);
+    }
+    reply
+}
+
+/// Returns the body of a response that reports a change on only some of the nodes.
+fn incomplete_change(status: u16, bytes: &[u8]) -> Option<Value> {
+    if status < 400 {
+        return None;
+    }
+
+    let json: Value = serde_json::from_slice(bytes).ok()?;
+    (json["code"] == "cluster-incomplete" && json[CLUSTER].is_object()).then_some(json)
+}
+
 /// Gets something for a hint, which a command can do without. Covers all nodes and prints nothing.
 pub(crate) fn try_get<T: Response>(online: &Online, path: &str) -> Option<T> {
     let silent = Online {
@@ -206,6 +240,25 @@ pub(crate) fn exchange(
     body: &str,
     timeout: Duration,
 ) -> Result<(u16, Vec<u8>), End> {
+    let (status, bytes) = transmit(online, method, path, body, timeout)?;
+
+    // A change that has missed a node has still been made on the others.
+    if !online.json
+        && let Some(json) = incomplete_change(status, &bytes)
+    {
+        nodes::print_affected_nodes(&json);
+    }
+    Ok((status, bytes))
+}
+
+/// Like [`exchange`], but prints only warnings.
+fn transmit(
+    online: &Online,
+    method: &Method,
+    path: &str,
+    body: &str,
+    timeout: Duration,
+) -> Result<(u16, Vec<u8>), End> {
     let read = |response: http::Response<Body>| {
         warn_of_nodes_behind(&response);
         let status = response.status().as_u16();
@@ -217,15 +270,6 @@ pub(crate) fn exchange(
 
     if method == Method::DELETE {
         warn_of_unchecked_nodes(&bytes);
-    }
-
-    // A change that has missed a node has still been made on the others.
-    if status >= 400
-        && !online.json
-        && let Ok(json) = serde_json::from_slice::<Value>(&bytes)
-        && json["code"] == "cluster-incomplete"
-    {
-        nodes::print_affected_nodes(&json);
     }
     Ok((status, bytes))
 }

@@ -1,16 +1,23 @@
 //! Starts, follows and cancels the long operations of the management API.
+//!
+//! An operation that has done only a part of its work fails the command.
 
-use crate::client::http::{Answer, Method, Reply, call};
+mod cluster;
+
+pub(crate) use cluster::conclude_cluster;
+
+use crate::client::http::{Answer, Method, Reply, call_nodes};
 use crate::client::options::Online;
 use crate::client::url::encode;
 use crate::output::escape;
-use crate::output::format::{count, entries, text};
+use crate::output::format::{count, count_is};
 use crate::output::meter::Meter;
 use crate::output::nodes::print_affected_nodes;
 use crate::{CommandResult, End};
-use packhorse_api::nodes::{CLUSTER, NODE, NODES, parts};
+use packhorse_api::messages::BulkArguments;
+use packhorse_api::nodes::{CLUSTER, NODE};
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
-use serde_json::Value;
+use packhorse_model::SortedSet;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -41,7 +48,7 @@ fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Res
     LazyLock::force(&INTERRUPTED);
     std::thread::scope(|scope| {
         scope
-            .spawn(|| call(online, method, path, body))
+            .spawn(|| call_nodes(online, method, path, body))
             .join()
             .expect("a request does not panic")
     })
@@ -53,8 +60,56 @@ pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> 
     call_shielded(online, method, &format!("{path}{separator}wait=100"), body)
 }
 
+/// How many messages a command has asked for, as far as it has said.
+#[derive(Clone, Copy, Default)]
+struct Goal {
+    /// With this many the work is complete, even if others were skipped.
+    limit: Option<u64>,
+    /// The command has named this many, and has no other condition.
+    named: u64,
+}
+
+impl Goal {
+    fn of(arguments: BulkArguments) -> Goal {
+        let conditions = [
+            &arguments.state,
+            &arguments.selector,
+            &arguments.search,
+            &arguments.reason,
+            &arguments.origin,
+        ];
+        let has_condition = conditions.iter().any(|condition| condition.is_some());
+
+        let mut named = SortedSet::new();
+        if !has_condition {
+            for sequence in arguments.sequences.into_iter().flatten() {
+                named.extend(sequence.into_text().parse::<u64>());
+            }
+        }
+        Goal {
+            limit: arguments.limit,
+            named: named.len() as u64,
+        }
+    }
+}
+
 /// Starts an operation with a POST, follows it if `waits`, and prints its result.
 pub(crate) fn run(online: &Online, path: &str, body: &str, waits: bool) -> CommandResult {
+    run_toward(Goal::default(), online, path, body, waits)
+}
+
+/// Like [`run`], for a move, a retry or a deletion.
+pub(crate) fn run_bulk(
+    online: &Online,
+    path: &str,
+    arguments: BulkArguments,
+    waits: bool,
+) -> CommandResult {
+    let body = super::http::body(&arguments);
+    run_toward(Goal::of(arguments), online, path, &body, waits)
+}
+
+fn run_toward(goal: Goal, online: &Online, path: &str, body: &str, waits: bool) -> CommandResult {
     let reply = begin(online, Method::POST, path, body)?;
     if reply.json[CLUSTER].is_object() {
         return conclude_cluster(online, reply.json, waits);
@@ -69,7 +124,8 @@ pub(crate) fn run(online: &Online, path: &str, body: &str, waits: bool) -> Comma
     if let Some(node) = node {
         operation.json[NODE] = node;
     }
-    conclude(online, &operation)
+    print_result(online, &operation);
+    judge(&operation.body, goal)
 }
 
 /// Follows an operation, and fails unless it does all its work.
@@ -87,10 +143,11 @@ pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
     if online.json {
         outln!("{json}");
     }
-    let canceled = || format!("operation {id} was canceled: {}", summary(&operation));
-    Err(End::Refused(
-        operation.detail.clone().unwrap_or_else(canceled),
-    ))
+    let done = summary(&operation);
+    Err(End::Refused(match &operation.detail {
+        Some(detail) => format!("{detail}; {done}"),
+        None => format!("operation {id} was canceled: {done}"),
+    }))
 }
 
 /// Waits for the end of an operation, and cancels it on Ctrl-C.
@@ -146,11 +203,15 @@ fn warn_if_durable(operation: &Operation) {
     }
 }
 
-/// Prints the result of an operation. One that has failed or was canceled fails the command.
+/// Prints the result of an operation, and fails unless it has done all its work or is still running.
 pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandResult {
+    print_result(online, answer);
+    judge(&answer.body, Goal::default())
+}
+
+fn print_result(online: &Online, answer: &Answer<Operation>) {
     let operation = &answer.body;
     let id = escape(&operation.id);
-    let detail = escape(operation.detail.as_deref().unwrap_or_default());
     match operation.state {
         _ if online.json => outln!("{}", answer.json),
         OperationState::Running if operation.missing_nodes.is_empty() => {
@@ -163,44 +224,71 @@ pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandRe
     if !online.json && operation.kind != OperationKind::Replay {
         print_affected_nodes(&answer.json);
     }
+}
 
-    match operation.state {
-        OperationState::Failed => {
-            return Err(End::Refused(format!(
-                "the other messages stay where they are: {detail}"
-            )));
-        }
-        OperationState::Canceled => {
-            return Err(End::Refused(format!(
-                "operation {id} was canceled; the other messages stay where they are"
-            )));
-        }
-        _ if !operation.missing_nodes.is_empty() => {
+fn judge(operation: &Operation, goal: Goal) -> CommandResult {
+    let Operation {
+        messages, skipped, ..
+    } = *operation;
+    let is_done = operation.state == OperationState::Done;
+    let has_reached_limit = is_done && goal.limit == Some(messages);
+
+    if !has_reached_limit && let Some(why) = shortfall(operation) {
+        if !operation.missing_nodes.is_empty() && operation.state == OperationState::Running {
             warn_if_durable(operation);
-            return Err(End::Refused(format!(
-                "this lacks the messages of node {}, which did not answer",
-                operation.missing_nodes.join(", ")
-            )));
         }
-        _ if has_missed_messages(operation) => return Err(End::Refused(detail.to_string())),
-        _ if operation.skipped > 0 => errln!(
-            "packhorse: warning: {} skipped: {detail}",
-            operation.skipped
-        ),
-        _ if !detail.is_empty() => errln!("packhorse: {detail}"),
-        _ => {}
+        return Err(End::Refused(why));
+    }
+
+    let absent = goal.named.saturating_sub(messages + skipped);
+    if is_done && !has_reached_limit && absent > 0 {
+        return Err(End::Refused(format!(
+            "of the {} that were named, {} not in the queue",
+            goal.named,
+            count_is(absent)
+        )));
+    }
+
+    let detail = escape(operation.detail.as_deref().unwrap_or_default());
+    if skipped > 0 {
+        errln!("packhorse: warning: {skipped} skipped: {detail}");
+    } else if !detail.is_empty() {
+        errln!("packhorse: {detail}");
     }
     Ok(())
 }
 
-/// Returns whether a replay or a restore has ended without some messages that it had selected.
-fn has_missed_messages(operation: &Operation) -> bool {
-    matches!(
-        operation.kind,
-        OperationKind::Replay | OperationKind::Restore
-    ) && operation.state == OperationState::Done
-        && !operation.dry_run
-        && operation.messages < operation.total
+/// Says what an operation has left undone, if anything.
+fn shortfall(operation: &Operation) -> Option<String> {
+    let Operation {
+        id,
+        kind,
+        messages,
+        total,
+        skipped,
+        ..
+    } = operation;
+    let detail = operation.detail.as_deref().unwrap_or_default();
+    let is_job = matches!(kind, OperationKind::Replay | OperationKind::Restore);
+    let incomplete = || {
+        let total = count(*total);
+        format!("the {kind} is incomplete, with {messages} of {total}: {detail}")
+    };
+
+    Some(match operation.state {
+        OperationState::Failed if is_job => incomplete(),
+        OperationState::Failed => format!("the other messages stay where they are: {detail}"),
+        OperationState::Canceled => {
+            format!("operation {id} was canceled; the other messages stay where they are")
+        }
+        _ if !operation.missing_nodes.is_empty() => format!(
+            "this lacks the messages of node {}, which did not answer",
+            operation.missing_nodes.join(", ")
+        ),
+        _ if !operation.is_partial() => return None,
+        _ if *skipped > 0 => format!("{} skipped: {detail}", count(*skipped)),
+        _ => incomplete(),
+    })
 }
 
 fn summary(operation: &Operation) -> String {
@@ -250,81 +338,4 @@ fn summary(operation: &Operation) -> String {
         count(*messages),
         escape(queue)
     )
-}
-
-/// Follows the operations that `--cluster` has started, and prints each node's result.
-pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) -> CommandResult {
-    let silent = Online {
-        json: false,
-        ..online.clone()
-    };
-    let top_level_node = json[NODE].clone();
-    let mut cluster = json[CLUSTER].take();
-    let mut failed = Vec::new();
-    let mut messages = 0;
-
-    let nodes = cluster.get_mut(NODES).and_then(Value::as_array_mut);
-    for entry in nodes.into_iter().flatten() {
-        if waits && entry["outcome"] == "running" {
-            let started = Answer {
-                status: 202,
-                json: entry["result"].take(),
-                body: (),
-            }
-            .decode()?;
-            let (outcome, result) = match follow(&silent, started, &mut Meter::new()) {
-                Ok(ended) if ended.body.state == OperationState::Done => ("ok", ended.json),
-                Ok(ended) => ("failed", ended.json),
-                Err(_) => ("unknown", Value::Null),
-            };
-
-            if outcome != "ok" {
-                failed.push(text(&entry[NODE]));
-            }
-            // The top level of the response repeats the result of one node.
-            if entry[NODE] == top_level_node {
-                for (field, value) in entries(&result) {
-                    json[field] = value.clone();
-                }
-            }
-            entry["outcome"] = outcome.into();
-            entry["result"] = result;
-        }
-
-        if let Ok(operation) = serde_json::from_value::<Operation>(entry["result"].clone())
-            && has_missed_messages(&operation)
-        {
-            let detail = escape(operation.detail.as_deref().unwrap_or_default());
-            failed.push(format!("{} ({detail})", text(&entry[NODE])));
-        }
-        messages += entry["result"]["messages"].as_u64().unwrap_or(0);
-    }
-
-    cluster["messages"] = messages.into();
-    cluster["complete"] = failed.is_empty().into();
-    json[CLUSTER] = cluster;
-
-    if online.json {
-        outln!("{json}");
-    } else if json["dry_run"] == true {
-        let selected = parts(&json)
-            .into_iter()
-            .filter_map(|node| node.json["result"]["total"].as_u64());
-        outln!(
-            "{} selected on all nodes; nothing was changed",
-            count(selected.sum())
-        );
-    } else {
-        print_affected_nodes(&json);
-        outln!("{} in total", count(messages));
-    }
-
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(End::Refused(format!(
-            "not completed on {}",
-            failed.join(", ")
-        )))
-    }
 }

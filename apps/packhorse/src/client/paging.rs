@@ -3,6 +3,8 @@
 use crate::client::http::{Method, Reply, fetch};
 use crate::client::options::Online;
 use crate::client::url::query;
+use crate::output::escape;
+use crate::output::format::quoted;
 use crate::output::nodes::NodeColumn;
 use crate::output::table::Row;
 use crate::{CommandResult, End};
@@ -69,7 +71,14 @@ fn visit_pages(
         let reply = reply.widened();
         column.add_page(&reply.json);
         after = visit(reply)?;
-        if limit.is_some() || after.is_none() {
+        let Some(after) = &after else {
+            return Ok(column);
+        };
+        if limit.is_some() {
+            errln!(
+                "packhorse: there are more; continue with --after {}",
+                escape(&quoted(after))
+            );
             return Ok(column);
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::client::http::{Answer, Method, call, request};
 use crate::client::options::Online;
-use crate::commands::undo::url_flag;
+use crate::commands::suggestion::url_flag;
 use crate::output::escape;
 use crate::output::format::quoted;
 use crate::{CommandResult, End};

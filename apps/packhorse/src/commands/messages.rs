@@ -9,8 +9,7 @@ mod trace;
 mod transfer;
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, change, fetch, get};
-use crate::client::options::Online;
+use crate::client::http::{Answer, Method, change, fetch, get};
 use crate::client::{operation, scope};
 use crate::commands::undo::{self, Undo};
 use crate::output::escape;
@@ -71,9 +70,8 @@ pub(crate) enum QueueVerb {
     Replay {
         #[command(flatten)]
         replay: retained::Replay,
-        /// Take the messages of the deleted queue of this name, and not of its successor
-        #[arg(long, requires = "to")]
-        deleted: bool,
+        #[command(flatten)]
+        choice: retained::Choice,
     },
     /// Undo a purge, or the deletion of messages or of a queue with its settings and bindings, on all nodes
     #[command(alias = "undo", args = scope::flags())]
@@ -85,7 +83,7 @@ pub(crate) enum QueueVerb {
         removal: Option<String>,
     },
     /// List what `queue restore` can bring back
-    Restorable(Online),
+    Restorable(undo::List),
     /// Erase retained and restorable messages for good, on all nodes; waiting messages stay
     #[command(args = scope::flags())]
     Erase(retained::Erase),
@@ -187,9 +185,9 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
 
         QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
         QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
-        QueueVerb::Replay { replay, deleted } => replay.run(deleted),
+        QueueVerb::Replay { replay, choice } => replay.run(choice),
         QueueVerb::Restore { replay, removal } => replay.restore(removal),
-        QueueVerb::Restorable(online) => undo::list(&online),
+        QueueVerb::Restorable(list) => list.run(),
         QueueVerb::Erase(erase) => erase.run(),
         QueueVerb::Pause(queue) => queue.change("pause", "paused"),
         QueueVerb::Resume(queue) => queue.change("resume", "resumed"),
@@ -309,6 +307,6 @@ impl Bulk {
 
         let online = &self.queue.online;
         let path = self.queue.path(&format!("messages/{action}"));
-        operation::run(online, &path, &body(&arguments), !self.no_wait)
+        operation::run_bulk(online, &path, arguments, !self.no_wait)
     }
 }

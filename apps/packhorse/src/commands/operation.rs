@@ -1,12 +1,12 @@
 //! `packhorse operation`.
 
-use crate::CommandResult;
-use crate::client::http::{Answer, Method, fetch, request};
+use crate::client::http::{Method, call, fetch};
 use crate::client::operation::operation_path;
 use crate::client::options::Online;
 use crate::output::table::Table;
+use crate::{CommandResult, End};
 use clap::{Args, Subcommand};
-use packhorse_api::operations::{Operation, OperationList};
+use packhorse_api::operations::{Operation, OperationList, OperationState};
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
@@ -47,13 +47,21 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Show(target) => (Method::GET, target),
         Verb::Cancel(target) => (Method::DELETE, target),
     };
-    request(
-        online,
-        method,
-        &operation_path(id),
-        "",
-        |operation: Answer<Operation>| print(&[operation.body]),
-    )
+
+    let answer = call(online, method, &operation_path(id), "")?.decode::<Operation>()?;
+    let is_running = answer.body.state == OperationState::Running;
+    if online.json {
+        outln!("{}", answer.json);
+    } else {
+        print(&[answer.body]);
+    }
+
+    if is_running && matches!(verb, Verb::Cancel(_)) {
+        return Err(End::Refused(format!(
+            "operation {id} is canceled, but has not stopped yet; see `packhorse operation show {id}`"
+        )));
+    }
+    Ok(())
 }
 
 fn print(operations: &[Operation]) {

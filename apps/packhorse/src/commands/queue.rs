@@ -5,14 +5,14 @@ pub(super) mod settings;
 
 use crate::CommandResult;
 use crate::client::credentials::operator;
-use crate::client::http::{Answer, Method, change, get};
+use crate::client::http::{Answer, Method, change, get, try_get};
 use crate::client::options::Online;
 use crate::client::url::{query, queue_path};
 use crate::client::{operation, scope};
 use crate::commands::messages;
 use crate::commands::parsers::unknown;
 use crate::commands::undo::Undo;
-use crate::output::format::{count, entries, text, utc};
+use crate::output::format::{count, count_is, entries, text, utc};
 use crate::output::table::Table;
 use crate::output::{escape, nodes};
 use clap::Subcommand;
@@ -128,7 +128,11 @@ pub(crate) fn run(verb: Queue) -> CommandResult {
             online,
         } => {
             let query = undo.apply(audit_query(force, reason.as_deref(), who));
-            undo.run(&online, Some(&name), || queue_purge(&name, &query, &online))
+            undo.run(&online, Some(&name), || {
+                queue_purge(&name, &query, &online)?;
+                warn_of_held_messages(&name, &online);
+                Ok(())
+            })
         }
 
         Queue::Messages(verb) => messages::run_queue(verb),
@@ -218,6 +222,21 @@ fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
         nodes::print_affected_nodes(&answer.json);
     }
     Ok(())
+}
+
+/// A purge does not cover what consumers and transactions hold, which may come back later.
+fn warn_of_held_messages(name: &str, online: &Online) {
+    let Some(api::Queue { counts, .. }) = try_get(online, &queue_path(name)) else {
+        return;
+    };
+
+    let held = counts.acquired + counts.removing;
+    if held > 0 {
+        errln!(
+            "packhorse: {} held by consumers or transactions, and not purged",
+            count_is(held)
+        );
+    }
 }
 
 /// Returns the query that says whether a removal is forced, why, and by whom.

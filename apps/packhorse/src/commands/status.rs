@@ -82,6 +82,7 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
     rows!(status, memory_bytes);
 
     for part in [
+        field!(Status.retention),
         field!(Status.process),
         field!(Status.transactions),
         field!(Status.store),

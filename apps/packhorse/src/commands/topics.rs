@@ -1,14 +1,14 @@
 //! `packhorse topic` and `packhorse subscription`.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, call, change, get, request};
+use crate::client::http::{Answer, Method, body, call, change, get, request, try_get};
 use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::scope;
 use crate::client::url::{encode, query};
 use crate::commands::impact::{print_impact, print_warnings};
 use crate::commands::queue::settings::{Changes, change_settings};
-use crate::commands::undo::Undo;
+use crate::commands::undo::{self, Undo};
 use crate::output::escape;
 use crate::output::format::count;
 use crate::output::nodes::print_fields;
@@ -16,6 +16,7 @@ use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
+use packhorse_model::SortedSet;
 use packhorse_runtime::{parse_period, parse_size};
 
 const TOPIC_HEADINGS: [&str; 6] = [
@@ -178,7 +179,8 @@ pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
             },
         ),
         TopicVerb::Delete { topic, force, undo } => {
-            delete(&topic.online, "topic", topic.path(), *force, *undo)
+            let queues = || queues_of_topic(topic);
+            delete(&topic.online, "topic", topic.path(), *force, *undo, &queues)
         }
     }
 }
@@ -264,6 +266,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
             subscription.path(),
             *force,
             *undo,
+            &|| queue_of_subscription(subscription),
         ),
     }
 }
@@ -300,7 +303,44 @@ fn creation(status: u16) -> &'static str {
     }
 }
 
-fn delete(online: &Online, noun: &str, path: String, force: bool, undo: Undo) -> CommandResult {
+/// Returns the queues of a topic's subscriptions, including deleted ones that can be restored.
+fn queues_of_topic(topic: &Topic) -> SortedSet<String> {
+    let Topic { name, online } = topic;
+    let prefix = format!("{name}::");
+
+    let mut queues = SortedSet::new();
+    let mut next = Some(String::new());
+    while let Some(after) = next.take() {
+        let query = query(&[("topic", Some(name)), ("after", Some(&after))]);
+        let path = format!("/api/v1/subscriptions{query}");
+        if let Some(page) = try_get::<SubscriptionPage>(online, &path) {
+            queues.extend(page.subscriptions.into_iter().map(|found| found.queue));
+            next = page.next;
+        }
+    }
+    if let Some(list) = undo::restorable(online, None) {
+        queues.extend(list.removals.into_iter().map(|removal| removal.queue));
+    }
+
+    queues.retain(|queue| queue.starts_with(&prefix));
+    queues
+}
+
+fn queue_of_subscription(subscription: &Subscription) -> SortedSet<String> {
+    let found = try_get::<api::Subscription>(&subscription.online, &subscription.path());
+    found.into_iter().map(|found| found.queue).collect()
+}
+
+/// `queues` returns the names under which earlier messages may outlast a permanent deletion.
+fn delete(
+    online: &Online,
+    noun: &str,
+    path: String,
+    force: bool,
+    undo: Undo,
+    queues: &dyn Fn() -> SortedSet<String>,
+) -> CommandResult {
+    let queues = undo.is_permanent().then(queues).unwrap_or_default();
     let path = undo.apply(path + &query(&[("force", force.then_some("true"))]));
     let show = |answer: Answer<Removed>| {
         outln!(
@@ -311,5 +351,10 @@ fn delete(online: &Online, noun: &str, path: String, force: bool, undo: Undo) ->
     };
     undo.run(online, None, || {
         change(online, Method::DELETE, &path, "", show)
-    })
+    })?;
+
+    for queue in queues.iter() {
+        undo::print_remains(online, queue);
+    }
+    Ok(())
 }

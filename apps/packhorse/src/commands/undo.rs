@@ -1,16 +1,18 @@
-//! The flag `--permanent`, the line that says how to undo a removal, and `queue restorable`.
+//! The flag `--permanent`, and what a removal says about the messages that are still kept.
 
+mod list;
+
+pub(crate) use list::List;
+
+use super::suggestion;
 use crate::CommandResult;
-use crate::client::endpoint::Endpoint;
-use crate::client::http::{Method, fetch, try_get};
+use crate::client::http::try_get;
 use crate::client::options::Online;
-use crate::client::url::query;
+use crate::client::url::{query, queue_path};
 use crate::output::escape;
 use crate::output::format::{count, count_is, quoted, utc};
-use crate::output::nodes::NodeColumn;
-use crate::output::table::Table;
 use clap::Args;
-use packhorse_api::retention::{Restorable, RestorableList};
+use packhorse_api::retention::{Restorable, RestorableList, RetainedSpace};
 use packhorse_api::status::Status;
 use packhorse_http::values::format_time;
 
@@ -24,6 +26,10 @@ pub(crate) struct Undo {
 }
 
 impl Undo {
+    pub(crate) fn is_permanent(self) -> bool {
+        self.permanent
+    }
+
     /// Adds the flag to the query of a removal.
     pub(crate) fn apply(self, path: String) -> String {
         if !self.permanent {
@@ -34,8 +40,10 @@ impl Undo {
         format!("{path}{separator}permanent=true")
     }
 
-    /// Runs a removal, and prints how to undo it. That goes to standard error, because scripts read
-    /// the result. `queue` is `None` if the removal names no queue, as that of a topic does.
+    /// Runs a removal, and prints how to undo it, or what a permanent one leaves. That goes to
+    /// standard error, because scripts read the result.
+    ///
+    /// `queue` is `None` if the removal names no queue, as that of a topic does.
     pub(crate) fn run(
         self,
         online: &Online,
@@ -43,11 +51,14 @@ impl Undo {
         remove: impl FnOnce() -> CommandResult,
     ) -> CommandResult {
         if self.permanent {
-            return remove();
+            let result = remove();
+            if let Some(queue) = queue {
+                print_remains(online, queue);
+            }
+            return result;
         }
 
-        let path = format!("{PATH}{}", query(&[("queue", queue)]));
-        let list = || try_get::<RestorableList>(online, &path);
+        let list = || restorable(online, queue);
         let Some(before) = list() else {
             return remove();
         };
@@ -80,6 +91,45 @@ impl Undo {
     }
 }
 
+/// Returns all pages of what can be restored, for one name or for all.
+pub(crate) fn restorable(online: &Online, queue: Option<&str>) -> Option<RestorableList> {
+    let page = |after: Option<&str>| {
+        let query = query(&[("queue", queue), ("after", after)]);
+        try_get::<RestorableList>(online, &format!("{PATH}{query}"))
+    };
+
+    let mut all = page(None)?;
+    while let Some(after) = all.next.take() {
+        let mut further = page(Some(&after))?;
+        all.removals.append(&mut further.removals);
+        all.next = further.next;
+    }
+    Some(all)
+}
+
+/// Says what a permanent removal has not freed: the messages that had left the queue before.
+pub(crate) fn print_remains(online: &Online, queue: &str) {
+    let path = queue_path(queue) + "/retained";
+    let Some(space) = try_get::<RetainedSpace>(online, &path) else {
+        return;
+    };
+    if space.retained == 0 {
+        return;
+    }
+
+    errln!(
+        "packhorse: {} still retained from before in {}, with {} bytes; {} of them restorable",
+        count_is(space.retained),
+        escape(queue),
+        space.retained_bytes,
+        space.restorable
+    );
+    errln!(
+        "packhorse: to erase them all, run this; --selector or --search in place of --all erases some:"
+    );
+    suggestion::print(online, "erase", queue, " --all");
+}
+
 fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
     let kept = if removal.deleted && removal.to.is_none() {
         format!("the queue and {} are", count(removal.messages))
@@ -96,19 +146,13 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
         utc(removal.until_ms)
     );
 
-    let name = quoted(&removal.queue);
     let target = match &removal.to {
         Some(to) if to.starts_with('-') => format!(" --to={}", quoted(to)),
         Some(to) => format!(" --to {}", quoted(to)),
         None => String::new(),
     };
-    let flags = format!("{target}{filter}{}", url_flag(online).unwrap_or_default());
-    let arguments = if removal.queue.starts_with('-') {
-        format!("{flags} -- {name}")
-    } else {
-        format!(" {name}{flags}")
-    };
-    errln!("packhorse queue restore{}", escape(&arguments));
+    let flags = format!("{target}{filter}");
+    suggestion::print(online, "restore", &removal.queue, &flags);
 }
 
 fn is_disk_low(online: &Online) -> bool {
@@ -116,46 +160,4 @@ fn is_disk_low(online: &Online) -> bool {
         let mut alarms = status.alarms.iter().chain(&status.warnings);
         alarms.any(|alarm| matches!(alarm.code.as_str(), "disk-full" | "disk-filling"))
     })
-}
-
-/// Repeats `--url` without its credentials, so that the pasted command reaches the same broker.
-pub(crate) fn url_flag(online: &Online) -> Option<String> {
-    std::env::args_os().find(|word| word.to_string_lossy().starts_with("--url"))?;
-    let endpoint = Endpoint::http(&online.url).ok()?;
-    let scheme = if endpoint.tls { "https" } else { "http" };
-    Some(format!(
-        " --url {}",
-        quoted(&format!("{scheme}://{endpoint}"))
-    ))
-}
-
-pub(crate) fn list(online: &Online) -> CommandResult {
-    let Some(reply) = fetch(online, &Method::GET, PATH, "")? else {
-        return Ok(());
-    };
-    NodeColumn::default().add_page(&reply.json);
-
-    let mut table = Table::new(&[
-        "QUEUE",
-        "REMOVED",
-        "MESSAGES",
-        "AT",
-        "DELETED BY",
-        "KEPT UNTIL",
-        "REMOVAL",
-    ]);
-    for found in reply.widened().decode::<RestorableList>()?.body.merged() {
-        let what = if found.deleted { "queue" } else { "messages" };
-        table.row(cells![
-            found.queue,
-            what,
-            found.messages,
-            utc(found.removed_ms),
-            found.user,
-            utc(found.until_ms),
-            found.removal
-        ]);
-    }
-    table.print();
-    Ok(())
 }

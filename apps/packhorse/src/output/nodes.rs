@@ -3,7 +3,9 @@
 use crate::output::escape;
 use crate::output::format::{count, entries, text};
 use crate::output::table::{Row, Table};
+use packhorse_api::Response;
 use packhorse_api::nodes::{CLUSTER, NODE, NodePart, by_node, items, parts};
+use packhorse_api::operations::Operation;
 use serde_json::Value;
 
 /// The last column of a list in a cluster: the node of each item, or each node's share of it.
@@ -148,6 +150,7 @@ pub(crate) fn print_status(status: &Value) {
         "totals/ready",
         "totals/depth",
         "totals/bytes",
+        "retention/retained_bytes",
         "transactions/in_doubt",
         "totals/enqueued_total",
         "totals/acknowledged_total",
@@ -190,6 +193,9 @@ pub(crate) fn print_affected_nodes(json: &Value) {
     for node in nodes {
         let result = &node.json["result"];
         let mut line = match node.outcome {
+            "ok" if Operation::from_json(result).is_ok_and(|done| done.is_partial()) => {
+                "incomplete".into()
+            }
             "ok" => "done".into(),
             "failed" if result["state"] == "canceled" => "canceled".into(),
             "absent" => "nothing to do".into(),

@@ -9,6 +9,7 @@ mod input;
 mod messages;
 mod policies;
 mod queues;
+mod results;
 mod retention;
 mod rights;
 mod routing;
@@ -35,9 +36,10 @@ use packhorse_api::config::Reloaded;
 use packhorse_api::impact::DRY_RUN;
 use packhorse_api::messages::Enqueued;
 use packhorse_api::nodes::{CLUSTER, NODES_BEHIND, WARNINGS, items};
-use packhorse_api::operations::{Operation, OperationState};
+use packhorse_api::operations::Operation;
 use packhorse_api::queues::Removed;
 use packhorse_api::users::NewToken;
+use results::Results;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -193,7 +195,8 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     let problem = match result {
         Ok(Outcome::Previewed) => None,
         Ok(Outcome::Continues) => return Ok(Redirect::to("/console/operations").into_response()),
-        Ok(Outcome::Done(notice)) => {
+        Ok(Outcome::Done(mut notice)) => {
+            retention::add_remains(visit, &form, &mut notice).await;
             visit.console.snapshots.clear();
             let notice = visit.console.notices.add(notice);
             return Ok(Redirect::to(&url(&action.back, &[("notice", &notice)])).into_response());
@@ -208,21 +211,9 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     Ok(visit.respond(Ok(action.dialog(visit, problem.as_ref()))))
 }
 
-/// Words the result of a dry run, including what it could not count.
-fn describe_selection(answer: &Value) -> String {
-    let messages = retention::selected(answer).of("message");
-    match Operation::from_json(answer) {
-        Ok(Operation { missing_nodes, .. }) if !missing_nodes.is_empty() => format!(
-            "{messages}, and an unknown number on the nodes that do not answer: {}",
-            missing_nodes.join(", ")
-        ),
-        _ => messages,
-    }
-}
-
 enum Outcome {
     /// The action has succeeded. The next page shows this notice.
-    Done(String),
+    Done(Notice),
     /// The page of operations shows the progress or the failure.
     Continues,
     Previewed,
@@ -299,8 +290,10 @@ impl Action {
             return Ok(Outcome::Continues);
         }
 
-        let notice = format!("Definitions imported: {}.", preview.summary());
-        Ok(Outcome::Done(notice))
+        Ok(Outcome::Done(Notice {
+            text: format!("Definitions imported: {}.", preview.summary()),
+            is_warning: false,
+        }))
     }
 
     async fn run(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
@@ -314,6 +307,8 @@ impl Action {
                 body.set(input.field(), value);
             }
         }
+
+        retention::convert_period(visit, &mut body);
 
         let is_dry_run = form.find("count").is_some();
         if is_dry_run && let Some(field) = self.dry_run {
@@ -329,39 +324,31 @@ impl Action {
         }
 
         let reply = visit.call(request).await?;
-        let continues = Operation::from_json(reply.json())
-            .is_ok_and(|operation| operation.state != OperationState::Done);
-        Ok(if continues {
+        let results = Results::of(reply.json());
+        Ok(if !results.are_done() {
             Outcome::Continues
         } else if is_dry_run {
-            self.selected = Some(describe_selection(reply.json()));
+            self.selected = Some(results.describe_selection());
             Outcome::Previewed
         } else {
-            let mut lines = vec![self.notice(reply.json())];
+            let mut lines = vec![self.notice(reply.json(), &results)];
             lines.extend(impact::Report::of(reply.json(), cautions).into_lines());
-            Outcome::Done(lines.join("\n"))
+            Outcome::Done(Notice {
+                text: lines.join("\n"),
+                is_warning: results.deserve_warning(),
+            })
         })
     }
 
     /// Describes a success, with the details that the type of its response offers.
-    fn notice(&self, answer: &Value) -> String {
+    fn notice(&self, answer: &Value, results: &Results) -> String {
         if let Ok(NewToken { name, token, .. }) = NewToken::from_json(answer) {
             return format!("Copy the token {name} now, because it cannot be shown again: {token}");
         }
 
         let mut details = Vec::new();
-        if let Ok(Operation {
-            messages,
-            skipped,
-            detail,
-            ..
-        }) = Operation::from_json(answer)
-        {
-            details.push(messages.of("message"));
-            if skipped > 0 {
-                details.push(format!("{} skipped", skipped.grouped()));
-            }
-            details.extend(detail.filter(|detail| !detail.is_empty()));
+        if Operation::from_json(answer).is_ok() {
+            details.extend(results.describe());
         } else if let Ok(Removed { messages, .. }) = Removed::from_json(answer) {
             details.push(messages.of("message"));
         } else if let Ok(Enqueued { messages, .. }) = Enqueued::from_json(answer) {
@@ -393,29 +380,36 @@ impl Action {
     }
 }
 
+/// The result of an action, as the next page shows it.
+pub(super) struct Notice {
+    pub(super) text: String,
+    /// The action has done less than the user may expect.
+    pub(super) is_warning: bool,
+}
+
 /// Results that wait for the page after a redirect. A URL carries only a random id, so a link
 /// cannot forge one.
 #[derive(Default)]
-pub(super) struct Notices(Mutex<VecDeque<(String, String)>>);
+pub(super) struct Notices(Mutex<VecDeque<(String, Notice)>>);
 
 impl Notices {
-    fn add(&self, text: String) -> String {
+    fn add(&self, notice: Notice) -> String {
         let mut notices = self
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         let id = uuid::Uuid::new_v4().to_string();
-        notices.push_front((id.clone(), text));
+        notices.push_front((id.clone(), notice));
         notices.truncate(MAX_NOTICES);
         id
     }
 
-    pub(super) fn take(&self, id: &str) -> Option<String> {
+    pub(super) fn take(&self, id: &str) -> Option<Notice> {
         let mut notices = self
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = notices.iter().position(|(known, _)| known == id)?;
-        notices.remove(index).map(|(_, text)| text)
+        notices.remove(index).map(|(_, notice)| notice)
     }
 }

@@ -1,8 +1,12 @@
-//! Formats values for people. The results are plain text, which the templates escape.
+//! Formats values for people. The results are plain text, which the templates escape, unless
+//! their type says that they are HTML.
 
 use crate::json_size;
+use askama::filters::{Html, HtmlSafe, escape};
+use chrono::{DateTime, SecondsFormat, Utc};
 use packhorse_api::escape::reorders;
 use serde_json::Value;
+use std::fmt;
 
 pub(super) trait Number {
     /// Separates thousands.
@@ -53,15 +57,57 @@ impl Number for u64 {
 
 pub(super) trait Timestamp {
     /// Shows milliseconds since 1970 in a form that the fields for times accept.
-    fn as_time(&self) -> String;
+    fn as_time(&self) -> TimeElement;
 }
 
 impl Timestamp for i64 {
-    fn as_time(&self) -> String {
-        let time = chrono::DateTime::from_timestamp_millis(*self).unwrap_or_default();
-        time.format("%F %T UTC").to_string()
+    fn as_time(&self) -> TimeElement {
+        TimeElement(DateTime::from_timestamp_millis(*self).unwrap_or_default())
     }
 }
+
+/// HTML for a time in UTC, which the script of the pages turns into local time.
+pub(super) struct TimeElement(DateTime<Utc>);
+
+impl fmt::Display for TimeElement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let exact = self.0.to_rfc3339_opts(SecondsFormat::Millis, true);
+        let shown = self.0.format("%F %T UTC");
+        write!(f, r#"<time datetime="{exact}">{shown}</time>"#)
+    }
+}
+
+impl HtmlSafe for TimeElement {}
+
+/// Text with the times of [`format_time`](crate::values::format_time) in it, as HTML.
+pub(super) struct TextWithTimes<'a>(&'a str);
+
+impl fmt::Display for TextWithTimes<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const TIME_BYTES: usize = "2026-03-01T14:30:00.000Z".len();
+
+        let mut rest = self.0;
+        let mut from = 0;
+        while let Some(found) = rest[from..].find('Z') {
+            let end = from + found + 1;
+            let start = end.saturating_sub(TIME_BYTES);
+            let Some(Ok(time)) = rest.get(start..end).map(DateTime::parse_from_rfc3339) else {
+                from = end;
+                continue;
+            };
+
+            let Ok(before) = escape(&rest[..start], Html);
+            write!(f, "{before}{}", TimeElement(time.to_utc()))?;
+            rest = &rest[end..];
+            from = 0;
+        }
+
+        let Ok(rest) = escape(rest, Html);
+        write!(f, "{rest}")
+    }
+}
+
+impl HtmlSafe for TextWithTimes<'_> {}
 
 /// A part of an explanation.
 #[derive(Debug, PartialEq)]
@@ -80,6 +126,8 @@ pub(super) trait Text {
     fn pieces(&self) -> Vec<Piece<'_>>;
     /// Returns HTML for the value of a form field, which must come back unchanged.
     fn as_form_value(&self) -> String;
+    /// Marks the times in a message of the broker, so that they can be shown in local time.
+    fn with_times(&self) -> TextWithTimes<'_>;
     /// Cuts the text to `limit` characters.
     fn shortened(&self, limit: usize) -> String;
 }
@@ -141,6 +189,10 @@ impl Text for str {
         html
     }
 
+    fn with_times(&self) -> TextWithTimes<'_> {
+        TextWithTimes(self)
+    }
+
     fn shortened(&self, limit: usize) -> String {
         match self.char_indices().nth(limit) {
             Some((end, _)) => format!("{}…", &self[..end]),
@@ -171,13 +223,13 @@ fn find_end(text: &str, end: char) -> Option<usize> {
 pub(super) trait Json {
     /// Shows a string without its quotes, and null as nothing.
     fn plain(&self) -> String;
-    /// Like [`Json::plain`], but shows a time of a message as a date.
-    fn as_field(&self, name: &str) -> String;
+    /// Returns the value of a message's field as a date, if that field is a time.
+    fn as_date(&self, name: &str) -> Option<String>;
 }
 
 impl Json for Value {
-    fn as_field(&self, name: &str) -> String {
-        crate::message_date(name, self).unwrap_or_else(|| self.plain())
+    fn as_date(&self, name: &str) -> Option<String> {
+        crate::message_date(name, self)
     }
 
     fn plain(&self) -> String {
@@ -279,6 +331,14 @@ mod tests {
             Piece::Prose("."),
         ];
         assert_eq!(format!("By \"{name}\"; `{command}`.").pieces(), expected);
+    }
+
+    #[test]
+    fn times_are_marked_and_the_rest_stays_text() {
+        assert_eq!(
+            "é<Z> 2026-03-01T14:30:00.120Z&".with_times().to_string(),
+            "é&#60;Z&#62; <time datetime=\"2026-03-01T14:30:00.120Z\">2026-03-01 14:30:00 UTC</time>&#38;"
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The frame around every page, and the error page.
 
 use super::Console;
+use super::actions::Notice;
 use super::format::Text;
 use super::visit::Visit;
 use crate::problem::Problem;
@@ -15,7 +16,12 @@ const SECTIONS: &[(&str, &str, &[&str])] = &[
     (
         "Queues",
         "/console/queues",
-        &["/console/queue", "/console/message", "/console/retained"],
+        &[
+            "/console/queue",
+            "/console/message",
+            "/console/retained",
+            "/console/restorable",
+        ],
     ),
     ("Topics", "/console/topics", &["/console/topic"]),
     ("Exchanges", "/console/exchanges", &["/console/exchange"]),
@@ -41,7 +47,7 @@ struct Layout<'a> {
     broker: &'a str,
     page: &'a Page,
     visit: Option<&'a Visit>,
-    notice: Option<String>,
+    notice: Option<Notice>,
 }
 
 #[derive(Template)]

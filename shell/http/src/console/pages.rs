@@ -42,6 +42,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/console/queue", page!(queue::page))
         .route("/console/message", page!(message::page))
         .route("/console/retained", page!(retention::retained))
+        .route("/console/restorable", page!(retention::restorable))
         .route("/console/trace", page!(retention::trace))
         .route("/console/topics", page!(topics::list))
         .route("/console/topic", page!(topics::show))

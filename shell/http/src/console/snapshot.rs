@@ -13,7 +13,7 @@ use crate::status::node_report;
 use crate::stuck::OFFLINE;
 use packhorse_api::status::Status;
 use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, holds_private_letters, is_system_queue};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -40,6 +40,11 @@ pub(super) struct QueueRow {
 }
 
 impl QueueRow {
+    /// Returns whether the broker keeps the queue for its own work.
+    pub(super) fn is_brokers_own(&self) -> bool {
+        is_system_queue(&self.name) || holds_private_letters(&self.name)
+    }
+
     /// Returns the CSS class for the queue's symptom.
     pub(super) fn tone(&self) -> &'static str {
         match self.symptom {
@@ -60,6 +65,8 @@ pub(super) struct Snapshot {
     pub(super) queues: Vec<QueueRow>,
     /// The sums over the queues of this node.
     pub(super) totals: Counters,
+    /// What the existing and deleted queues of this node retain.
+    pub(super) retained_bytes: u64,
     pub(super) dead_letters: u64,
     pub(super) status: ShardReport,
     /// The status of the cluster, if this node is in one.
@@ -133,6 +140,7 @@ impl Snapshots {
             notes,
             queues,
             totals,
+            retained_bytes: survey.all.retained_bytes,
             dead_letters,
             status,
             cluster,

@@ -2,6 +2,7 @@
 
 use super::form::{Fields, url};
 use super::format::Text;
+use super::zone::Zone;
 use super::{Console, layout, login};
 use crate::access::channel;
 use crate::access::currency::{authenticate, await_users};
@@ -27,6 +28,7 @@ pub(super) struct Visit {
     pub(super) csrf: String,
     pub(super) uri: Uri,
     pub(super) query: Fields,
+    pub(super) zone: Zone,
     /// The script wants only the live parts of the page.
     pub(super) is_refresh: bool,
     pub(super) notes: Mutex<super::nodes::NodeNotes>,
@@ -89,6 +91,7 @@ impl Visit {
             is_admin: role == Role::Admin,
             uri: head.uri.clone(),
             query: Fields::parse(head.uri.query().unwrap_or_default().as_bytes()),
+            zone: Zone::of(&head.headers),
             notes: Mutex::default(),
             is_refresh: head.headers.contains_key("x-refresh"),
         })

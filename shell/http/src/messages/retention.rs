@@ -1,11 +1,16 @@
 //! Retained messages (`docs/guides/retention.md`), and the commands that the submodules share.
 
+pub(crate) mod empty;
 pub(crate) mod erase;
+pub(super) mod export;
 mod generated_ids;
 pub(crate) mod listing;
 mod producers;
 pub(crate) mod replay;
+pub(crate) mod restorable;
 mod selection;
+mod sequences;
+pub(crate) mod space;
 mod timeline;
 pub(crate) mod trace;
 
@@ -13,7 +18,6 @@ use super::QueueHandle;
 use crate::api::{App, refusal};
 use crate::problem::Problem;
 use packhorse_access::Principal;
-use packhorse_api::queues::Queue;
 use packhorse_broker::{
     Command, MessageCommand, MessageReply, Reply, RetainedCommand, RetainedReply, RetainedSlice,
     RetentionReport, Scan,
@@ -29,9 +33,18 @@ async fn reports(
     user: &Principal,
     name: Option<&str>,
 ) -> Result<Vec<RetentionReport>, Problem> {
+    collect_reports(app, user, RetainedCommand::Queues(name.map(Into::into))).await
+}
+
+/// Runs a command that lists queues on all shards.
+async fn collect_reports(
+    app: &App,
+    user: &Principal,
+    command: RetainedCommand,
+) -> Result<Vec<RetentionReport>, Problem> {
     let command = Command::As {
         user: user.clone(),
-        command: Box::new(RetainedCommand::Queues(name.map(Into::into)).into()),
+        command: Box::new(command.into()),
     };
 
     let mut reports = Vec::new();
@@ -62,23 +75,5 @@ async fn ask(queue: &QueueHandle, command: RetainedCommand) -> Result<RetainedSl
     match queue.ask(MessageCommand::Retained(command)).await? {
         MessageReply::Retained(RetainedReply::Slice(slice)) => Ok(*slice),
         _ => Err(Problem::unexpected_reply()),
-    }
-}
-
-/// Adds what a queue retains to its statistics.
-pub(crate) async fn add_statistics(app: &App, queue: &mut Queue) {
-    // A gateway that is embedded without the runtime gets only the plain queue commands.
-    if app.node.accounts().is_none() {
-        return;
-    }
-
-    // A node that is closed to clients refuses this, but still shows its queues.
-    let reports = reports(app, &Principal::System, Some(&queue.name)).await;
-    for report in reports.unwrap_or_default() {
-        if !report.is_replaced && (report.messages > 0 || report.since_ms.is_some()) {
-            *queue.retained.get_or_insert(0) += report.messages;
-            *queue.retained_bytes.get_or_insert(0) += report.bytes;
-            queue.retained_since_ms = report.since_ms;
-        }
     }
 }

@@ -3,6 +3,7 @@
 #[cfg(test)]
 use super::QueuePath;
 use super::filter::{Conditions, Filter};
+use super::retention::export::RetainedExport;
 use super::{MAX_MESSAGE_BYTES, QueueHandle, invalid_message, json, open, page_start};
 use crate::api::Shared;
 use crate::erased::blocking;
@@ -21,10 +22,10 @@ use packhorse_api::messages::ExportError;
 use packhorse_api::operations::Operation;
 use packhorse_api::operations::OperationKind;
 use packhorse_api::{field, to_json};
-use packhorse_broker::{MessageCommand, NewMessage, Scan};
-use packhorse_model::Sequence;
+use packhorse_broker::{MessageCommand, MessageReport, NewMessage, Scan};
 use serde_json::Value;
 use std::convert::Infallible;
+use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum size of a message that an export contains.
@@ -72,22 +73,32 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
         QueuePath, Conditions,
         ("limit" = Option<u64>, Query, description = "Maximum number of messages; all by default"),
         ("after" = Option<String>, Query, description = "Start after this sequence number"),
+        ("retained" = Option<bool>, Query, description = "Export the retained messages instead, by default of all nodes. `state`, `reason` and `origin` do not apply"),
+        ("since" = Option<String>, Query, description = "With `retained`: only messages that left the queue at this time or later"),
+        ("until" = Option<String>, Query, description = "With `retained`: only messages that left the queue at this time or earlier"),
+        ("outcome" = Option<String>, Query, description = "With `retained`: comma-separated outcomes, such as `acknowledged`"),
     ),
     responses((status = 200, body = String, content_type = "application/x-ndjson", description = "One message per line"))
 ))]
-pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
-    let (mut scan, filter) =
-        Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
-    scan.from = page_start(&request.query)?;
-    scan.content_bytes = MAX_MESSAGE_BYTES;
+pub(crate) async fn export(app: Shared, mut request: ApiRequest) -> Result<Response, Problem> {
+    let is_retained = request.query.split_off("retained").flag("retained")?;
+    let queue = open(app, &request)?;
+    let source = if is_retained {
+        Source::Retained(RetainedExport::begin(&queue, &request.query).await?)
+    } else {
+        let (mut scan, filter) =
+            Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
+        scan.from = page_start(&request.query)?;
+        scan.content_bytes = MAX_MESSAGE_BYTES;
+        Source::Queued { scan, filter }
+    };
 
     let remaining = request.query.whole_number("limit")?.unwrap_or(u64::MAX);
-    let queue = open(app, &request)?;
+    let permits = Arc::clone(&queue.app.node.deep_scans);
     let mut export = Export {
-        _permit: queue.admit(&scan).await,
+        _permit: permits.acquire_owned().await.ok(),
         queue,
-        scan,
-        filter,
+        source,
         remaining,
         omitted: None,
     };
@@ -111,46 +122,82 @@ pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response,
 
 struct Export {
     queue: QueueHandle,
-    scan: Scan,
-    filter: Filter,
+    source: Source,
     /// How many more messages to export. It is 0 once the export has ended.
     remaining: u64,
     omitted: Option<Omitted>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
+/// The messages to export.
+enum Source {
+    Queued { scan: Scan, filter: Filter },
+    Retained(RetainedExport),
+}
+
+/// One selected message.
+pub(super) struct Line {
+    pub(super) sequence: String,
+    /// `None` if the message cannot be exported.
+    pub(super) object: Option<Value>,
+}
+
+impl Line {
+    pub(super) fn of(message: &MessageReport) -> Line {
+        Line {
+            sequence: message.sequence.to_string(),
+            object: json::export(&message.stored(), message.sequence, message.due_in_ms),
+        }
+    }
+}
+
 /// The messages that could not be exported.
 struct Omitted {
-    first: Sequence,
+    first: String,
     count: u64,
 }
 
 impl Export {
-    async fn next_lines(&mut self) -> Result<String, Problem> {
-        let slice = self.queue.advance(&mut self.scan).await?;
-        let mut lines = String::new();
-        let matching = slice
-            .messages
-            .iter()
-            .filter(|message| self.filter.matches(message));
+    /// Returns the selected messages of the next slice, and whether that is the last.
+    async fn read(&mut self) -> Result<(Vec<Line>, bool), Problem> {
+        match &mut self.source {
+            Source::Queued { scan, filter } => {
+                let slice = self.queue.advance(scan).await?;
 
-        for message in matching.take(self.remaining as usize) {
+                // Nobody can tell whether an unreadable message matches, so it counts as left out.
+                let selected = slice
+                    .messages
+                    .iter()
+                    .filter(|message| message.content.is_none() || filter.matches(message));
+                Ok((selected.map(Line::of).collect(), slice.next.is_none()))
+            }
+            Source::Retained(retained) => {
+                let lines = retained.read(&self.queue).await?;
+                Ok((lines, retained.is_exhausted()))
+            }
+        }
+    }
+
+    async fn next_lines(&mut self) -> Result<String, Problem> {
+        let (selected, is_last) = self.read().await?;
+        let mut lines = String::new();
+        for Line { sequence, object } in selected.into_iter().take(self.remaining as usize) {
             self.remaining -= 1;
-            match json::export(&message.stored(), message.sequence, message.due_in_ms) {
+            match object {
                 Some(object) => lines.extend([&object.to_string(), "\n"]),
                 None => {
-                    let first = message.sequence;
+                    let first = sequence;
                     let omitted = self.omitted.get_or_insert(Omitted { first, count: 0 });
                     omitted.count += 1;
                 }
             }
         }
 
-        if slice.next.is_none() {
+        if is_last {
             self.remaining = 0;
         }
         if self.remaining == 0
-            && let Some(Omitted { first, count }) = self.omitted
+            && let Some(Omitted { first, count }) = self.omitted.take()
         {
             let (subject, pronoun) = if count == 1 {
                 ("message was", "it is")

@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 use std::fmt;
 
 /// Name, help, and the place in a node's status.
-const BY_NODE: [(&str, &str, &str); 7] = [
+const BY_NODE: [(&str, &str, &str); 8] = [
     ("depth", "Queued messages", "/totals/depth"),
     ("ready", "Messages ready for delivery", "/totals/ready"),
     ("bytes", "Size of queued messages in bytes", "/totals/bytes"),
@@ -22,12 +22,17 @@ const BY_NODE: [(&str, &str, &str); 7] = [
         "/transactions/in_doubt",
     ),
     ("alarms", "Active alarms", "/alarms"),
+    (
+        "retained_bytes",
+        "Size of the messages kept for replay or undo, in bytes",
+        "/retention/retained_bytes",
+    ),
 ];
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeSeries {
     /// Each node's name with its values of [`BY_NODE`], if it has answered.
-    nodes: Vec<(String, Option<[u64; 7]>)>,
+    nodes: Vec<(String, Option<[u64; 8]>)>,
     dead_letters: Vec<(String, u64)>,
     queues: Vec<QueueSeries>,
 }
@@ -72,6 +77,7 @@ impl NodeSeries {
                     report.connections,
                     in_doubt,
                     alarms,
+                    survey.all.retained_bytes,
                 ]),
             )],
             dead_letters: vec![(name.into(), survey.dead_letters)],

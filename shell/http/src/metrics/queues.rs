@@ -41,6 +41,16 @@ const GAUGES: &[Statistic<QueueFigures, u64>] = &[
     ("bytes", "Size of queued messages in bytes", |queue| {
         queue.counters.bytes
     }),
+    (
+        "retained_messages",
+        "Messages kept for replay or undo",
+        |queue| queue.retained,
+    ),
+    (
+        "retained_bytes",
+        "Size of the messages kept for replay or undo, in bytes",
+        |queue| queue.retained_bytes,
+    ),
     ("consumers", "Attached consumers", |queue| {
         queue.counters.consumers
     }),

@@ -2,11 +2,13 @@
 //! first.
 
 use crate::problem::Problem;
+use crate::values::count_messages;
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use packhorse_api::field;
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_api::operations::Operation;
 use packhorse_api::status::Status;
 use serde_json::{Map, Value, json};
 
@@ -22,6 +24,7 @@ const STATUS: &[&str] = &[
     field!(Status.queues),
     field!(Status.totals),
     field!(Status.memory_bytes),
+    field!(Status.retention),
     field!(Status.transactions),
     field!(Status.blocked),
     field!(Status.alarms),
@@ -104,6 +107,10 @@ impl NodeAnswer {
     pub(super) fn error(&self) -> String {
         if self.is_unavailable() {
             self.detail().into()
+        } else if let Some(messages) = self.body[field!(Operation.messages)].as_u64() {
+            let why = self.body["detail"].as_str().unwrap_or("canceled");
+            let count = count_messages(messages);
+            format!("node {} stopped after {count}: {why}", self.node)
         } else {
             format!("node {}: {}", self.node, self.detail())
         }
@@ -326,10 +333,19 @@ pub(super) fn status(answers: Vec<NodeAnswer>) -> NodeAnswer {
         (group, sums)
     });
 
+    // This group is null on a node that serves no clients.
+    let mut retention = Map::new();
+    for status in answers.iter().filter_map(NodeAnswer::found) {
+        add(&mut retention, &status[field!(Status.retention)]);
+    }
+
     let mut answer = sum(answers, STATUS);
     if answer.is_ok() {
         for (group, sums) in groups {
             answer.body[CLUSTER][group] = sums.into();
+        }
+        if !retention.is_empty() {
+            answer.body[CLUSTER][field!(Status.retention)] = retention.into();
         }
     }
     answer

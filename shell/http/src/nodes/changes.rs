@@ -5,6 +5,7 @@ use super::calls::Call;
 use super::{names_sequence, parameter, segment, with_parameter};
 use crate::json_size;
 use crate::problem::Problem;
+use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
@@ -71,7 +72,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         let index = running.or(succeeded).unwrap_or(0);
         answers[index].clone().labeled()
     } else {
-        NodeAnswer::refusal("", incomplete(&answers, &done, &errors))
+        NodeAnswer::refusal("", incomplete(&answers, &done, &errors, messages))
     };
     combined.body[CLUSTER] = json!({ "complete": errors.is_empty(), NODES: entries });
     if answers
@@ -99,7 +100,7 @@ fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
 }
 
 /// Describes a change that only the nodes in `done` have made.
-fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String]) -> Problem {
+fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String], messages: u64) -> Problem {
     let is_retryable = answers.iter().any(|answer| answer.status >= 500);
     let status = if is_retryable {
         StatusCode::SERVICE_UNAVAILABLE
@@ -112,7 +113,20 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String]) -> Probl
     } else {
         format!("{} only", done.join(", "))
     };
-    let detail = format!("carried out on {done}; {}", errors.join("; "));
+    let has_stopped = |answer: &NodeAnswer| {
+        let state = answer.body["state"].as_str();
+        matches!(state, Some("failed" | "canceled"))
+    };
+    let verb = if answers.iter().any(has_stopped) {
+        "completed or running"
+    } else {
+        "carried out"
+    };
+
+    let mut detail = format!("{verb} on {done}; {}", errors.join("; "));
+    if messages > 0 {
+        detail += &format!("; {} in total so far", count_messages(messages));
+    }
     Problem::new(status, "cluster-incomplete", detail)
 }
 
@@ -127,6 +141,7 @@ fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
     };
     call.method == Method::DELETE
         || answer.body["code"] == "message-not-found"
+        || answer.body["code"] == "nothing-retained"
         || answer.body["code"] == super::restoration::NOTHING
         || answer.detail() == format!("there is no queue \"{name}\"")
 }

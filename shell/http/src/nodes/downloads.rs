@@ -2,6 +2,7 @@
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
+use super::reach::is_retained_export;
 use super::streams::Reader;
 use super::{ClusterHold, ClusterRequest, segment, with_parameter};
 use crate::arguments::BODY_BYTES;
@@ -79,7 +80,9 @@ pub(super) async fn run(
         hold: None,
     };
 
+    // Retained messages do not travel to consumers, so they need no hold.
     if scope.needs_all
+        && !is_retained_export(&download.route, query)
         && let Some((_, queue)) = segment(&download.route, &download.uri, "{name}")
     {
         export.hold = Some(ClusterHold::begin(nodes.clone(), Some(queue)).await);

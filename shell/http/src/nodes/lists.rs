@@ -8,6 +8,8 @@ use crate::problem::Problem;
 use crate::request::Parameters;
 use futures_util::future::BoxFuture;
 use packhorse_api::nodes::{CLUSTER, items};
+use packhorse_api::retention::{Restorable, RestorableList};
+use packhorse_api::{Response, field};
 use packhorse_model::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
@@ -77,6 +79,34 @@ pub(super) fn join(answers: Vec<NodeAnswer>, lists: &[&str]) -> NodeAnswer {
     combined
 }
 
+/// Joins the nodes' pages of removals. The result ends at the lowest of their cursors, so that it
+/// has all parts of each removal.
+pub(super) fn join_removals(answers: Vec<NodeAnswer>) -> NodeAnswer {
+    const LIST: &str = field!(RestorableList.removals);
+    let cursors = answers.iter().map(|answer| &answer.body["next"]);
+    let next = cursors.filter_map(Value::as_str).min().map(str::to_owned);
+
+    let mut combined = join(answers, &[LIST]);
+    if !combined.is_ok() {
+        return combined;
+    }
+
+    // This node's own list ends there too, so that one cursor continues both.
+    let end_page = |page: &mut Value| {
+        if let Some(next) = &next
+            && let Some(removals) = page[LIST].as_array_mut()
+        {
+            removals.retain(|removal| {
+                Restorable::from_json(removal).is_ok_and(|removal| removal.page_key() <= *next)
+            });
+        }
+        page["next"] = next.clone().into();
+    };
+    end_page(&mut combined.body);
+    end_page(&mut combined.body[CLUSTER]);
+    combined
+}
+
 /// Unites the names of the dead-letter queues.
 pub(super) fn unite(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
@@ -143,6 +173,11 @@ pub(super) async fn chain(
     };
     let mut cluster_view = cluster(&answers, &[]);
     let page = concatenate(answers, &nodes.app.node.name, list, limit);
+    // This node's reason for finding nothing does not hold if another has found something.
+    let has_found = !page.items.is_empty() || page.next.is_some();
+    if has_found && let Some(fields) = body.as_object_mut() {
+        fields.remove("detail");
+    }
     cluster_view[list.field] = page.items.into();
     cluster_view["next"] = page.next.into();
     if list.field == "transactions" {

@@ -1,5 +1,6 @@
 //! Which routes extend to other nodes, and how.
 
+use crate::request::Parameters;
 use axum::http::Method;
 
 /// How the answers of the nodes combine. Each of these routes can also be directed at one node.
@@ -17,6 +18,8 @@ pub(crate) enum Reach {
     Chained(List),
     /// A report whose lists with these names are joined whole. Its statistics are summed.
     Joined(&'static [&'static str]),
+    /// The list of removals, of which each node has its own parts.
+    Restorable,
     /// An object on one node, which any node can look up by the same name.
     Anywhere,
     /// An object whose id is valid only on its own node.
@@ -45,6 +48,7 @@ const QUEUE: Statistics = &[
     "scheduled",
     "moving",
     "bytes",
+    "retained_bytes",
     "consumers",
     "paused",
 ];
@@ -74,7 +78,8 @@ impl Reach {
             ("GET", "dead-letters") => Reach::Names,
             ("GET", "queues/{name}/dead-letters") => Reach::Chained(list("groups", "")),
             ("GET", "trace") => Reach::Joined(&["copies", "searched", "unroutable"]),
-            ("GET", "restorable") => Reach::Joined(&["removals"]),
+            ("GET", "restorable") => Reach::Restorable,
+            ("GET", "queues/{name}/retained") => Reach::Sum(&["retained", "retained_bytes"]),
             ("GET", "queues/{name}/retained/messages/{sequence}") => Reach::One,
             ("GET", "queues/{name}/messages" | "queues/{name}/retained/messages") => {
                 Reach::Chained(list("messages", "sequence"))
@@ -105,7 +110,7 @@ impl Reach {
                 "pause" | "resume" | "messages/{sequence}/retry" => Reach::Change,
                 "messages/move" | "messages/retry" | "messages/delete" => Reach::Change,
                 "restore" | "retained/erase" => Reach::Change,
-                // A replay fetches the messages of the other nodes itself.
+                // A replay fetches the messages of the other nodes itself, except as `replays` says.
                 "replay" => Reach::One,
                 _ => return None,
             },
@@ -114,8 +119,14 @@ impl Reach {
     }
 }
 
-/// Returns whether a change acts on all nodes unless it names one. Nobody expects a restore or an
-/// erasure to leave a part out.
-pub(super) fn defaults_to_all(route: &str) -> bool {
-    route.ends_with("/restore") || route.ends_with("/retained/erase")
+/// Returns whether a request acts on all nodes unless it names one. Nobody expects a restore, an
+/// erasure or an export of retained messages to leave a part out.
+pub(super) fn defaults_to_all(route: &str, query: &Parameters) -> bool {
+    // Each node numbers its own messages, so `after` refers to one node.
+    let exports_all_retained = is_retained_export(route, query) && query.given("after").is_none();
+    route.ends_with("/restore") || route.ends_with("/retained/erase") || exports_all_retained
+}
+
+pub(super) fn is_retained_export(route: &str, query: &Parameters) -> bool {
+    route.ends_with("/messages/export") && query.flag("retained").unwrap_or(false)
 }

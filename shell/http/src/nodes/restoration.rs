@@ -5,9 +5,10 @@ use super::calls::{Call, Nodes};
 use super::{ClusterRequest, changes, segment, with_parameter};
 use crate::arguments::Arguments;
 use crate::problem::Problem;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
+use packhorse_api::nodes::items;
 use packhorse_api::retention::{ReplayArguments, Restorable, RestorableList};
-use packhorse_api::{Response, to_json};
+use packhorse_api::{Response, field, to_json};
 
 /// The code with which a node says that it has no part in a removal.
 pub(super) const NOTHING: &str = "nothing-to-restore";
@@ -28,10 +29,9 @@ pub(super) async fn run(
         .min(MAX_WAIT_MS);
 
     let (_, name) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
-    let survey = Call::get(&with_parameter("/api/v1/restorable", "queue", Some(&name)));
-    let mut answers = nodes
-        .ask_all(nodes.ask(&nodes.app.node.name, &survey), &survey)
-        .await;
+    let all = [&nodes.app.node.name].into_iter().chain(&nodes.others);
+    let surveys = all.map(|node| list_removals(nodes, node, &name));
+    let mut answers = join_all(Vec::from_iter(surveys)).await;
 
     let chosen = answers
         .iter()
@@ -81,6 +81,26 @@ pub(super) async fn run(
         has_begun |= answer.status != 404;
     }
     Ok(changes::combine(answers, &call))
+}
+
+/// Returns all pages of a node's removals from one queue, as one answer.
+async fn list_removals(nodes: &Nodes, node: &str, queue: &str) -> NodeAnswer {
+    const LIST: &str = field!(RestorableList.removals);
+    let mut uri = with_parameter("/api/v1/restorable", "queue", Some(queue));
+    let mut all = Vec::new();
+    loop {
+        let mut page = nodes.ask(node, &Call::get(&uri)).await;
+        if !page.is_ok() {
+            return page;
+        }
+        all.extend_from_slice(items(&page.body[LIST]));
+
+        let Some(next) = page.body["next"].as_str() else {
+            page.body[LIST] = all.into();
+            return page;
+        };
+        uri = with_parameter(&uri, "after", Some(next));
+    }
 }
 
 /// Has this node say why no node lists the removal: a right is missing, or there is nothing.

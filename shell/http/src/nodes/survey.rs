@@ -222,12 +222,14 @@ fn encode(statistics: &mut QueueFigures) -> Vec<u64> {
 }
 
 /// Returns the statistics of a row in their order on the wire, for both encoding and decoding.
-fn columns(statistics: &mut QueueFigures) -> [&mut u64; 18] {
+fn columns(statistics: &mut QueueFigures) -> [&mut u64; 20] {
     let QueueFigures {
         counters,
         oldest_age_ms,
         oldest_unacknowledged_ms,
         transferred_total,
+        retained,
+        retained_bytes,
         ..
     } = statistics;
 
@@ -250,6 +252,8 @@ fn columns(statistics: &mut QueueFigures) -> [&mut u64; 18] {
         oldest_age_ms,
         oldest_unacknowledged_ms,
         transferred_total,
+        retained,
+        retained_bytes,
     ]
 }
 

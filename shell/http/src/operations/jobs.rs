@@ -1,9 +1,11 @@
 //! Shows replays and restores as operations. The broker runs these jobs itself, so that they
 //! continue after a restart.
 
-use super::{MAX_WAIT_MS, Started, Wait};
+use super::{MAX_LISTED, MAX_WAIT_MS, Started, Wait};
 use crate::access::Caller;
 use crate::api::{App, refusal};
+use crate::messages::QueueHandle;
+use crate::messages::retention::empty::Question;
 use crate::problem::Problem;
 use axum::Json;
 use axum::http::StatusCode;
@@ -11,18 +13,42 @@ use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use packhorse_broker::{
     MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayState, Reply,
 };
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// What the latest replays have looked for, by their id. It explains one that finds nothing.
+#[derive(Default)]
+pub(crate) struct Questions(Mutex<VecDeque<(u64, Question)>>);
+
+impl Questions {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Question)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, job: u64, question: Question) {
+        let mut all = self.lock();
+        all.push_front((job, question));
+        all.truncate(MAX_LISTED);
+    }
+
+    fn get(&self, job: u64) -> Option<Question> {
+        let all = self.lock();
+        let (_, question) = all.iter().find(|(id, _)| *id == job)?;
+        Some(*question)
+    }
+}
+
 /// The jobs that one caller may see.
 pub(crate) struct Jobs<'a> {
-    app: &'a App,
+    app: &'a Arc<App>,
     caller: &'a Caller,
 }
 
 impl<'a> Jobs<'a> {
-    pub(crate) fn new(app: &'a App, caller: &'a Caller) -> Jobs<'a> {
+    pub(crate) fn new(app: &'a Arc<App>, caller: &'a Caller) -> Jobs<'a> {
         Jobs { app, caller }
     }
 
@@ -37,10 +63,19 @@ impl<'a> Jobs<'a> {
         }
     }
 
-    pub(crate) async fn start(&self, queue: &str, command: ReplayCommand, wait: Wait) -> Started {
+    pub(crate) async fn start(
+        &self,
+        queue: &str,
+        command: ReplayCommand,
+        question: Option<Question>,
+        wait: Wait,
+    ) -> Started {
         let ReplayReply::Job(job) = self.ask(queue, command).await? else {
             return Err(Problem::unexpected_reply());
         };
+        if let Some(question) = question {
+            self.app.node.replay_questions.add(job.id, question);
+        }
 
         // The job has begun. An error from here on would invite a second replay.
         let latest = self
@@ -71,13 +106,28 @@ impl<'a> Jobs<'a> {
     pub(super) async fn follow(&self, id: &str, wait: Duration) -> Result<Operation, Problem> {
         let started = Instant::now();
         loop {
-            let operation = operation(self.find(id).await?);
+            let mut job = self.find(id).await?;
+            self.explain_if_empty(&mut job).await;
+
+            let operation = operation(job);
             let is_working =
                 operation.state == OperationState::Running && operation.missing_nodes.is_empty();
             if !is_working || started.elapsed() >= wait {
                 return Ok(operation);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds the likely cause to a replay that has ended without a message and without a reason.
+    async fn explain_if_empty(&self, job: &mut ReplayReport) {
+        let is_unexplained = job.state == ReplayState::Done
+            && job.total == 0
+            && job.detail.is_none()
+            && job.missing_nodes.is_empty();
+        if is_unexplained && let Some(question) = self.app.node.replay_questions.get(job.id) {
+            let queue = QueueHandle::new(Arc::clone(self.app), self.caller, job.queue.clone());
+            job.detail = Some(question.explain(&queue).await);
         }
     }
 

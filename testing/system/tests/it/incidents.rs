@@ -4,6 +4,8 @@ pub(crate) mod erasure;
 mod full_disk;
 mod interruptions;
 pub(crate) mod producers;
+pub(crate) mod on_call;
+mod partial_work;
 #[cfg(target_os = "linux")]
 mod tight_volume;
 

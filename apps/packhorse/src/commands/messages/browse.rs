@@ -5,7 +5,8 @@ use super::period::Period;
 use crate::CommandResult;
 use crate::client::http::{Answer, Method, call, fetch};
 use crate::client::url::{encode, query};
-use crate::output::format::{age, entries, text, utc};
+use crate::commands::suggestion;
+use crate::output::format::{age, entries, quoted, text, utc};
 use crate::output::meter::Meter;
 use crate::output::nodes::NodeColumn;
 use crate::output::table::{Cell, Table};
@@ -116,6 +117,8 @@ impl Browse {
         let mut rows = Vec::new();
         let mut meter = Meter::new();
         let mut nodes = NodeColumn::default();
+        let mut cause = None;
+        let mut first = None;
         loop {
             let page = call(
                 &self.queue.online,
@@ -124,8 +127,14 @@ impl Browse {
                 "",
             )?;
             nodes.add_page(&page.json);
-            let MessagePage { messages, next } = page.widened().decode()?.body;
+            let MessagePage {
+                messages,
+                next,
+                detail,
+            } = page.widened().decode()?.body;
+            cause = cause.or(detail);
             for message in &messages {
+                first.get_or_insert_with(|| message.sequence.clone());
                 let content = message.content();
                 rows.push(COLUMNS.map(|(_, cell)| cell(message, &content)));
             }
@@ -139,19 +148,36 @@ impl Browse {
             }
         }
 
+        let is_single = rows.len() == 1;
         print_rows(rows);
+        if let Some(cause) = cause {
+            errln!("packhorse: {}", escape(&cause));
+        }
+        if let Some(sequence) = first
+            && self.is_retained()
+            && self.filter.search.is_some()
+        {
+            let which = if is_single { "it" } else { "the first" };
+            errln!("packhorse: to send {which} again, run:");
+
+            let flags = format!(" --sequence {}", quoted(&sequence));
+            suggestion::print(&self.queue.online, "replay", &self.queue.name, &flags);
+        }
         if let Some(after) = self.after {
             errln!("packhorse: there may be more; continue with --after {after}");
         }
         Ok(())
     }
 
+    fn is_retained(&self) -> bool {
+        self.retained || self.period.is_given()
+    }
+
     fn path(&self, limit: usize) -> String {
         let limit = limit.to_string();
         let paging = [("limit", Some(&*limit)), ("after", self.after.as_deref())];
         let period = self.period.parameters();
-        let is_retained = self.retained || period.iter().any(|(_, value)| value.is_some());
-        let resource = if is_retained {
+        let resource = if self.is_retained() {
             "retained/messages"
         } else {
             "messages"

@@ -27,6 +27,10 @@ impl Period {
         ]
     }
 
+    pub(super) fn is_given(&self) -> bool {
+        self.parameters().iter().any(|(_, value)| value.is_some())
+    }
+
     /// Returns the start and the end in milliseconds since 1970, by this machine's clock.
     pub(super) fn bounds(&self) -> [Option<i64>; 2] {
         let now_ms = now_ms();

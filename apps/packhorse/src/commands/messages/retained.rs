@@ -1,6 +1,6 @@
 //! `queue replay`, `queue restore` and `queue erase`.
 
-use super::arguments::Queue;
+use super::arguments::{Queue, not_empty};
 use super::period::Period;
 use crate::CommandResult;
 use crate::client::http::{body, try_get};
@@ -8,6 +8,7 @@ use crate::client::operation;
 use crate::client::url::queue_path;
 use crate::output::format::utc;
 use clap::Args;
+use packhorse_api::messages::SequenceNumber;
 use packhorse_api::queues;
 use packhorse_api::retention::{EraseArguments, ReplayArguments};
 
@@ -53,10 +54,35 @@ pub(crate) struct Replay {
     to: Option<String>,
 }
 
+/// The flags of a replay that a restore does not have.
+#[derive(Args)]
+pub(crate) struct Choice {
+    /// Only these messages, as `queue browse --retained` names them; repeated or comma-separated
+    #[arg(long, value_name = "SEQUENCE", value_delimiter = ',', value_parser = not_empty)]
+    sequence: Vec<String>,
+    /// Only messages whose body contains this text, in any case
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    search: Option<String>,
+    /// Also send the messages whose copies from an earlier replay are still in the target
+    #[arg(long)]
+    again: bool,
+    /// Take the messages of the deleted queue of this name, and not of its successor
+    #[arg(long, requires = "to")]
+    deleted: bool,
+}
+
 impl Replay {
-    pub(super) fn run(&self, is_from_deleted: bool) -> CommandResult {
+    pub(super) fn run(&self, choice: Choice) -> CommandResult {
+        // An older broker refuses the fields that it does not know, so unused ones are left out.
         let mut arguments = self.arguments();
-        if is_from_deleted {
+        arguments.search = choice.search;
+        arguments.again = choice.again.then_some(true);
+        if !choice.sequence.is_empty() {
+            let sequences = choice.sequence.into_iter().map(SequenceNumber::Text);
+            arguments.sequences = Some(sequences.collect());
+        }
+
+        if choice.deleted {
             arguments.deleted = Some(true);
         } else {
             self.warn_of_gap();
@@ -88,8 +114,7 @@ impl Replay {
             selector: selector.clone(),
             dry_run: Some(*dry_run),
             to: self.to.clone(),
-            removal: None,
-            deleted: None,
+            ..ReplayArguments::default()
         }
     }
 

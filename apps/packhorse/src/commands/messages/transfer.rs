@@ -1,6 +1,7 @@
 //! Export and import of messages as JSON Lines. Neither holds the whole file in memory.
 
 use super::arguments::{Filter, Queue};
+use super::period::Period;
 use crate::client::coverage::Coverage;
 use crate::client::http::{Answer, Method, download};
 use crate::client::url::{query, queue_path};
@@ -26,7 +27,7 @@ const REQUEST_BYTES: usize = 2 << 20;
 pub(crate) enum Verb {
     /// Write the messages of a queue as JSON Lines, and leave them in the queue
     #[command(args = scope::flags())]
-    Export(Export),
+    Export(Box<Export>),
     /// Append messages from JSON Lines to a queue; a bad line is reported before anything is imported
     Import(Import),
 }
@@ -39,6 +40,11 @@ pub(crate) struct Export {
     destination: Destination,
     #[command(flatten)]
     filter: Filter,
+    /// Export the retained messages of all nodes, with their outcomes; implied by --since, --until and --outcome
+    #[arg(long, conflicts_with_all = ["state", "reason", "origin"])]
+    retained: bool,
+    #[command(flatten)]
+    period: Period,
     /// Export at most N messages
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -69,15 +75,25 @@ pub(super) fn run(verb: &Verb) -> CommandResult {
 impl Export {
     fn run(&self) -> CommandResult {
         let limit = self.limit.map(|limit| limit.to_string());
-        let paging = [
+        let is_retained = self.retained || self.period.is_given();
+        let others = [
+            ("retained", is_retained.then_some("true")),
             ("limit", limit.as_deref()),
             ("after", self.after.as_deref()),
         ];
         let path = self.queue.path("messages/export")
-            + &query(&[&self.filter.parameters()[..], &paging].concat());
+            + &query(
+                &[
+                    &self.filter.parameters()[..],
+                    &self.period.parameters(),
+                    &others,
+                ]
+                .concat(),
+            );
         let online = &self.queue.online;
         // If this fails, the export itself gives the better error.
-        if !online.scope.is_given()
+        if !is_retained
+            && !online.scope.is_given()
             && let Ok(coverage) = Coverage::fetch(online, &queue_path(&self.queue.name))
         {
             coverage.warn_of_other_nodes("export");

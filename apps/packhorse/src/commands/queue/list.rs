@@ -30,6 +30,8 @@ const HEADER: [&str; 8] = [
     "ENQUEUED",
     "ACKNOWLEDGED",
 ];
+/// The columns that appear once a listed queue has retention or retained messages.
+const RETENTION_HEADER: [&str; 2] = ["RETAINED", "RETAINED BYTES"];
 const MIN_INTERVAL_MS: u64 = 100;
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
@@ -72,6 +74,8 @@ enum Column {
     Enqueued,
     Acknowledged,
     Age,
+    #[value(alias = "retained-bytes")]
+    Retained,
 }
 
 impl Column {
@@ -87,6 +91,7 @@ impl Column {
             Column::Enqueued => "enqueued_total",
             Column::Acknowledged => "acknowledged_total",
             Column::Age => "oldest_age_ms",
+            Column::Retained => "retained_bytes",
         };
         queue[CLUSTER][field]
             .as_u64()
@@ -150,6 +155,15 @@ fn print(args: &QueueList) -> CommandResult {
     }
 
     let mut rows: Vec<Row> = queues.iter().map(row).collect();
+    let mut header = HEADER.to_vec();
+    if queues.iter().any(|queue| queue.retained.is_some()) {
+        header.extend(RETENTION_HEADER);
+        for (row, queue) in rows.iter_mut().zip(&queues) {
+            let figures = [queue.retained, queue.retained_bytes].map(Option::unwrap_or_default);
+            row.cells.extend(cells![figures[0], figures[1]]);
+        }
+    }
+
     // A table puts blocked rows first. To keep the chosen order, the others get an empty cause.
     if is_sorted && rows.iter().any(|row| row.blocked.is_some()) {
         for row in &mut rows {
@@ -157,7 +171,7 @@ fn print(args: &QueueList) -> CommandResult {
         }
     }
 
-    nodes.table(&HEADER, rows).print_unless_json(online.json);
+    nodes.table(&header, rows).print_unless_json(online.json);
     Ok(())
 }
 

@@ -1,20 +1,18 @@
 //! Setting retention, and replaying, restoring and erasing retained messages.
 
 use super::queues::on_queue;
-use super::{Action, FLAG, Input, Kind};
+use super::{Action, FLAG, Input, Kind, Notice};
 use crate::console::form::{Fields, url};
+use crate::console::format::Number;
 use crate::console::visit::Visit;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::{Field, body_field};
+use crate::service::{Draft, Field, Untyped, body_field};
 use crate::values::format_time;
 use packhorse_api::field;
-use packhorse_api::nodes::parts;
-use packhorse_api::operations::Operation;
 use packhorse_api::retention::{EraseArguments, ReplayArguments};
 use packhorse_api::settings::Settings;
-use serde_json::Value;
 use std::time::Duration;
 
 /// How long an operation may run before its progress is shown instead of its result.
@@ -56,23 +54,43 @@ fn add_filters<B>(action: &mut Action<B>, query: &Fields, fields: [Field<B>; 4])
     let labels = [
         (
             "Since",
-            "When they left the queue, such as 1h or yesterday 14:30, in UTC.",
+            "When they left the queue, such as 1h or yesterday 14:30. Local time, or UTC without JavaScript.",
         ),
         ("Until", "Empty for now."),
         ("Outcome", "Such as acknowledged. Empty for all."),
         ("Selector", "Such as region = 'eu'."),
     ];
     for (field, (label, hint)) in fields.into_iter().zip(labels) {
-        // An unchanged input adds nothing to the body.
-        let value = query.get(field.name());
-        if !value.is_empty() {
-            action.body.set(field, value);
-        }
-        action
-            .inputs
-            .push(Input::new(field, label, Kind::Text).hint(hint).value(value));
+        let input = Input::new(field, label, Kind::Text).hint(hint);
+        add_prefilled(action, query, input);
     }
 }
+
+/// Adds an input with the value that the query has for it.
+fn add_prefilled<B>(action: &mut Action<B>, query: &Fields, input: Input<B>) {
+    // An unchanged input adds nothing to the body.
+    let value = query.get(input.name);
+    if !value.is_empty() {
+        action.body.set(input.field(), value);
+    }
+    action.inputs.push(input.value(value));
+}
+
+fn search<B>(field: Field<B>) -> Input<B> {
+    Input::new(field, "Text in the body", Kind::Text).hint("In any case. Empty for all.")
+}
+
+fn target() -> Input<ReplayArguments> {
+    Input::new(body_field!(ReplayArguments.to), "Target queue", Kind::Text)
+        .hint("Empty for the same queue.")
+}
+
+const REPLAY_FILTERS: [Field<ReplayArguments>; 4] = [
+    body_field!(ReplayArguments.since),
+    body_field!(ReplayArguments.until),
+    body_field!(ReplayArguments.outcome),
+    body_field!(ReplayArguments.selector),
+];
 
 pub(super) fn replay(query: &Fields) -> Action<ReplayArguments> {
     let mut action = Action {
@@ -87,39 +105,45 @@ pub(super) fn replay(query: &Fields) -> Action<ReplayArguments> {
         ..Action::new(routes::replay(query.get("name")).query("wait", WAIT_MS))
     };
 
-    let filters = [
-        body_field!(ReplayArguments.since),
-        body_field!(ReplayArguments.until),
-        body_field!(ReplayArguments.outcome),
-        body_field!(ReplayArguments.selector),
-    ];
-    add_filters(&mut action, query, filters);
-
-    let to = query.get("to");
-    if !to.is_empty() {
-        action.body.set(body_field!(ReplayArguments.to), to);
+    let sequence = query.get("sequence");
+    if sequence.is_empty() {
+        add_filters(&mut action, query, REPLAY_FILTERS);
+        add_prefilled(
+            &mut action,
+            query,
+            search(body_field!(ReplayArguments.search)),
+        );
+    } else {
+        action.title = format!("Replay message {sequence} of {}?", query.get("name"));
+        action.consequence = "A copy of this message goes to the end of the queue, marked as \
+                              replayed. A consumer will process it again."
+            .into();
+        action.dry_run = None;
+        action
+            .body
+            .set(body_field!(ReplayArguments.sequences), vec![sequence]);
     }
-    action.inputs.push(
-        Input::new(body_field!(ReplayArguments.to), "Target queue", Kind::Text)
-            .hint("Empty for the same queue.")
-            .value(to),
-    );
+    add_prefilled(&mut action, query, target());
+
+    let hint =
+        "With no, a message is skipped while its copy from an earlier replay is in the target.";
+    let again = Input::new(body_field!(ReplayArguments.again), "Send again", FLAG);
+    action.inputs.push(again.hint(hint).value("no"));
     action
 }
 
 pub(super) fn restore(query: &Fields, form: &Fields) -> Action<ReplayArguments> {
-    let replay = replay(query);
     let mut action = Action {
         title: format!("Restore {}?", query.get("name")),
         consequence: "What was purged or deleted goes back to the end of the queue. A deleted \
                       queue returns with its settings and bindings."
             .into(),
         button: "Restore",
-        inputs: replay.inputs,
-        body: replay.body,
         done: "Restored",
         ..on_queue(query, |queue| routes::restore(queue).query("wait", WAIT_MS))
     };
+    add_filters(&mut action, query, REPLAY_FILTERS);
+    add_prefilled(&mut action, query, target());
     for input in &mut action.inputs {
         input.advanced = input.value.is_empty() && input.name != field!(ReplayArguments.since);
     }
@@ -157,16 +181,43 @@ pub(super) fn erase(query: &Fields) -> Action<EraseArguments> {
         body_field!(EraseArguments.selector),
     ];
     add_filters(&mut action, query, filters);
+    add_prefilled(
+        &mut action,
+        query,
+        search(body_field!(EraseArguments.search)),
+    );
     action.body.set(body_field!(EraseArguments.all), true);
     action
 }
 
-/// Returns how many messages a dry run has selected on all nodes.
-pub(super) fn selected(answer: &Value) -> u64 {
-    let total = |operation: &Value| operation[field!(Operation.total)].as_u64().unwrap_or(0);
-    match &parts(answer)[..] {
-        [] => total(answer),
-        nodes => nodes.iter().map(|node| total(&node.json["result"])).sum(),
+/// Converts the times in the body of a replay, a restore or an erasure from the browser's zone.
+pub(super) fn convert_period(visit: &Visit, body: &mut Draft<Untyped>) {
+    for name in [field!(ReplayArguments.since), field!(ReplayArguments.until)] {
+        let field = Field::unchecked(name);
+        if let Some(typed) = body.get(field).as_str() {
+            body.set(field, visit.zone.for_api(typed));
+        }
+    }
+}
+
+/// After a permanent removal, says what is still kept of the messages that had left before.
+pub(super) async fn add_remains(visit: &Visit, form: &Fields, notice: &mut Notice) {
+    if form.get(Permanence::PARAMETER) != "yes" {
+        return;
+    }
+
+    let request = routes::count_retained(visit.query.get("name"));
+    if let Ok(space) = visit.get(request).await
+        && space.retained > 0
+    {
+        notice.is_warning = true;
+        notice.text += &format!(
+            " Still retained from before: {}, {}; {} of them restorable. To free that space, use \
+             Erase on the page of the retained messages.",
+            space.retained.of("message"),
+            space.retained_bytes.as_size(),
+            space.restorable.grouped()
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! The progress of bulk moves, retries and deletions.
 
 use super::table::Table;
-use crate::console::format::Number;
+use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;

@@ -80,6 +80,7 @@ struct Alarms<'a> {
 struct Totals {
     messages: u64,
     bytes: u64,
+    retained_bytes: u64,
     queues: u64,
     connections: u64,
     in_doubt: u64,
@@ -93,6 +94,7 @@ impl Totals {
             return Totals {
                 messages: cluster.totals.depth,
                 bytes: cluster.totals.bytes,
+                retained_bytes: cluster.retention.unwrap_or_default().retained_bytes,
                 queues: cluster.queues,
                 connections: cluster.connections,
                 in_doubt: cluster.transactions.in_doubt,
@@ -102,6 +104,7 @@ impl Totals {
         Totals {
             messages: snapshot.totals.depth,
             bytes: snapshot.totals.bytes,
+            retained_bytes: snapshot.retained_bytes,
             queues: snapshot.status.queues,
             connections: snapshot.status.connections,
             in_doubt: snapshot.status.transactions.0.in_doubt,

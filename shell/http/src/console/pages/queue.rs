@@ -2,6 +2,7 @@
 
 use super::message::filter_names;
 use super::queue_routes::QueueRoutes;
+use super::retention::Offers;
 use super::table::Table;
 use crate::console::chart::Chart;
 use crate::console::client::List;
@@ -20,7 +21,6 @@ use packhorse_api::field;
 use packhorse_api::messages::{Explanation, Finding, Message};
 use packhorse_api::nodes::{NodePart, parts};
 use packhorse_api::queues::{self, Counts};
-use packhorse_api::retention::Restorable;
 use packhorse_broker::{Alarm, QueueFilter};
 use packhorse_model::SortedMap;
 use serde_json::{Map, Value};
@@ -74,7 +74,7 @@ struct Queue<'a> {
     queue: &'a QueueRow,
     settings: Map<String, Value>,
     outage: Option<Alarm>,
-    offers: Vec<Restorable>,
+    offers: Offers,
     nodes: Vec<NodePart<'a>>,
     why: Explanation,
     charts: [Chart; 2],

@@ -1,5 +1,6 @@
 //! The list of queues.
 
+use super::retention::Offers;
 use super::table::Table;
 use crate::console::format::{Number, Timestamp};
 use crate::console::layout::Page;
@@ -8,7 +9,6 @@ use crate::console::snapshot::{QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use packhorse_api::retention::Restorable;
 
 #[derive(Template)]
 #[template(path = "queues.html")]
@@ -17,7 +17,7 @@ struct Queues<'a> {
     table: Table<'a>,
     snapshot: &'a Snapshot,
     queues: Vec<&'a QueueRow>,
-    offers: Vec<Restorable>,
+    offers: Offers,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
@@ -39,13 +39,19 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         "unacknowledged" => |queue| queue.figures.counters.acquired,
         "consumers" => |queue| queue.figures.counters.consumers,
         "size" => |queue| queue.figures.counters.bytes,
+        "retained" => |queue| queue.figures.retained_bytes,
         "age" => |queue| queue.figures.oldest_age_ms,
         "in" => |queue| meters::rank(queue.rates, "in"),
         "out" => |queue| meters::rank(queue.rates, "out"),
         _ => |_| 0,
     };
 
-    let queues = table.sorted_page(listed, |queue, _| sort_key(queue));
+    // The highest bit puts the broker's own queues last, in either direction.
+    let is_reversed = table.reverse;
+    let queues = table.sorted_page(listed, |queue: &&QueueRow, _| {
+        let ranks_high = queue.is_brokers_own() == is_reversed;
+        u64::from(ranks_high) << 63 | sort_key(queue).min(u64::MAX >> 1)
+    });
     let content = Queues {
         visit,
         table,

@@ -1,6 +1,6 @@
-//! The trace of a message, a queue's retained messages, and the offers to undo a removal.
+//! The trace of a message, a queue's retained messages, and what can be restored.
 
-use crate::console::client::List;
+use super::table::Table;
 use crate::console::format::{Number, Text, Timestamp};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
@@ -9,12 +9,12 @@ use crate::problem::Problem;
 use crate::routes;
 use askama::Template;
 use packhorse_api::filter::NameFilter;
-use packhorse_api::messages::Message;
+use packhorse_api::messages::MessagePage;
 use packhorse_api::queues::Queue;
-use packhorse_api::retention::{Restorable, RestorableList, Trace};
+use packhorse_api::retention::{Restorable, Trace};
 
 /// The parameters that select retained messages, in the console and in the API.
-const FILTERS: [&str; 4] = ["since", "until", "outcome", "selector"];
+const FILTERS: [&str; 5] = ["since", "until", "outcome", "selector", "search"];
 const MESSAGES: usize = 25;
 const MAX_OFFERS: usize = 5;
 
@@ -47,14 +47,19 @@ struct Retained<'a> {
     name: &'a str,
     /// `None` if the queue was deleted.
     queue: Option<Queue>,
-    offers: Vec<Restorable>,
+    offers: Offers,
     /// An invalid filter fails only this part.
-    messages: Result<List<Message>, Problem>,
+    messages: Result<MessagePage, Problem>,
 }
 
 impl Retained<'_> {
     fn has_predecessor(&self) -> bool {
-        self.queue.is_some() && self.offers.iter().any(|offer| offer.deleted)
+        self.queue.is_some() && self.offers.latest.iter().any(|offer| offer.deleted)
+    }
+
+    /// Returns a bound of the period as the broker has understood it.
+    fn bound(&self, name: &str) -> Option<i64> {
+        self.visit.zone.resolve(self.visit.query.get(name))
     }
 
     /// Returns the URL of an action whose form begins with this page's filters.
@@ -67,10 +72,13 @@ impl Retained<'_> {
 
 pub(super) async fn retained(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.query.get("name");
+    let query = &visit.query;
     let request = routes::browse_retained(name)
         .query("limit", &MESSAGES.to_string())
-        .optional("after", visit.query.get("after"));
-    let messages = visit.list(visit.query.add_to(request, &FILTERS));
+        .optional("since", &visit.zone.for_api(query.get("since")))
+        .optional("until", &visit.zone.for_api(query.get("until")));
+    let others = ["outcome", "selector", "search", "after"];
+    let messages = visit.get(query.add_to(request, &others));
 
     let page = Retained {
         visit,
@@ -82,21 +90,58 @@ pub(super) async fn retained(visit: &Visit) -> Result<Page, Problem> {
     Ok(Page::new(&format!("Retained messages of {name}"), &page))
 }
 
+#[derive(Template)]
+#[template(path = "restorable.html")]
+struct Removals<'a> {
+    visit: &'a Visit,
+    removals: Vec<Restorable>,
+    table: Table<'a>,
+}
+
+pub(super) async fn restorable(visit: &Visit) -> Result<Page, Problem> {
+    let request = routes::list_restorable().optional("queue", visit.query.get("name"));
+    let all = unless_unavailable(&visit.console.app.node, visit.list_all(request)).await?;
+
+    let mut table = Table::new(visit);
+    let mut removals = Restorable::merge(all);
+    removals.retain(|removal| table.matches(&[&removal.queue]));
+
+    let page = Removals {
+        visit,
+        removals: table.page(removals),
+        table,
+    };
+    Ok(Page::new("Restorable", &page))
+}
+
+/// The removals that a page offers to undo.
+#[derive(Default)]
+pub(super) struct Offers {
+    pub(super) latest: Vec<Restorable>,
+    /// There are further removals, which only the full list shows.
+    pub(super) has_more: bool,
+}
+
 /// Returns the latest removals from one queue, or else of the queues that the page's search matches.
-pub(super) async fn offers(visit: &Visit, queue: Option<&str>) -> Vec<Restorable> {
+pub(super) async fn offers(visit: &Visit, queue: Option<&str>) -> Offers {
     if visit.is_refresh {
-        return Vec::new();
+        return Offers::default();
     }
 
     // The rest of the page is still useful if this fails.
     let request = routes::list_restorable().optional("queue", queue.unwrap_or_default());
-    let list = unless_unavailable(&visit.console.app.node, visit.get(request)).await;
-    let mut offers = list.map(RestorableList::merged).unwrap_or_default();
+    let Ok(list) = unless_unavailable(&visit.console.app.node, visit.get(request)).await else {
+        return Offers::default();
+    };
+
+    let has_next_page = list.next.is_some();
+    let mut latest = list.merged();
     if queue.is_none() {
         let filter = NameFilter::new(visit.query.get("search"));
-        offers.retain(|offer| offer.deleted && filter.matches(&offer.queue));
+        latest.retain(|offer| offer.deleted && filter.matches(&offer.queue));
     }
 
-    offers.truncate(MAX_OFFERS);
-    offers
+    let has_more = has_next_page || latest.len() > MAX_OFFERS;
+    latest.truncate(MAX_OFFERS);
+    Offers { latest, has_more }
 }

@@ -1,6 +1,7 @@
 //! Users with their roles, permissions and tokens.
 
 use super::table::Table;
+use crate::console::format::Timestamp;
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
@@ -26,8 +27,4 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         table,
     };
     Ok(Page::new("Users", &content))
-}
-
-fn date(ms: &i64) -> String {
-    crate::message_date("creation_time", &(*ms).into()).unwrap_or_default()
 }

@@ -54,6 +54,7 @@ const DESCRIPTIVE: &[&str] = &[
     "binary_bytes",
     "truncated",
     "body_base64",
+    "retained",
 ];
 /// The original of a message that has none: a header with `durable` set.
 const BLANK: &[u8] = b"\x00\x53\x70\xc0\x02\x01\x41";

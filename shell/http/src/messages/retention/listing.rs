@@ -1,16 +1,18 @@
 //! Browsing retained messages, and showing one of them.
 
-use super::selection::RetainedConditions;
+use super::empty::Question;
+use super::selection::{RetainedConditions, Selection};
 use super::{ask, require_reports};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
 #[cfg(test)]
 use crate::messages::QueuePath;
 use crate::messages::{PAGE_BYTES, PAGE_TIME, PREFIX_BYTES, QueueHandle, open, shapes};
+use crate::nodes::FromNode;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, invalid_parameter};
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use packhorse_api::messages::{Message, MessagePage};
 use packhorse_api::retention::Retained;
 use packhorse_broker::{RetainedCommand, RetainedRange, RetainedReport, RetentionReport};
@@ -19,15 +21,15 @@ use std::fmt;
 use std::time::Instant;
 
 /// One of the queues that have had a name. Each numbers its own messages.
-#[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Source {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
     /// The deleted queue with this id.
     Deleted(u64),
     Existing,
 }
 
 impl Source {
-    fn of(queue: &RetentionReport) -> Source {
+    pub(super) fn of(queue: &RetentionReport) -> Source {
         if queue.is_deleted {
             Source::Deleted(queue.id.0)
         } else {
@@ -37,21 +39,21 @@ impl Source {
 }
 
 /// Names a retained message: `SEQUENCE`, or `QUEUE-SEQUENCE` in a deleted queue.
-#[derive(Clone, Copy)]
-struct Position {
-    source: Source,
-    sequence: Sequence,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) source: Source,
+    pub(super) sequence: Sequence,
 }
 
 impl Position {
-    fn new(queue: &RetentionReport, sequence: Sequence) -> Position {
+    pub(super) fn new(queue: &RetentionReport, sequence: Sequence) -> Position {
         Position {
             source: Source::of(queue),
             sequence,
         }
     }
 
-    fn parse(name: &str, text: &str) -> Result<Position, Problem> {
+    pub(super) fn parse(name: &str, text: &str) -> Result<Position, Problem> {
         let number = |part: &str| {
             part.parse::<u64>()
                 .map_err(|_| invalid_parameter(name, text, "the sequence of a retained message"))
@@ -64,6 +66,15 @@ impl Position {
             source,
             sequence: number(sequence)?,
         })
+    }
+}
+
+/// Returns where a scan of one queue continues after a position, or `None` if that is past the queue.
+pub(super) fn resume_at(after: Option<Position>, queue: &RetentionReport) -> Option<Sequence> {
+    match after {
+        Some(after) if after.source > Source::of(queue) => None,
+        Some(after) if after.source == Source::of(queue) => Some(after.sequence.saturating_add(1)),
+        _ => Some(0),
     }
 }
 
@@ -90,7 +101,11 @@ impl fmt::Display for Position {
     ),
     responses((status = 200, body = MessagePage, description = "One page of messages, with their outcomes"))
 ))]
-pub(crate) async fn browse_retained(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
+pub(crate) async fn browse_retained(
+    app: Shared,
+    request: ApiRequest,
+    from_node: Option<Extension<FromNode>>,
+) -> Answer<MessagePage> {
     let queue = open(app, &request)?;
     let limit = request.query.limit()?;
     let after = request
@@ -99,23 +114,42 @@ pub(crate) async fn browse_retained(app: Shared, request: ApiRequest) -> Answer<
         .map(|text| Position::parse("after", text))
         .transpose()?;
     let selection = RetainedConditions::from_query(&request.query)?.parse()?;
+    let mut page = read_page(&queue, &selection, after, limit).await?;
+
+    // The node that the client has asked explains for all of them.
+    let is_empty = page.messages.is_empty() && page.next.is_none() && after.is_none();
+    if is_empty && from_node.is_none() {
+        page.detail = Some(Question::new(&selection).explain(&queue).await);
+    }
+    Ok(Json(page))
+}
+
+async fn read_page(
+    queue: &QueueHandle,
+    selection: &Selection,
+    after: Option<Position>,
+    limit: usize,
+) -> Result<MessagePage, Problem> {
     let _permit = queue.app.node.deep_scans.acquire().await;
+    let page = |messages, next| MessagePage {
+        messages,
+        next,
+        detail: None,
+    };
 
     let started = Instant::now();
     let mut messages = Vec::new();
     let mut bytes = 0;
-    for source in require_reports(&queue).await? {
+    for source in require_reports(queue).await? {
         let mut range = selection.range.clone();
         range.content_bytes = range.content_bytes.max(PREFIX_BYTES);
-        range.from = match after {
-            _ if source.is_replaced => continue,
-            Some(after) if after.source > Source::of(&source) => continue,
-            Some(after) if after.source == Source::of(&source) => after.sequence.saturating_add(1),
-            _ => 0,
+        range.from = match resume_at(after, &source) {
+            Some(from) if !source.is_replaced => from,
+            _ => continue,
         };
 
         loop {
-            let slice = ask(&queue, RetainedCommand::Scan(source.id, range.clone())).await?;
+            let slice = ask(queue, RetainedCommand::Scan(source.id, range.clone())).await?;
             for retained in slice
                 .messages
                 .iter()
@@ -123,7 +157,7 @@ pub(crate) async fn browse_retained(app: Shared, request: ApiRequest) -> Answer<
             {
                 if messages.len() == limit || bytes >= PAGE_BYTES {
                     let next = messages.last().map(|last: &Message| last.sequence.clone());
-                    return Ok(Json(MessagePage { messages, next }));
+                    return Ok(page(messages, next));
                 }
 
                 bytes += retained.message.bytes.min(PREFIX_BYTES) as usize;
@@ -133,15 +167,12 @@ pub(crate) async fn browse_retained(app: Shared, request: ApiRequest) -> Answer<
             let Some(next) = slice.next else { break };
             if started.elapsed() >= PAGE_TIME {
                 let next = Some(Position::new(&source, next.saturating_sub(1)).to_string());
-                return Ok(Json(MessagePage { messages, next }));
+                return Ok(page(messages, next));
             }
             range.from = next;
         }
     }
-    Ok(Json(MessagePage {
-        messages,
-        next: None,
-    }))
+    Ok(page(messages, None))
 }
 
 /// Get a retained message with its body
@@ -200,20 +231,24 @@ fn with_outcome(message: Message, source: &RetentionReport, retained: &RetainedR
     Message {
         sequence: Position::new(source, retained.message.sequence).to_string(),
         state: retained.outcome.into(),
-        retained: Some(Retained {
-            outcome: retained.outcome.into(),
-            reason: retained.reason.map(Into::into),
-            left_ms: retained.left_ms,
-            user: retained.user.clone(),
-            consumer: retained.consumer.clone(),
-            // A dead-letter exchange is reached through an internal queue.
-            target: retained
-                .target
-                .clone()
-                .filter(|queue| queue != REROUTING_QUEUE),
-            deliveries: retained.message.deliveries,
-            restorable: retained.is_restorable,
-        }),
+        retained: Some(outcome(retained)),
         ..message
+    }
+}
+
+pub(super) fn outcome(retained: &RetainedReport) -> Retained {
+    Retained {
+        outcome: retained.outcome.into(),
+        reason: retained.reason.map(Into::into),
+        left_ms: retained.left_ms,
+        user: retained.user.clone(),
+        consumer: retained.consumer.clone(),
+        // A dead-letter exchange is reached through an internal queue.
+        target: retained
+            .target
+            .clone()
+            .filter(|queue| queue != REROUTING_QUEUE),
+        deliveries: retained.message.deliveries,
+        restorable: retained.is_restorable,
     }
 }

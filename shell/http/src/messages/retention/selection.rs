@@ -135,11 +135,21 @@ pub(super) struct Selection {
 }
 
 impl Selection {
+    /// Applies the period to a message that was read without it.
+    pub(super) fn is_in_period(&self, retained: &RetainedReport) -> bool {
+        let since_ms = self.range.since_ms.unwrap_or(i64::MIN);
+        let until_ms = self.range.until_ms.unwrap_or(i64::MAX);
+        (since_ms..=until_ms).contains(&retained.left_ms)
+    }
+
     pub(super) fn matches(&self, retained: &RetainedReport) -> bool {
+        self.has_outcome(retained) && self.filter.matches(&retained.message)
+    }
+
+    pub(super) fn has_outcome(&self, retained: &RetainedReport) -> bool {
         // `expired` also selects the messages that were dead-lettered for that reason.
         let is_wanted =
             |wanted: &&str| *wanted == retained.outcome || Some(*wanted) == retained.reason;
-        let has_outcome = self.outcomes.is_empty() || self.outcomes.iter().any(is_wanted);
-        has_outcome && self.filter.matches(&retained.message)
+        self.outcomes.is_empty() || self.outcomes.iter().any(is_wanted)
     }
 }

@@ -229,3 +229,11 @@ fn the_three_incidents_are_solved_on_postgres() {
     let broker = site.start();
     crate::incidents::solve_all(&broker, &broker);
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_on_call_jobs_are_done_on_postgres() {
+    let site = Site::new();
+    let broker = site.start();
+    crate::incidents::on_call::do_all(&broker, &broker);
+}
