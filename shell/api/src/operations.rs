@@ -63,11 +63,13 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Returns whether it has ended without some messages that it had selected.
+    /// Returns whether it has ended without some messages that it had selected. A dry run leaves
+    /// nothing undone.
     pub fn is_partial(&self) -> bool {
         let copies = matches!(self.kind, OperationKind::Replay | OperationKind::Restore);
-        let has_missed = copies && !self.dry_run && self.messages < self.total;
-        self.state != OperationState::Running && (has_missed || self.skipped > 0)
+        let has_missed = copies && self.messages < self.total;
+        let has_ended = self.state != OperationState::Running;
+        has_ended && !self.dry_run && (has_missed || self.skipped > 0)
     }
 }
 

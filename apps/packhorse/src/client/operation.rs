@@ -241,7 +241,7 @@ fn judge(operation: &Operation, goal: Goal) -> CommandResult {
     }
 
     let absent = goal.named.saturating_sub(messages + skipped);
-    if is_done && !has_reached_limit && absent > 0 {
+    if is_done && !operation.dry_run && !has_reached_limit && absent > 0 {
         return Err(End::Refused(format!(
             "of the {} that were named, {} not in the queue",
             goal.named,

@@ -3,9 +3,9 @@
 pub(crate) mod erasure;
 mod full_disk;
 mod interruptions;
-pub(crate) mod producers;
 pub(crate) mod on_call;
 mod partial_work;
+pub(crate) mod producers;
 #[cfg(target_os = "linux")]
 mod tight_volume;
 
