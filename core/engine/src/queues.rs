@@ -1160,9 +1160,7 @@ impl QueueSet {
 
         let load = loaded.load;
         if retention::is_for_list(&load) {
-            return self
-                .lists
-                .resume(cx, load.queue.source(), Reply::Entries(loaded.entries));
+            return self.lists.on_entries_loaded(cx, loaded);
         }
 
         let missing = self.driver.change(cx, load.queue, |queue, turn, _| {

@@ -197,6 +197,8 @@ pub struct Found {
     pub erased: u64,
     /// The messages of a loan that the list still has, in ascending order.
     pub lent: Vec<Sequence>,
+    /// Those of them that only memory has, so that the store has no entry to move.
+    pub unstored: Vec<Sequence>,
 }
 
 impl Found {
@@ -208,6 +210,7 @@ impl Found {
             is_truncated: false,
             erased: 0,
             lent: Vec::new(),
+            unstored: Vec::new(),
         }
     }
 }

@@ -104,6 +104,7 @@ impl Feeds {
                 message,
                 copy: None,
                 is_moved,
+                is_unstored: false,
             });
         }
         feed.next = next;

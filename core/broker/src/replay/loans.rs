@@ -38,9 +38,11 @@ impl Loans {
             return;
         };
         for item in &mut batch.items {
-            if found.lent.binary_search(&item.message.sequence).is_err() {
+            let sequence = item.message.sequence;
+            if found.lent.binary_search(&sequence).is_err() {
                 item.message.content = JobContent::Unreadable;
             }
+            item.is_unstored = found.unstored.binary_search(&sequence).is_ok();
         }
 
         batch.lender = Some(found.queue);

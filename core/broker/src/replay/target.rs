@@ -225,6 +225,8 @@ impl Target<'_> {
                 sequence: item.message.sequence,
             };
             self.moved.push(from.sequence);
+
+            let from = (!item.is_unstored).then_some(from);
             operator.move_back(from, self.id, head, payload, deliveries, overlay)
         } else {
             operator.reinsert(self.id, head, payload, deliveries, overlay)

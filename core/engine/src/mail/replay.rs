@@ -322,6 +322,8 @@ pub struct JobItem {
     pub copy: Option<LargeId>,
     /// The job moves the stored entry, and copies nothing.
     pub is_moved: bool,
+    /// A moved message is only in its list's memory, so the store has no entry to move.
+    pub is_unstored: bool,
 }
 
 /// The next messages of a job, with its progress before them.

@@ -115,9 +115,12 @@ impl Operator<'_> {
 
     /// As [`Operator::reinsert`], but moves the stored entry `from`, so that the content is not
     /// written again. The entry must be on loan from its list.
+    ///
+    /// A non-persistent message that only its list's memory had comes without an entry. It too
+    /// becomes ready with the flush, so that it overtakes no other.
     pub fn move_back(
         &mut self,
-        from: EntryKey,
+        from: Option<EntryKey>,
         id: QueueId,
         head: Head,
         payload: Payload<'_>,
@@ -127,6 +130,7 @@ impl Operator<'_> {
         let slot = self.prepare_return(id, &head, &payload, &mut overlay);
         let content = match payload {
             Payload::Large { id, length } => Content::Large { id, length },
+            _ if from.is_none() => self.cx.storage.keep(&payload, head.persistent()).0,
             Payload::Slice(_) | Payload::Shared(_) => Content::Body(Resident {
                 buffer: 0,
                 offset: 0,
@@ -138,26 +142,30 @@ impl Operator<'_> {
         let reservation = Input::Reserve {
             head,
             content,
-            stored: true,
+            stored: from.is_some(),
             deliveries,
             overlay: overlay.clone(),
         };
         let reserved = self.driver.apply(self.cx, slot, reservation);
         let sequence = reserved.sequence().expect("a reservation always succeeds");
 
-        self.cx.storage.batch().push(Op::Relocate {
-            from,
-            to: EntryKey {
-                queue: id,
-                sequence,
-            },
-            head,
-            deliveries,
-            attempts: 0,
-            overlay,
-        });
-
         let level = head.level();
+        let to = EntryKey {
+            queue: id,
+            sequence,
+        };
+        match from {
+            Some(from) => self.cx.storage.batch().push(Op::Relocate {
+                from,
+                to,
+                head,
+                deliveries,
+                attempts: 0,
+                overlay,
+            }),
+            None => self.cx.storage.register_volatile(content, level, to),
+        }
+
         let arrival = QueuesMail::Request {
             queue: id,
             request: Request::Input(Input::Arrived { level, sequence }),

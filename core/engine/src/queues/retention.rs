@@ -24,6 +24,7 @@ mod removal;
 mod scan;
 mod timeline;
 mod trimming;
+mod unstored;
 mod worker;
 
 pub(super) use io::Reply;
@@ -297,13 +298,23 @@ impl Retention<'_> {
         if section.is_none() && lists.get(id).is_none() && !queue.retention().has_changes() {
             return;
         }
+        let restorable = |lists: &Lists| {
+            let list = lists.get(id);
+            list.map(|list| list.directory(Section::Undo).report())
+                .unwrap_or_default()
+        };
+        let before = restorable(lists);
         lists.collect(cx, queue);
+        let after = restorable(lists);
         if remover.keep == Keep::Never {
             return lists.delete(cx, id);
         }
 
+        // The messages that the store lacks are in the list already.
+        let unstored_messages = after.messages - before.messages;
+        let unstored_bytes = after.bytes - before.bytes;
+
         let list = &mut lists.wake(cx, id).list;
-        let (unstored_messages, unstored_bytes) = list.unstored();
         list.record.deleted_ms = Some(cx.broker_ms());
         list.record.remains = section.map(|section| Remains {
             is_for_undo: section == Section::Undo,

@@ -120,6 +120,11 @@ impl BodyCache {
         self.oldest
     }
 
+    /// Returns the shard's share of the memory limit.
+    pub(crate) fn budget(&self) -> u64 {
+        self.budget
+    }
+
     /// Returns the memory of cached and pinned bodies.
     pub fn bytes(&self) -> u64 {
         self.bytes + self.pinned

@@ -31,10 +31,12 @@ pub(crate) struct PendingRestore {
     companion: QueueId,
 }
 
-/// Returns the companion, if `op` moves a message that was kept for undo.
+/// Returns the companion, if `op` moves a message that was kept for undo. A restore announces each
+/// batch of moves by a `Retain` of no entries.
 fn restores_from(op: &Op) -> Option<QueueId> {
     match op {
         Op::Relocate { from, .. } if is_undo(from.queue) => Some(from.queue),
+        Op::Retain(retain) if retain.count == 0 && is_undo(retain.to) => Some(retain.to),
         _ => None,
     }
 }

@@ -4,9 +4,10 @@ use super::undo::{delete, plain_delete, purge, restorable, restore};
 use super::{LARGE_BYTES, begin, complete, request};
 use crate::matching::send;
 use crate::timers::take;
-use crate::world::{Msg, World, each};
+use crate::world::{Msg, World, each, each_with};
 use packhorse_broker::{ReplayCommand, ReplayState};
 use packhorse_store::Shortfall;
+use std::ops::Range;
 
 fn run_low(world: &mut World, bytes: u64) {
     world.memory.report_shortfall(Shortfall {
@@ -117,6 +118,117 @@ fn a_restore_works_on_a_disk_that_takes_no_more_messages() {
             assert_eq!(take(world, "q"), [0, 1, 2]);
         });
     }
+}
+
+/// Sends 1,000 bytes under each number. Every third message is persistent.
+fn send_mixed(world: &mut World, numbers: Range<u64>) {
+    let message = |number| Msg::new(number).length(1_000).durable(number % 3 == 0);
+    send(world, numbers.map(message));
+}
+
+#[test]
+fn non_persistent_messages_are_removed_and_restored_on_a_full_disk() {
+    for removal in [purge("q"), delete("q")] {
+        each(|world| {
+            world.declare("q");
+            send_mixed(world, 0..50);
+            world.memory.set_low_space(true);
+            world.pass(10);
+
+            world.ask(removal.clone());
+            world.pass(100);
+            assert_eq!(complete(world, restore("q")).messages, 50);
+            assert_eq!(take(world, "q"), Vec::from_iter(0..50));
+            assert_eq!(restorable(world), []);
+        });
+    }
+}
+
+#[test]
+fn a_low_disk_drops_only_the_messages_that_take_space() {
+    for (sent, kept) in [(1..3, vec![1, 2]), (0..6, vec![1, 2, 4, 5])] {
+        each(|world| {
+            world.declare("q");
+            send_mixed(world, sent.clone());
+            world.ask(purge("q"));
+            world.pass(100);
+
+            run_low(world, 1 << 20);
+            run_low(world, 1 << 20);
+            begin(world, restore("q"));
+            assert_eq!(take(world, "q"), kept);
+        });
+    }
+}
+
+#[test]
+fn a_consumer_gets_restored_messages_of_both_kinds_in_order() {
+    each(|world| {
+        world.declare("q");
+        send_mixed(world, 0..50);
+        world.ask(purge("q"));
+
+        let consumer = world.client("consumer");
+        let link = world[consumer].receiver("q", 100);
+        world.run();
+        complete(world, restore("q"));
+        world.run();
+
+        let received = world[consumer].links[link].got.iter();
+        let numbers = Vec::from_iter(received.map(|got| got.number()));
+        assert_eq!(numbers, Vec::from_iter(0..50));
+    });
+}
+
+#[test]
+fn removed_non_persistent_messages_are_written_once_they_exceed_their_memory() {
+    for is_full in [false, true] {
+        each_with(
+            |config| config.memory_bytes = u64::from(config.shards) << 20,
+            |world| {
+                world.declare("q");
+                for round in 0..10 {
+                    world.memory.set_low_space(false);
+                    world.pass(10);
+                    send_mixed(world, round * 150..(round + 1) * 150);
+
+                    world.memory.set_low_space(is_full);
+                    world.pass(10);
+                    world.ask(purge("q"));
+                }
+
+                let report = begin(world, restore("q"));
+                let restored = take(world, "q");
+                assert_eq!(report.messages, restored.len() as u64);
+                assert!(restored.is_sorted());
+
+                if is_full {
+                    let missing = 1_500 - restored.len();
+                    let detail = report.detail.unwrap();
+                    assert!(
+                        detail.starts_with(&format!("{missing} messages")),
+                        "{detail}"
+                    );
+                } else {
+                    assert_eq!(restored.len(), 1_500);
+                }
+            },
+        );
+    }
+}
+
+#[test]
+fn the_undo_of_non_persistent_messages_ends_at_their_deadline() {
+    each(|world| {
+        world.declare("q");
+        send_mixed(world, 1..3);
+        world.ask(purge("q"));
+
+        world.pass(3_500_000);
+        assert_eq!(restorable(world).len(), 1);
+        world.pass(200_000);
+        assert_eq!(restorable(world), []);
+    });
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub(super) struct Bucket {
     due_ms: u64,
     /// The batch with the latest change, which a load must wait for.
     written: Ticket,
+    /// The store may have some of its messages. Removing those of other buckets frees no disk space.
+    is_stored: bool,
 }
 
 #[derive(Debug, Default)]
@@ -59,18 +61,39 @@ impl Directory {
             && first == bucket_of(sequence)
             && last.newest_ms == left_ms
             && last.written == written
+            && last.is_stored
         {
             return;
         }
-        self.widen(
-            bucket_of(sequence),
-            Bucket {
-                oldest_ms: left_ms,
-                newest_ms: left_ms,
-                due_ms: self.due_ms(left_ms),
-                written,
-            },
-        );
+        self.widen(bucket_of(sequence), self.bucket_for(left_ms, written));
+    }
+
+    /// Adds a message that only memory has.
+    pub(super) fn add_unstored(
+        &mut self,
+        sequence: Sequence,
+        bytes: u64,
+        left_ms: u64,
+        written: Ticket,
+    ) {
+        self.messages += 1;
+        self.bytes += bytes;
+
+        let bucket = Bucket {
+            is_stored: false,
+            ..self.bucket_for(left_ms, written)
+        };
+        self.widen(bucket_of(sequence), bucket);
+    }
+
+    fn bucket_for(&self, left_ms: u64, written: Ticket) -> Bucket {
+        Bucket {
+            oldest_ms: left_ms,
+            newest_ms: left_ms,
+            due_ms: self.due_ms(left_ms),
+            written,
+            is_stored: true,
+        }
     }
 
     /// Returns when a message must be trimmed.
@@ -108,6 +131,7 @@ impl Directory {
                     .max(summary.arrived_ms),
                 due_ms: summary.arrived_ms,
                 written: Ticket::default(),
+                is_stored: true,
             };
             for range in &page.sequences {
                 for first in (bucket_of(range.start)..range.end).step_by(BUCKET_SPAN as usize) {
@@ -136,7 +160,16 @@ impl Directory {
 
         bucket.newest_ms = bucket.newest_ms.max(times.newest_ms);
         bucket.written = times.written;
+        bucket.is_stored |= times.is_stored;
         self.newest_ms = self.newest_ms.max(times.newest_ms);
+    }
+
+    /// Notes that the store has got a message that was counted before.
+    pub(super) fn on_written(&mut self, sequence: Sequence, written: Ticket) {
+        if let Some(bucket) = self.buckets.get_mut(&bucket_of(sequence)) {
+            bucket.written = written;
+            bucket.is_stored = true;
+        }
     }
 
     /// Deducts a message from the totals.
@@ -180,7 +213,13 @@ impl Directory {
     }
 
     /// Puts back the entries of a bucket that stay. `written` covers the removal of the others.
-    pub(super) fn check_in(&mut self, first: Sequence, kept: &[RecoveredEntry], written: Ticket) {
+    pub(super) fn check_in(
+        &mut self,
+        first: Sequence,
+        kept: &[RecoveredEntry],
+        is_stored: bool,
+        written: Ticket,
+    ) {
         self.checked_out_ms = None;
         let times = || kept.iter().map(|entry| entry.head.arrived_ms);
 
@@ -193,6 +232,7 @@ impl Directory {
                     newest_ms,
                     due_ms: due_ms.unwrap_or(0),
                     written,
+                    is_stored,
                 },
             );
         } else if let Some(bucket) = self.buckets.get_mut(&first) {
@@ -209,9 +249,18 @@ impl Directory {
         &self.buckets
     }
 
-    /// Returns the `oldest_ms` and the name of the oldest bucket that is not checked out.
-    pub(super) fn oldest_bucket(&self) -> Option<(u64, Sequence)> {
-        self.by_age.first().copied()
+    /// Returns the `oldest_ms` and the name of the oldest bucket that takes disk space, and is not
+    /// checked out.
+    pub(super) fn oldest_stored_bucket(&self) -> Option<(u64, Sequence)> {
+        let is_stored = |first| {
+            self.buckets
+                .get(first)
+                .is_some_and(|bucket| bucket.is_stored)
+        };
+        self.by_age
+            .iter()
+            .find(|(_, first)| is_stored(first))
+            .copied()
     }
 
     /// Returns the `due_ms` and the name of the bucket that is due first.
@@ -228,7 +277,7 @@ impl Directory {
     }
 
     pub(super) fn oldest_ms(&self) -> Option<u64> {
-        let listed = self.oldest_bucket().map(|(oldest_ms, _)| oldest_ms);
+        let listed = self.by_age.first().map(|(oldest_ms, _)| *oldest_ms);
         listed.into_iter().chain(self.checked_out_ms).min()
     }
 
@@ -244,15 +293,16 @@ impl Directory {
     }
 
     /// Estimates the disk space of the messages that left up to `until_ms`, as if they had left at
-    /// an even rate.
-    pub(super) fn disk_bytes_until(&self, until_ms: u64) -> u64 {
+    /// an even rate. `unstored_bytes` is the part of their total that only memory has.
+    pub(super) fn disk_bytes_until(&self, until_ms: u64, unstored_bytes: u64) -> u64 {
         let Some(oldest_ms) = self.oldest_ms().filter(|oldest_ms| *oldest_ms <= until_ms) else {
             return 0;
         };
 
         let part = u128::from(until_ms.min(self.newest_ms) - oldest_ms) + 1;
         let whole = u128::from(self.newest_ms - oldest_ms) + 1;
-        (u128::from(disk_bytes(self.messages, self.bytes)) * part / whole) as u64
+        let total = disk_bytes(self.messages, self.bytes).saturating_sub(unstored_bytes);
+        (u128::from(total) * part / whole) as u64
     }
 
     pub(super) fn report(&self) -> SectionReport {

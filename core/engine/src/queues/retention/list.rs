@@ -6,6 +6,7 @@ use super::index::Index;
 use super::losses::Losses;
 use super::record::{Deadlines, Record, StoredList};
 use super::timeline::Timeline;
+use super::unstored::{Unstored, UnstoredMessage};
 use crate::context::Context;
 use crate::retained::{ListReport, Loss, LossCause, Periods, SectionReport};
 use bytes::Bytes;
@@ -13,7 +14,6 @@ use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{Companion, Content, EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Queue, Retained, RetentionChange, Section};
 use packhorse_store::{Displaced, MetaKind, Op, RecoveredEntry, Retain, Stored, Ticket};
-use std::collections::VecDeque;
 
 /// The estimated memory of a list, and of one bucket of its directories.
 const LIST_BYTES: usize = 1024;
@@ -21,13 +21,6 @@ const BUCKET_BYTES: usize = 64;
 /// A raise of the period for another node's message also covers those that left this much later, so
 /// that the record is not written again for each.
 const ADOPTED_SPAN_MS: u64 = 1_000;
-
-/// A non-persistent message that is kept for undo, and waits for its turn to be written.
-struct Unstored {
-    copy: Box<Retain>,
-    head: Head,
-    body: Bytes,
-}
 
 /// How far a replay or restore has read a list.
 #[derive(Clone, Copy, Default)]
@@ -54,11 +47,12 @@ pub(super) struct List {
     /// The same after a start, until the interrupted jobs of all nodes can have resumed.
     pub(super) grace_ends_ms: u64,
     pub(super) unread: Unread,
+    pub(super) unstored: Unstored,
+    /// The memory above which the list writes its unstored messages.
+    pub(super) max_memory_bytes: u64,
     /// Messages that left from this time on may have had settings that the list has not seen.
     unfollowed_ms: u64,
     directories: [Directory; 2],
-    unstored: VecDeque<Unstored>,
-    unstored_bytes: usize,
 }
 
 fn by_section(periods: Periods) -> [(Section, u64); 2] {
@@ -90,10 +84,10 @@ impl List {
             expiry_resumes_ms: 0,
             grace_ends_ms: 0,
             unread: Unread::default(),
+            unstored: Unstored::default(),
+            max_memory_bytes: u64::MAX,
             unfollowed_ms: 0,
             directories: Default::default(),
-            unstored: VecDeque::new(),
-            unstored_bytes: 0,
         }
     }
 
@@ -105,7 +99,7 @@ impl List {
         &mut self.directories[section as usize]
     }
 
-    /// Returns when the oldest stored message left.
+    /// Returns when the oldest message left.
     pub(super) fn oldest_ms(&self) -> Option<u64> {
         self.directories
             .iter()
@@ -113,10 +107,19 @@ impl List {
             .min()
     }
 
+    /// Estimates the disk space of the messages of a section that left up to `until_ms`.
+    pub(super) fn disk_bytes_until(&self, section: Section, until_ms: u64) -> u64 {
+        let unstored_bytes = match section {
+            Section::History => 0,
+            Section::Undo => self.unstored.disk_bytes(),
+        };
+        self.directory(section)
+            .disk_bytes_until(until_ms, unstored_bytes)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.oldest_ms().is_none()
             && self.record.remains.is_none()
-            && self.unstored.is_empty()
             && self.losses.incurred().is_empty()
     }
 
@@ -202,7 +205,7 @@ impl List {
     /// message that left before `reported_ms`.
     pub(super) fn forget_past(&mut self, now_ms: u64, reported_ms: u64) {
         self.is_changed |= self.losses.forget(|loss| loss.until_ms <= now_ms);
-        if self.record.remains.is_some() || !self.unstored.is_empty() {
+        if self.record.remains.is_some() {
             return;
         }
 
@@ -267,19 +270,7 @@ impl List {
         for change in queue.retention_mut().take_changes() {
             match change {
                 RetentionChange::Added(message) => self.add(cx, &message),
-                RetentionChange::Unstored(message, copy) => {
-                    cx.storage.seal_volatile();
-                    if let Content::Body(place) = message.content
-                        && let Some(body) = cx.storage.cache().get(place)
-                    {
-                        self.unstored_bytes += body.len();
-                        self.unstored.push_back(Unstored {
-                            copy,
-                            head: message.head,
-                            body,
-                        });
-                    }
-                }
+                RetentionChange::Unstored(message, copy) => self.add_unstored(cx, &message, copy),
                 // A transfer inside the cluster is no outcome, so it was not counted.
                 RetentionChange::Returned { peer, .. } if cx.members.others.contains_key(&peer) => {
                 }
@@ -317,6 +308,42 @@ impl List {
         }
     }
 
+    fn add_unstored(&mut self, cx: &mut Context, message: &Retained, copy: Box<Retain>) {
+        cx.storage.seal_volatile();
+        let Content::Body(place) = message.content else {
+            return;
+        };
+        let Some(body) = cx.storage.cache().get(place) else {
+            return;
+        };
+        let Retained {
+            sequence, left_ms, ..
+        } = *message;
+
+        self.create_if_empty(cx, Section::Undo);
+        let written = self.written;
+        self.directory_mut(Section::Undo).add_unstored(
+            sequence,
+            body.len() as u64,
+            left_ms,
+            written,
+        );
+        self.index
+            .add_gap(Section::Undo, sequence..sequence + 1, left_ms);
+        self.count_if_volatile(&message.head, left_ms);
+
+        self.unstored.insert(UnstoredMessage {
+            copy,
+            head: message.head,
+            body,
+        });
+    }
+
+    /// Returns whether only memory has this message.
+    pub(super) fn is_unstored(&self, section: Section, sequence: Sequence) -> bool {
+        section == Section::Undo && self.unstored.body(sequence).is_some()
+    }
+
     /// Counts a new message if a restart would lose it. Only [`Section::Undo`] has such messages.
     pub(super) fn count_if_volatile(&mut self, head: &Head, left_ms: u64) {
         if !head.persistent() {
@@ -338,6 +365,7 @@ impl List {
     pub(super) fn subtract(&mut self, section: Section, entry: &RecoveredEntry) {
         self.directory_mut(section).subtract(entry.content.length());
         if !entry.head.persistent() {
+            self.unstored.remove(entry.key.sequence);
             self.losses.subtract_volatile();
             self.is_changed = true;
         }
@@ -354,11 +382,8 @@ impl List {
             queue: Section::History.of(self.queue),
             sequence: entry.key.sequence,
         };
-        let batch = cx.storage.batch();
-        if self.directory(Section::History).oldest_ms().is_none() {
-            batch.push(Retain::create(to.queue));
-        }
-        batch.push(Op::Relocate {
+        self.create_if_empty(cx, Section::History);
+        cx.storage.batch().push(Op::Relocate {
             from: entry.key,
             to,
             head: entry.head,
@@ -404,60 +429,57 @@ impl List {
         head: Head,
         content: Stored,
     ) {
-        let queue = copy.to;
-        let sequence = copy.first;
-        let batch = cx.storage.batch();
-        if self.directory(section).oldest_ms().is_none() {
-            batch.push(Retain::create(queue));
-        }
-        batch.push(Op::Enqueue {
-            queue,
-            sequence,
-            head: Retain::stored_head(head, copy.left_ms),
-            content,
-            volatile: !head.persistent(),
-        });
-        batch.push(Op::Redeliver {
-            entry: EntryKey { queue, sequence },
-            deliveries: copy.deliveries,
-            attempts: 0,
-            overlay: Some(Box::new(copy.overlay)),
-        });
-
         let bytes = match content {
             Stored::Body(body) => body.length.into(),
             Stored::Large { length, .. } => length,
         };
+
+        self.create_if_empty(cx, section);
         self.written = cx.storage.ticket();
-        self.add_unindexed(section, sequence, bytes, copy.left_ms);
+        self.add_unindexed(section, copy.first, bytes, copy.left_ms);
         self.count_if_volatile(&head, copy.left_ms);
+        write_entry(cx, copy, head, content);
     }
 
-    /// Writes non-persistent messages until the batch is full, or drops them if the disk is.
-    /// Returns whether more are left.
+    /// Creates the companion of a section, if the store may lack it.
+    fn create_if_empty(&mut self, cx: &mut Context, section: Section) {
+        if self.directory(section).oldest_ms().is_none() {
+            cx.storage
+                .batch()
+                .push(Retain::create(section.of(self.queue)));
+            self.written = cx.storage.ticket();
+        }
+    }
+
+    /// Returns whether the list must write unstored messages to get below its limit of memory.
+    pub(super) fn must_write(&self) -> bool {
+        !self.unstored.is_empty() && self.memory_bytes() > self.max_memory_bytes
+    }
+
+    /// Writes unstored messages until the batch is full, or drops them if the disk is. Returns
+    /// whether more must follow.
     pub(super) fn write_unstored(&mut self, cx: &mut Context) -> bool {
-        while !self.unstored.is_empty()
+        while self.must_write()
             && !cx.storage.is_batch_full()
-            && let Some(Unstored { copy, head, body }) = self.unstored.pop_front()
+            && let Some(UnstoredMessage { copy, head, body }) = self.unstored.pop_first()
         {
-            self.unstored_bytes -= body.len();
-            if cx.storage.can_store(body.len() as u64) && !cx.storage.pressure().low_space {
-                let content = Stored::Body(cx.storage.batch().copy_body(&body));
-                self.insert(cx, Section::Undo, *copy, head, content);
-            } else {
+            let bytes = body.len() as u64;
+            if !cx.storage.can_store(bytes) || cx.storage.pressure().low_space {
+                self.directory_mut(Section::Undo).subtract(bytes);
+                self.losses.subtract_volatile();
                 self.count_dropped(copy.left_ms);
+                continue;
             }
-        }
 
-        if self.unstored.is_empty() {
-            self.unstored = VecDeque::new();
-        }
-        !self.unstored.is_empty()
-    }
+            let written = cx.storage.ticket();
+            self.written = written;
+            self.directory_mut(Section::Undo)
+                .on_written(copy.first, written);
 
-    /// Returns the number and the size of the messages that [`List::write_unstored`] has to write.
-    pub(super) fn unstored(&self) -> (u64, u64) {
-        (self.unstored.len() as u64, self.unstored_bytes as u64)
+            let content = Stored::Body(cx.storage.batch().copy_body(&body));
+            write_entry(cx, *copy, head, content);
+        }
+        self.must_write()
     }
 
     pub(super) fn on_displaced(&mut self, section: Section, displaced: &Displaced) {
@@ -532,8 +554,8 @@ impl List {
             .iter()
             .map(|directory| directory.buckets().len())
             .sum();
-        (LIST_BYTES + buckets * BUCKET_BYTES + self.index.memory_bytes() + self.unstored_bytes)
-            as u64
+        let bytes = LIST_BYTES + buckets * BUCKET_BYTES + self.index.memory_bytes();
+        bytes as u64 + self.unstored.memory_bytes()
     }
 
     pub(super) fn report(&self, now_ms: u64) -> ListReport {
@@ -564,15 +586,26 @@ impl List {
             report.bytes += remains.bytes;
             report.oldest_ms = report.oldest_ms.or(self.record.deleted_ms);
         }
-
-        if section == Section::Undo
-            && let Some(first) = self.unstored.front()
-        {
-            let (messages, bytes) = self.unstored();
-            report.messages += messages;
-            report.bytes += bytes;
-            report.oldest_ms.get_or_insert(first.copy.left_ms);
-        }
         report
     }
+}
+
+fn write_entry(cx: &mut Context, copy: Retain, head: Head, content: Stored) {
+    let queue = copy.to;
+    let sequence = copy.first;
+
+    let batch = cx.storage.batch();
+    batch.push(Op::Enqueue {
+        queue,
+        sequence,
+        head: Retain::stored_head(head, copy.left_ms),
+        content,
+        volatile: !head.persistent(),
+    });
+    batch.push(Op::Redeliver {
+        entry: EntryKey { queue, sequence },
+        deliveries: copy.deliveries,
+        attempts: 0,
+        overlay: Some(Box::new(copy.overlay)),
+    });
 }

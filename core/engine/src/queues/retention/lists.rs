@@ -9,7 +9,7 @@ use crate::queues::slots::{Admission, Slots};
 use crate::retained::{Asker, ListReport};
 use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 use packhorse_queue::{Queue, Section};
-use packhorse_store::{Shortfall, Ticket};
+use packhorse_store::{LoadedEntries, Shortfall, Ticket};
 use std::collections::VecDeque;
 
 /// The most lists whose jobs wait for the store at once. Each may hold about 1 MiB, and must leave
@@ -146,6 +146,9 @@ impl Lists {
         let now_ms = cx.broker_ms();
 
         let list = &mut worker.list;
+        let others_bytes = self.memory_bytes - scheduled.memory_bytes;
+        list.max_memory_bytes = max_memory_bytes(cx).saturating_sub(others_bytes);
+
         match (queue, list.record.deleted_ms) {
             (Some(queue), _) => list.follow(cx, queue),
             (None, Some(deleted_ms)) if !list.is_empty() || now_ms < scheduled.keep_until_ms => {
@@ -203,6 +206,20 @@ impl Lists {
             self.busy -= 1;
             self.wake(cx, id);
         }
+    }
+
+    /// Passes loaded entries to their job, with those of the range that only memory has.
+    pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
+        let load = loaded.load;
+        let id = load.queue.source();
+        let mut entries = loaded.entries;
+
+        if load.queue == Section::Undo.of(id)
+            && let Some(list) = self.get(id)
+        {
+            list.unstored.add_to(&mut entries, load);
+        }
+        self.resume(cx, id, Reply::Entries(entries));
     }
 
     /// Ends a loan, unless the list had nothing to lend.
@@ -320,6 +337,12 @@ impl Lists {
         let is_retaining = report.retain_ms > 0 && report.deleted_ms.is_none();
         (is_retaining || !list.is_empty()).then_some(report)
     }
+}
+
+/// Returns the memory that all lists of a shard may use before they write unstored messages. That is
+/// as much as the body cache gives up for them.
+fn max_memory_bytes(cx: &Context) -> u64 {
+    cx.storage.cache().budget() / 2
 }
 
 /// Returns the time before which a queue has reported all the messages that have left it.

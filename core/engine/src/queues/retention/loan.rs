@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::retained::{Asker, Found};
 use packhorse_model::{Sequence, SortedSet};
 use packhorse_queue::Section;
-use packhorse_store::RecoveredEntry;
+use packhorse_store::{RecoveredEntry, Retain};
 
 /// Returns whether one loan can have both messages.
 pub fn can_lend_together(one: Sequence, other: Sequence) -> bool {
@@ -22,6 +22,8 @@ pub fn can_lend_together(one: Sequence, other: Sequence) -> bool {
 pub(super) struct Loan {
     pub(super) asker: Asker,
     wanted: SortedSet<Sequence>,
+    /// The store knows of the loan.
+    is_announced: bool,
     /// All entries of the bucket, once the asker has been answered.
     entries: Option<Vec<RecoveredEntry>>,
 }
@@ -31,6 +33,7 @@ impl Loan {
         Loan {
             asker,
             wanted: sequences.into_iter().collect(),
+            is_announced: false,
             entries: None,
         }
     }
@@ -65,6 +68,14 @@ impl Loan {
                 check_in(list, cx, Section::Undo, bucket, &entries);
                 None
             }
+            // PostgreSQL's writer deletes restorable messages by itself when its disk is full. After
+            // this operation it spares them, so those that are loaded next will still be there.
+            Reply::Proceed if !self.is_announced => {
+                self.is_announced = true;
+                let batch = cx.storage.batch();
+                batch.push(Retain::create(Section::Undo.of(list.queue)));
+                Some(Wait::Flush)
+            }
             Reply::Proceed | Reply::Bodies(_) | Reply::File(_) => {
                 let wait = check_out(list, Section::Undo, bucket);
                 if wait.is_none() {
@@ -76,8 +87,12 @@ impl Loan {
     }
 
     fn grant(&self, list: &List, cx: &mut Context, lent: Vec<Sequence>) {
+        let mut unstored = lent.clone();
+        unstored.retain(|sequence| list.is_unstored(Section::Undo, *sequence));
+
         let found = Found {
             lent,
+            unstored,
             ..Found::nothing(list.queue)
         };
         cx.outbox.post(answer(self.asker, found));

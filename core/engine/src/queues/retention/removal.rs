@@ -23,7 +23,9 @@ pub(super) fn remove(
     sort_by_key(entries, |entry| entry.key.sequence);
     for entry in entries {
         let batch = cx.storage.batch();
-        batch.acknowledge(entry.key.queue, entry.key.sequence);
+        if !list.is_unstored(section, entry.key.sequence) {
+            batch.acknowledge(entry.key.queue, entry.key.sequence);
+        }
         batch.require_flush();
         list.subtract(section, entry);
     }
@@ -40,14 +42,19 @@ pub(super) fn check_in(
     let written = cx.storage.last_written();
     list.written = written;
 
+    let is_stored = kept
+        .iter()
+        .any(|entry| !list.is_unstored(section, entry.key.sequence));
+
     let directory = list.directory_mut(section);
-    directory.check_in(bucket, kept, written);
+    directory.check_in(bucket, kept, is_stored, written);
     let is_empty = directory.buckets().is_empty();
+    let takes_space = directory.oldest_stored_bucket().is_some();
     if !directory.buckets().contains_key(&bucket) {
         list.index.remove_gap(section, bucket);
     }
 
-    if is_empty {
+    if !takes_space {
         list.owed_bytes[section as usize] = 0;
     }
     if is_empty && section == Section::Undo {

@@ -49,7 +49,7 @@ impl Scan {
             Reply::Bodies(loaded) => self.on_bodies(loaded),
             Reply::File(bytes) => self.on_file(bytes),
         }
-        self.next_entries(list).or_else(|| self.next_content())
+        self.next_entries(list).or_else(|| self.next_content(list))
     }
 
     fn next_entries(&mut self, list: &List) -> Option<Wait> {
@@ -143,11 +143,19 @@ impl Scan {
         }
     }
 
-    fn next_content(&mut self) -> Option<Wait> {
+    fn next_content(&mut self, list: &List) -> Option<Wait> {
         if self.request.content_bytes == 0 {
             return None;
         }
-        while self.found.messages.get(self.reading)?.content.is_some() {
+
+        loop {
+            let message = self.found.messages.get_mut(self.reading)?;
+            if message.content.is_none() && message.section == Section::Undo {
+                message.content = list.unstored.body(message.sequence).cloned();
+            }
+            if message.content.is_none() {
+                break;
+            }
             self.reading += 1;
         }
 

@@ -48,19 +48,14 @@ fn next_due(list: &List, section: Section) -> Option<Due> {
     let directory = list.directory(section);
     let bytes = directory.report().bytes;
     let max_bytes = max_bytes(list, section);
+    let is_owing = list.owed_bytes[section as usize] > 0;
 
-    let (_, oldest) = directory.oldest_bucket()?;
-    if bytes > max_bytes.saturating_mul(HELD_SIZE_FACTOR) || list.owed_bytes[section as usize] > 0 {
-        return Some(Due {
-            at_ms: 0,
-            bucket: oldest,
-        });
-    }
-    if bytes > max_bytes {
-        return Some(Due {
-            at_ms: held_until_ms(list),
-            bucket: oldest,
-        });
+    if (is_owing || bytes > max_bytes)
+        && let Some((_, bucket)) = directory.oldest_stored_bucket()
+    {
+        let is_urgent = is_owing || bytes > max_bytes.saturating_mul(HELD_SIZE_FACTOR);
+        let at_ms = if is_urgent { 0 } else { held_until_ms(list) };
+        return Some(Due { at_ms, bucket });
     }
 
     let (due_ms, bucket) = directory.first_due_bucket()?;
@@ -111,8 +106,14 @@ impl Trim {
         }
         self.discard(list, cx, &mut ended);
 
-        sort_by_key(&mut kept, |entry| entry.head.arrived_ms);
-        let count = self.count_displaced(list, &ended, &kept, cx.broker_ms());
+        // Dropping a message that only memory has would free no disk space, so those come last.
+        let is_unstored = |entry: &RecoveredEntry| list.is_unstored(section, entry.key.sequence);
+        sort_by_key(&mut kept, |entry| {
+            (is_unstored(entry), entry.head.arrived_ms)
+        });
+        let stored = kept.partition_point(|entry| !is_unstored(entry));
+
+        let count = self.count_displaced(list, &ended, &kept[..stored], cx.broker_ms());
         let (displaced, kept) = kept.split_at_mut(count);
         if section == Section::Undo {
             for entry in displaced.iter() {
@@ -177,7 +178,7 @@ impl Trim {
 
         // Messages that are clearly newer than those of another bucket wait for their turn.
         let turn_ends_ms = directory
-            .oldest_bucket()
+            .oldest_stored_bucket()
             .map_or(u64::MAX, |(oldest_ms, _)| {
                 oldest_ms + now_ms.saturating_sub(oldest_ms) / SLACK_DIVISOR
             });
@@ -238,7 +239,7 @@ pub(super) fn assign_shortfall(lists: &mut [&mut List], shortfall: Shortfall, no
             .iter_mut()
             .map(|list| &mut **list)
             .partition(|list| spared_from(list, section, now_ms).is_some());
-        in_use.retain(|list| list.directory(section).oldest_ms().is_some());
+        in_use.retain(|list| list.directory(section).oldest_stored_bucket().is_some());
         // These lists give only what their jobs have read, which may be nothing.
         for list in &mut in_use {
             list.owed_bytes[section as usize] = wanted;
@@ -246,10 +247,7 @@ pub(super) fn assign_shortfall(lists: &mut [&mut List], shortfall: Shortfall, no
 
         let until_ms = time_that_frees(&idle, section, wanted, now_ms);
         for list in &mut idle {
-            let owed = list
-                .directory(section)
-                .disk_bytes_until(until_ms)
-                .min(wanted);
+            let owed = list.disk_bytes_until(section, until_ms).min(wanted);
             list.owed_bytes[section as usize] = owed;
             wanted -= owed;
         }
@@ -262,7 +260,7 @@ pub(super) fn assign_shortfall(lists: &mut [&mut List], shortfall: Shortfall, no
 fn disk_bytes_until(lists: &[&mut List], section: Section, until_ms: u64) -> u64 {
     lists
         .iter()
-        .map(|list| list.directory(section).disk_bytes_until(until_ms))
+        .map(|list| list.disk_bytes_until(section, until_ms))
         .sum()
 }
 

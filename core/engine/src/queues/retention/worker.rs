@@ -219,10 +219,11 @@ impl Worker {
     }
 
     fn next_job(&mut self, now_ms: u64) -> Option<Job> {
-        let (unstored, _) = self.list.unstored();
-        if unstored > 0 {
+        if self.list.must_write() {
             return Some(Job::WriteUnstored);
         }
+        self.list.unstored.copy_shared();
+
         if self.list.record.remains.is_some() {
             return Some(Job::RetainRemains);
         }
