@@ -158,9 +158,15 @@ fn is_shortened(period: &SettingPreview) -> bool {
     millis(period.new.value.as_deref()) < millis(period.old.value.as_deref())
 }
 
-/// Returns the part of the history that a lower size limit removes.
+/// Returns the part of the history that a lower size limit removes. With retention, restorable
+/// messages count too, because they join the history when their undo ends.
 fn erased(list: &ListReport, before: &Policy, after: &Policy) -> MessageVolume {
-    let history = list.history;
+    let mut history = list.history;
+    if before.retain_ms > before.undo_ms {
+        history.messages += list.undo.messages;
+        history.bytes += list.undo.bytes;
+    }
+
     let limit = after.retain_bytes.unwrap_or(u64::MAX);
     let mut erased = MessageVolume::default();
     if limit >= before.retain_bytes.unwrap_or(u64::MAX) || limit >= history.bytes {
@@ -187,8 +193,8 @@ fn still_retained(
 
     let mut remaining = MessageVolume::default();
     if shortens_retention || shortens_undo {
-        remaining.messages = list.history.messages - erased.messages + list.undo.messages;
-        remaining.bytes = list.history.bytes - erased.bytes + list.undo.bytes;
+        remaining.messages = list.history.messages + list.undo.messages - erased.messages;
+        remaining.bytes = list.history.bytes + list.undo.bytes - erased.bytes;
     }
     remaining
 }

@@ -4,13 +4,14 @@
 
 use super::{Executor, Step, conflict, invalid};
 use crate::replay::new_id;
+use packhorse_access::Right;
 use packhorse_engine::command::{
-    Command, MessageCommand, Refusal, Removal, RoutingCommand, TopicCommand,
+    Command, MessageCommand, Refusal, RefusalKind, Removal, RoutingCommand, TopicCommand,
 };
 use packhorse_engine::mail::{
     CommandStep, Principal, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
 };
-use packhorse_engine::retained::Remover;
+use packhorse_engine::retained::{Keep, Remover};
 use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
 
@@ -41,8 +42,56 @@ impl Executor<'_> {
         }
         self.authorize(&user, &command)?;
 
-        let intent = RemovalIntent::of_operator(user.clone(), new_id(self.cx), is_permanent);
+        let mut intent = RemovalIntent::of_operator(user.clone(), new_id(self.cx), is_permanent);
+        if is_permanent && let Some(queue) = self.deleted_by(&user, &command) {
+            intent.keep = self.authorize_permanent_deletion(&user, queue)?;
+        }
         self.run_with_intent(id, user, command, intent)
+    }
+
+    /// Returns the queue, subscription or topic that a command deletes.
+    fn deleted_by(&self, user: &Principal, command: &Command) -> Option<QueueId> {
+        match command {
+            Command::QueueDelete { name, .. }
+            | Command::Topics(TopicCommand::Routing(RoutingCommand::QueueDelete {
+                name, ..
+            })) => self.find(name).ok(),
+            Command::Topics(TopicCommand::Delete { name, .. }) => {
+                self.topic_id(&self.topic_name(name).ok()?)
+            }
+            Command::Topics(TopicCommand::SubscriptionDelete { name, .. }) => {
+                let (queue, _) = self.named_subscription(user, name).ok()?;
+                Some(queue)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns what a permanent deletion keeps. Only a user who may erase takes the history with it.
+    fn authorize_permanent_deletion(&self, user: &Principal, id: QueueId) -> Result<Keep, Refusal> {
+        let Some(queue) = self.topology.directory().by_id(id) else {
+            return Ok(Keep::ByPolicy);
+        };
+        let need = |right| self.need_on(user, right, self.topology.scope_of(queue));
+        let Err(error) = need(Right::Manage) else {
+            return Ok(Keep::Never);
+        };
+
+        // A user who may not even delete must learn nothing of the settings.
+        let policy = self.topology.policy(id);
+        let has_retention = policy.is_some_and(|policy| policy.retain_ms > 0);
+        if !has_retention || need(Right::Delete).is_err() {
+            return Ok(Keep::ByPolicy);
+        }
+
+        Err(Refusal {
+            kind: RefusalKind::Forbidden,
+            code: "erases-retained",
+            detail: format!(
+                "a permanent deletion would erase retained messages, which needs the right manage: {}",
+                error.text
+            ),
+        })
     }
 
     /// Registry only: sends a command to its shard, directly behind its intent.

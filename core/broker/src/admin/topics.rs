@@ -103,7 +103,7 @@ impl Executor<'_> {
         }
     }
 
-    fn topic_name(&self, text: &str) -> Result<QueueName, Refusal> {
+    pub(super) fn topic_name(&self, text: &str) -> Result<QueueName, Refusal> {
         let bare_is_topic = true;
         match self.topology.link_address(text, bare_is_topic)? {
             Address::Topic(name) => Ok(name),
@@ -114,7 +114,7 @@ impl Executor<'_> {
         }
     }
 
-    fn topic_id(&self, name: &QueueName) -> Option<QueueId> {
+    pub(super) fn topic_id(&self, name: &QueueName) -> Option<QueueId> {
         self.topology
             .directory()
             .topic(name.as_str())
@@ -252,7 +252,7 @@ impl Executor<'_> {
 
     /// Finds the one subscription that `text` names: by its queue, by its own name, or as
     /// `CLIENT/NAME` or `CLIENT.NAME`.
-    fn named_subscription<'s>(
+    pub(super) fn named_subscription<'s>(
         &'s self,
         user: &'s Principal,
         text: &str,

@@ -17,6 +17,18 @@ use serde_json::{Map, Value};
 /// One flag for each [`PolicySetting`].
 pub(crate) struct QueueSettings(PolicyPatch);
 
+impl QueueSettings {
+    fn to_json(&self) -> Map<String, Value> {
+        let mut settings = settings_json(&self.0);
+
+        // Null would unset the limit, and that of a policy could then erase retained messages.
+        if self.0.get("retain_bytes") == Some("") {
+            settings.insert("retain_bytes".into(), "none".into());
+        }
+        settings
+    }
+}
+
 impl Args for QueueSettings {
     fn augment_args(command: Command) -> Command {
         command.args(queue_settings().map(flag))
@@ -104,7 +116,7 @@ pub(crate) struct Changes {
 }
 
 pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
-    let body = body(&Settings(settings_json(&settings.0)));
+    let body = body(&Settings(settings.to_json()));
     request(
         online,
         Method::PUT,
@@ -141,12 +153,7 @@ pub(crate) fn change_settings(name: &str, changes: &Changes, online: &Online) ->
         .iter()
         .map(|setting| (setting.name.to_string(), Value::Null))
         .collect();
-    changes.extend(settings_json(&settings.0));
-
-    // Null would unset the limit, and that of a policy could then erase retained messages.
-    if settings.0.get("retain_bytes") == Some("") {
-        changes.insert("retain_bytes".into(), "none".into());
-    }
+    changes.extend(settings.to_json());
 
     if changes.is_empty() {
         return Err(End::Usage(

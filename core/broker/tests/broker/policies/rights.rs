@@ -319,3 +319,20 @@ fn an_expression_that_matches_dlq_reveals_no_unroutable_letters() {
         assert_eq!(world.counts(PRIVATE_DEAD_LETTER_QUEUE).0, 1);
     });
 }
+
+#[test]
+fn a_declaration_needs_the_right_manage_if_the_new_type_retains_less() {
+    each(|world| {
+        world.set_users(users(&[("ann", "#=create"), ("bob", "#=create,manage")]));
+        world.declare("q");
+        set(world, "small # apply_to=quorum_queues retain_bytes=1000");
+
+        let mut ann = Rabbit::connect_as(world, "ann");
+        ann.expect(world, "queue q x-queue-type=quorum", "403");
+        assert_eq!(show(world, "q").policy.retain_bytes, None);
+
+        let mut bob = Rabbit::connect_as(world, "bob");
+        bob.expect(world, "queue q x-queue-type=quorum", "");
+        assert_eq!(show(world, "q").policy.retain_bytes, Some(1000));
+    });
+}

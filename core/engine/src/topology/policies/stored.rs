@@ -150,6 +150,25 @@ impl Topology {
         Some(stored.select(queue.address(), subject, restriction, earlier))
     }
 
+    /// Returns whether a queue would get a lower `retain_bytes` from the policies of quorum queues.
+    pub fn retains_less_as_quorum(&self, config: &Config, id: QueueId) -> bool {
+        let Some(queue) = self.directory.by_id(id) else {
+            return false;
+        };
+
+        let subject = Subject::Queue(QueueType::Quorum);
+        let restriction = self.restriction_of(queue);
+        let stored = &self.policies.stored;
+        let (policies, _) = stored.select(queue.address(), subject, restriction, None);
+        let own = self.own_settings_under(config, queue, &policies);
+
+        let before = self.initial_policy(config, queue).retain_bytes;
+        let after = self
+            .derive_policy(config, queue, &policies, &own)
+            .retain_bytes;
+        after.unwrap_or(u64::MAX) < before.unwrap_or(u64::MAX)
+    }
+
     /// Returns the policies that a queue would get on first use.
     pub(super) fn selection_for_address(&self, address: &str) -> Selection {
         let subject = Subject::Queue(QueueType::Classic);

@@ -25,6 +25,15 @@ pub(super) fn begin(request: &Request, broker: &mut Broker<'_>) -> Result<Step, 
     let name = request.name.as_str();
     broker.cx.authorize(&request.user, Right::Create, name)?;
 
+    // Other policies apply to a quorum queue, and their size limit may erase retained messages.
+    if let Some(queue) = find(broker, &request.name)
+        && broker
+            .topology
+            .retains_less_as_quorum(&broker.cx.config, queue)
+    {
+        broker.cx.authorize(&request.user, Right::Manage, name)?;
+    }
+
     // Without the prefix `x-`, the queue's other clients need not repeat the argument.
     let declared = DeclaredQueue {
         durable: true,

@@ -68,6 +68,55 @@ fn a_size_limit_needs_the_right_manage_however_it_comes_into_force() {
     until("the erasure", || queue(&broker)["retained"] == 0);
 }
 
+#[test]
+fn a_policymaker_who_shortens_the_periods_erases_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path());
+    admin(&broker, "queue update app.q --unset retain_ms");
+    admin(&broker, "send app.q purged --count 2");
+    admin(&broker, "queue purge app.q");
+
+    let shorten = "policy set p --match app.# retain_ms=1 undo_ms=1";
+    online(&broker, "ann", shorten).unwrap();
+    assert_eq!(queue(&broker)["settings"]["undo_ms"], 1);
+
+    broker.kill();
+    let broker = start_with_admin(dir.path());
+    assert_eq!(queue(&broker)["retained"], 5);
+    has(
+        &admin(&broker, "queue restore app.q"),
+        "2 messages restored",
+    );
+}
+
+#[test]
+fn a_permanent_deletion_erases_history_only_with_the_right_manage() {
+    const DELETE: &str = "queue delete app.q --permanent";
+    const REPLAY: &str = "queue replay app.q --deleted --to copies --since 1h";
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path());
+    admin(&broker, "permission grant ann app.# receive,delete");
+
+    has(&online(&broker, "ann", DELETE).unwrap_err(), "manage");
+
+    admin(&broker, "queue update app.q --retain 0");
+    online(&broker, "ann", DELETE).unwrap();
+    has(&admin(&broker, REPLAY), "3 messages replayed");
+}
+
+#[test]
+fn a_new_queue_can_lift_the_size_limit_of_a_policy() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start_with_admin(dir.path());
+    admin(&broker, "policy set p --match # retain_bytes=1000");
+
+    admin(
+        &broker,
+        "queue create app.q --retain 1h --retain-bytes none",
+    );
+    assert_eq!(queue(&broker)["settings"]["retain_bytes"], Value::Null);
+}
+
 /// An earlier release has stored such policies without asking for the right.
 #[test]
 fn a_stored_size_limit_applies_only_while_its_author_may_erase() {
