@@ -1,5 +1,6 @@
 //! What an engineer on call does with trace, replay and undo.
 
+pub(crate) mod deadlines;
 pub(crate) mod erasure;
 mod full_disk;
 mod interruptions;
@@ -8,6 +9,7 @@ mod partial_work;
 pub(crate) mod producers;
 #[cfg(target_os = "linux")]
 mod tight_volume;
+pub(crate) mod upgrade;
 
 use crate::cluster_view::{cluster, has};
 use crate::common::{Broker, refused};

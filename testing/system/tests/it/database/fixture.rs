@@ -4,12 +4,12 @@ use super::Site;
 
 /// The output of `pg_dump` after a graceful stop of node `a`, at schema version 7.
 const VERSION_7: &str = include_str!("../../fixtures/database-7.sql");
+/// The same at schema version 14, from `fixtures/retained-data.sh`.
+const RETAINED_14: &str = include_str!("../../fixtures/retained-14.sql");
 
-#[test]
-#[ignore = "needs PostgreSQL"]
-fn a_dump_of_schema_version_7_opens_whole() {
+fn restore_dump(text: &str) -> Site {
     let site = Site::new();
-    let dump = site.server.write("dump.sql", VERSION_7);
+    let dump = site.server.write("dump.sql", text);
     let mut restore = site.server.command("psql");
     let restored = restore
         .args(["-X", "-v", "ON_ERROR_STOP=1", "-U", "packhorse", "-f"])
@@ -17,6 +17,23 @@ fn a_dump_of_schema_version_7_opens_whole() {
         .output()
         .unwrap();
     assert!(restored.status.success(), "{restored:?}");
+    site
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_dump_with_retained_messages_and_running_jobs_opens_whole() {
+    let site = restore_dump(RETAINED_14);
+    crate::incidents::upgrade::check_opens_whole(|| {
+        site.end_lease();
+        site.start()
+    });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_dump_of_schema_version_7_opens_whole() {
+    let site = restore_dump(VERSION_7);
     let broker = site.start();
     let run = |user: &str, line: &str| {
         let mut command = broker.command(&Vec::from_iter(line.split(' ')));

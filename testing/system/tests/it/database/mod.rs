@@ -237,3 +237,25 @@ fn the_on_call_jobs_are_done_on_postgres() {
     let broker = site.start();
     crate::incidents::on_call::do_all(&broker, &broker);
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn deadlines_hold_on_postgres() {
+    let site = Site::new();
+    let broker = site.start();
+    crate::incidents::deadlines::check_all(&broker, &broker);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn history_outlasts_a_start_without_its_configuration_file_on_postgres() {
+    let site = Site::new();
+    let has_started = std::cell::Cell::new(false);
+
+    crate::incidents::deadlines::check_a_start_without_configuration(|flags| {
+        if has_started.replace(true) {
+            site.end_lease();
+        }
+        site.spawn(site.serve().args(flags))
+    });
+}

@@ -1,7 +1,7 @@
 //! Purges, deletions and restores need no space for bodies. Everything that a store writes is on one
 //! ext4 volume, including PostgreSQL's write-ahead log.
 
-use super::run;
+use super::{exits, run};
 use crate::cluster_view::has;
 use crate::common::{Broker, packhorse, serve};
 use packhorse_postgres::Postgres;
@@ -292,6 +292,50 @@ fn retained_messages_give_way_to_the_catalog_on_postgres() {
         site.log().contains("removed early")
     });
     assert!(has_made_room, "{}", site.log());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and root"]
+fn non_persistent_messages_are_removed_and_restored_without_being_written_on_postgres() {
+    const COUNT: u64 = 300;
+    const SIZE: u64 = 100_000;
+    let site = Site::start(DEFAULT_POSTGRES, 200);
+    site.run(&format!(
+        "send q --count {COUNT} --size {SIZE} --durable=false"
+    ));
+
+    site.leave_free(24 * MIB);
+    remove_and_restore(&site, COUNT, SIZE);
+}
+
+/// Purges a backlog, and lets another one take its space.
+fn restore_after_a_low_disk(site: &Site, free_mib: u64) {
+    const SENT: u64 = 2000;
+    site.run(&format!("send q --count {SENT} --size 7900"));
+    site.run("queue purge q");
+    site.leave_free(free_mib * MIB);
+
+    while !site.log().contains("removed early") {
+        site.run("send other --count 100 --size 7900");
+    }
+    site.volume.remove_filler();
+
+    let printed = exits(1, &site.broker, "queue restore q");
+    let restored = site.broker.queue("q")["depth"].as_u64().unwrap();
+    let missing = SENT - restored;
+    has(&printed, &format!("{missing} messages cannot be restored"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_restore_names_what_a_low_disk_has_dropped() {
+    restore_after_a_low_disk(&Site::start(Store::Journal, 128), 60);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and root"]
+fn a_restore_names_what_a_low_disk_has_dropped_on_postgres() {
+    restore_after_a_low_disk(&start_retaining(240), 2);
 }
 
 mod long {
