@@ -18,7 +18,7 @@ pub use currency::ShardCurrency;
 pub use in_transit::{InTransit, TransitRecord};
 pub(crate) use notices::Notice;
 pub use notices::Notices;
-pub use producers::{ProducerConnection, StoredProducer};
+pub use producers::ProducerConnection;
 pub use tallies::{CREDIT_TAG, Tallies};
 pub use unroutable::{DeadEnd, UnroutableMessage};
 

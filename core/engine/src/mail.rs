@@ -17,6 +17,7 @@ mod definitions;
 mod link;
 mod network;
 mod placement;
+mod producer;
 mod queue;
 mod replay;
 mod rounds;
@@ -56,6 +57,7 @@ pub use network::{
 };
 pub use packhorse_access::Principal;
 pub use placement::{ConnectionsMail, PlacementMail};
+pub use producer::StoredProducer;
 pub(crate) use queue::RelocatedEntry;
 pub use queue::{
     Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
@@ -134,7 +136,7 @@ pub enum Body {
     /// From the shell: the store does not answer, so another process may have taken the node over.
     StoreSilent,
     /// To every other shard: the sender has stored the record of a producer.
-    Producer(Box<crate::context::StoredProducer>),
+    Producer(Box<StoredProducer>),
     Topology(TopologyMail),
     Queues(QueuesMail),
     Transactions(TransactionsMail),

@@ -4,8 +4,6 @@
 
 pub use packhorse_queue::{Actor, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
 
-pub use crate::queues::can_lend_together;
-
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{Content, Head, LaneId, LargeId, Overlay, QueueId, QueueName, Sequence};
@@ -136,7 +134,7 @@ pub enum Query {
     },
     /// Erases messages, and is answered when that is durable.
     Erase(Vec<Sequence>),
-    /// Lets the asker move restorable messages for which [`can_lend_together`] holds. The list does
+    /// Lets the asker move restorable messages for which `can_lend_together` holds. The list does
     /// nothing else until [`crate::queues::Retention::end_loan`].
     Lend(Vec<Sequence>),
     /// Corrects the outcome of messages that a bridge had delivered when their queue was deleted.

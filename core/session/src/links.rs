@@ -46,6 +46,7 @@ pub use directory::{DirectoryEvent, Watch};
 pub use node::{Existing, FoundNode, NodeQuery};
 pub use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub use options::AddressOptions;
+pub use packhorse_engine::context::ProducerConnection;
 pub use packhorse_engine::mail::XaMode;
 pub use packhorse_engine::topology::{
     ServiceName, arguments, check_new_name, check_not_service, exchange_address, located,

@@ -5,12 +5,11 @@
 #[cfg(test)]
 use super::test;
 use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
-use packhorse_engine::context::ProducerConnection;
 use packhorse_engine::greeting::Greeting;
 use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
-use packhorse_session::links::{Broker, Event};
+use packhorse_session::links::{Broker, Event, ProducerConnection};
 use packhorse_session::session::{Notice, Session, Status};
 
 /// One connection. This is an enum and not a trait object, so that the calls for each message can

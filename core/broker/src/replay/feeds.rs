@@ -2,7 +2,7 @@
 
 use super::wire::Position;
 use packhorse_engine::mail::{JobContent, JobCursor, JobItem, JobMessage, ListId};
-use packhorse_engine::retained::can_lend_together;
+use packhorse_engine::queues::can_lend_together;
 use packhorse_model::{LargeId, Sequence};
 use std::collections::VecDeque;
 

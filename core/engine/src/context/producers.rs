@@ -4,7 +4,7 @@
 //! have to send one to another node. They share the bytes.
 
 use super::Context;
-use crate::mail::{Body, REGISTRY};
+use crate::mail::{Body, REGISTRY, StoredProducer};
 use bytes::Bytes;
 use packhorse_access::Principal;
 use packhorse_model::{ConnectionId, Head, ProducerKey, ProducerRecord, SortedMap, SortedSet};
@@ -17,8 +17,6 @@ use std::sync::Arc;
 const MAX_RECORDS: usize = 50_000;
 /// Maximum length of a record from another node, which may have fields that this version lacks.
 const MAX_RECORD_BYTES: usize = 4096;
-/// A stored value begins with the broker time at which it was written.
-const TIME_BYTES: usize = size_of::<u64>();
 
 /// The connection on which a producer sends. Cloning it does not allocate.
 #[derive(Clone, Debug)]
@@ -42,35 +40,6 @@ impl ProducerConnection {
             id: None,
             client: Arc::default(),
         }
-    }
-}
-
-/// A record as the store has it.
-#[derive(Clone, Debug)]
-pub struct StoredProducer {
-    key: ProducerKey,
-    written_ms: u64,
-    text: Bytes,
-}
-
-impl StoredProducer {
-    fn decode(meta: &Meta) -> Option<StoredProducer> {
-        let key = u32::from_be_bytes(meta.key[..].try_into().ok()?);
-        let value = meta.value.as_ref()?;
-        Some(StoredProducer {
-            key: ProducerKey::new(key)?,
-            written_ms: u64::from_be_bytes(*value.first_chunk()?),
-            text: value.slice(TIME_BYTES..),
-        })
-    }
-
-    fn text(&self) -> &str {
-        str::from_utf8(&self.text).unwrap_or_default()
-    }
-
-    fn user(&self) -> Bytes {
-        self.text
-            .slice(..ProducerRecord::user_of(self.text()).len())
     }
 }
 
@@ -222,7 +191,7 @@ impl Context {
         let record = StoredProducer {
             key,
             written_ms,
-            text: value.slice(TIME_BYTES..),
+            text: value.slice(StoredProducer::TIME_BYTES..),
         };
 
         self.storage.batch().push(store_op(key, Some(value)));

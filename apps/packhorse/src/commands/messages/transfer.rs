@@ -29,7 +29,7 @@ pub(crate) enum Verb {
     #[command(args = scope::flags())]
     Export(Box<Export>),
     /// Append messages from JSON Lines to a queue; a bad line is reported before anything is imported
-    Import(Import),
+    Import(Box<Import>),
 }
 
 #[derive(Args)]

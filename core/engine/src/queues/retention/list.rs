@@ -9,7 +9,6 @@ use super::timeline::Timeline;
 use super::unstored::{Unstored, UnstoredMessage};
 use crate::context::Context;
 use crate::retained::{ListReport, Loss, LossCause, Periods, SectionReport};
-use bytes::Bytes;
 use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{Companion, Content, EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Queue, Retained, RetentionChange, Section};

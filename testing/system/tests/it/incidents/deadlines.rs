@@ -7,9 +7,7 @@ use packhorse_test_support::until;
 
 /// The applications use `apps`, and the engineer uses `desk`, which may be another node.
 pub(crate) fn check_all(apps: &Broker, desk: &Broker) {
-    // A node of a cluster trims nothing in its first seconds. This waits until it does.
     undo_ends_and_the_size_limit_applies(apps);
-
     history_outlasts_its_policy(apps, desk);
     a_restored_delay_queue_passes_its_messages_on(apps, desk);
     a_repeated_replay_makes_one_copy(apps, desk);
@@ -39,10 +37,9 @@ fn history_outlasts_its_policy(apps: &Broker, desk: &Broker) {
         );
     }
 
-    has(
-        &run(desk, "queue restore audit.orders"),
-        "1 message restored",
-    );
+    run(desk, "queue restore audit.orders");
+    assert_eq!(bodies(desk, "audit.orders"), "purged");
+
     run(desk, "queue erase audit.orders --all");
     assert_eq!(bodies(desk, "audit.orders --retained"), "");
 }
