@@ -227,7 +227,8 @@ test("a change needs the session, its token and the console's origin", async (t)
   await ui.follow("Users", "Add a user");
   await ui.submit("Add", { Name: "billing", Password: PASSWORD });
   await ui.inspect("users");
-  const cookies = await ui.page.context().cookies();
+  // The page's own script sets the time zone.
+  const cookies = (await ui.page.context().cookies()).filter(({ name }) => name !== "packhorse_zone");
   assert.deepEqual(cookies.map(({ httpOnly, sameSite }) => [httpOnly, sameSite]), [[true, "Lax"]]);
   await ui.submit("Log out");
   await ui.page.context().addCookies(cookies);
@@ -308,5 +309,5 @@ test("a binary body is listed by its size, and a time as a date", async (t) => {
   await ui.follow("Queues", "photos");
   await ui.sees("binary, 4 B");
   await ui.follow(/^#\d/);
-  await ui.sees("2026-01-02T03:04:05.678Z");
+  await ui.sees(/2026-01-0[12] \d\d:\d\d:05/, 'time[datetime="2026-01-02T03:04:05.678Z"]');
 });

@@ -761,7 +761,13 @@ fn the_document_describes_what_is_served() {
             if !described.is_empty() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
                 // Only a queue that retains messages has these fields.
-                described.retain(|field| !field.starts_with("retained"));
+                described.retain(|field| {
+                    !field.contains("retained") && !field.starts_with("restorable")
+                });
+                // Only the response to a change has these.
+                described.retain(|field| {
+                    given.contains(field) || !["impact", "warnings", "dry_run"].contains(&&**field)
+                });
                 // Only a consistent-hash exchange can have these.
                 described.retain(|field| !field.starts_with("hash_"));
                 // A cluster adds these fields.

@@ -69,8 +69,17 @@ pub(crate) fn plain(text: &str) -> Vec<Vec<String>> {
             let number = word.parse::<u64>().is_ok();
             if number && counts_time {
                 out.push("AGE".to_string());
-            } else if word.starts_with("packhorse-prepare-") {
+            } else if word.starts_with("packhorse-prepare-")
+                || word.starts_with("\"packhorse-send-")
+            {
                 out.push("CLIENT".to_string());
+            } else if word.starts_with("127.0.0.1:") && words.get(n + 1) == Some(&"over") {
+                out.push("PEER".to_string());
+            } else if number
+                && words.get(n + 1) == Some(&"from")
+                && words[..n].ends_with(&["connection"])
+            {
+                out.push("CONNECTION".to_string());
             } else if [20, 24].contains(&word.len()) && word.ends_with('Z') && word.contains("-") {
                 out.push("INSTANT".to_string());
             } else {

@@ -95,11 +95,13 @@ fn a_bare_number_a_zero_or_stray_whitespace_gets_a_warning() {
     };
     for line in [
         "queue create a --ttl 90s --max-messages 1",
-        "queue update a --ttl-ms 90",
         "send b ' text ' --property k=v",
     ] {
         assert_eq!(run(line), "", "{line}");
     }
+    let summary = run("queue update a --ttl-ms 90");
+    assert!(!summary.contains("warning"), "{summary}");
+
     for (line, expected) in [
         (
             "queue create c --max-messages 0",
