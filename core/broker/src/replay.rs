@@ -13,6 +13,7 @@ mod job;
 mod jobs;
 mod loans;
 mod matcher;
+mod outages;
 mod producers;
 mod repeats;
 mod source;
@@ -22,7 +23,7 @@ mod wire;
 pub(crate) use deleted::DeletedQueues;
 pub(crate) use ending::losses_in_period;
 pub(crate) use jobs::{new_id, new_record};
-pub(crate) use repeats::{all_copies, earlier_replays, keep_waiting};
+pub(crate) use repeats::{all_copies, as_new_replay, earlier_replays, keep_waiting};
 pub(crate) use source::source_list;
 pub use wire::fuzz;
 
@@ -33,12 +34,13 @@ use jobs::Jobs;
 use loans::Loans;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Caller, CommandStep, JobRecord, JobSubject, ListsFor, REGISTRY, ReplayMail, ServiceEvent,
+    Caller, CommandStep, EarlierReplay, JobRecord, JobSubject, ListsFor, NewReplay, REGISTRY,
+    ReplayCopies, ReplayMail, ServiceEvent,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::ListReport;
 use packhorse_engine::topology::Topology;
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{BrokerId, QueueId, ShardId};
 use packhorse_store::{Meta, MetaKind};
 use source::Readers;
@@ -140,8 +142,17 @@ impl Replayer<'_> {
                     .update(cx, self.topology, job, |job, _| job.on_file_synced())
             }
 
-            ReplayMail::Lists(ListsFor::OtherNode(caller, subject), lists) => {
-                let response = self.open(&subject, &lists);
+            ReplayMail::Lists(
+                ListsFor::OtherNode {
+                    caller,
+                    subject,
+                    replay,
+                    copies,
+                },
+                lists,
+            ) => {
+                let earlier = replay.map(|replay| self.earlier_than(&replay, &copies));
+                let response = self.open(&subject, &lists, earlier.unwrap_or_default());
                 self.cx.respond(caller, response.encode());
             }
             ReplayMail::Lists(ListsFor::Drain, lists) => {
@@ -199,8 +210,14 @@ impl Replayer<'_> {
 
     fn on_request(&mut self, caller: Caller, payload: Bytes) {
         let response = match Request::decode(&payload) {
-            Ok(Request::Open(subject)) => {
-                return collect_lists(self.cx, ListsFor::OtherNode(caller, subject));
+            Ok(Request::Open { subject, replay }) => {
+                let purpose = ListsFor::OtherNode {
+                    caller,
+                    subject,
+                    replay: replay.0,
+                    copies: all_copies(&self.state.jobs),
+                };
+                return collect_lists(self.cx, purpose);
             }
             Ok(Request::List { queue, .. }) => return self.pass_on(caller, queue, payload),
             Ok(Request::Capacity(name)) => match self.topology.directory().by_name(name.as_str()) {
@@ -224,8 +241,20 @@ impl Replayer<'_> {
             .send(self.cx.outbox.owner(queue), mail.into());
     }
 
+    fn earlier_than(&self, new: &NewReplay, waiting: &[ReplayCopies]) -> Vec<EarlierReplay> {
+        match self.topology.directory().by_name(new.to.as_str()) {
+            Some(target) => earlier_replays(&self.state.jobs, waiting, new, target.id),
+            None => Vec::new(),
+        }
+    }
+
     /// Names this node's lists for another node's replay.
-    fn open(&mut self, subject: &JobSubject, all: &[ListReport]) -> Response {
+    fn open(
+        &mut self,
+        subject: &JobSubject,
+        all: &[ListReport],
+        earlier: Vec<EarlierReplay>,
+    ) -> Response {
         let lists = match subject {
             JobSubject::Deleted { name, removal } => {
                 self.deleted.lists_of_removal(all, name, *removal)
@@ -246,12 +275,12 @@ impl Replayer<'_> {
             return Response::HandingOver;
         }
         self.state.drain.on_opened();
-        Response::Lists(
-            lists
-                .iter()
-                .map(|list| source_list(self.cx, list))
-                .collect(),
-        )
+
+        let lists = lists.iter().map(|list| source_list(self.cx, list));
+        Response::Lists {
+            lists: lists.collect(),
+            earlier: Trailing(earlier),
+        }
     }
 
     /// Returns the local queue that another node means, if that exists.

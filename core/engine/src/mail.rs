@@ -66,8 +66,8 @@ pub use queue::{
 pub use replay::{
     DeletedList, EarlierCursor, EarlierList, EarlierReplay, FreeCapacity, HandedOver, JobBatch,
     JobContent, JobCursor, JobEnd, JobExtension, JobFilter, JobItem, JobKind, JobMessage, JobOwner,
-    JobRecord, JobSubject, ListId, ListLosses, ListsFor, LocalBacklog, ReplayCopies, ReplayMail,
-    SequenceRange, SourceList, StoreResult,
+    JobRecord, JobSubject, ListId, ListLosses, ListsFor, LocalBacklog, NewReplay, ReplayCopies,
+    ReplayMail, SequenceRange, SourceList, StoreResult,
 };
 pub(crate) use rounds::{
     CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId, RoundMail,

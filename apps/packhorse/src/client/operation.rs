@@ -240,13 +240,24 @@ fn judge(operation: &Operation, goal: Goal) -> CommandResult {
         return Err(End::Refused(why));
     }
 
-    let absent = goal.named.saturating_sub(messages + skipped);
-    if is_done && !operation.dry_run && !has_reached_limit && absent > 0 {
-        return Err(End::Refused(format!(
+    let found = if operation.dry_run {
+        operation.total
+    } else {
+        messages
+    };
+    let absent = goal.named.saturating_sub(found + skipped);
+    if is_done && !has_reached_limit && absent > 0 {
+        let why = format!(
             "of the {} that were named, {} not in the queue",
             goal.named,
             count_is(absent)
-        )));
+        );
+        if !operation.dry_run {
+            return Err(End::Refused(why));
+        }
+        if goal.limit.is_none() {
+            errln!("packhorse: warning: {why}");
+        }
     }
 
     let detail = escape(operation.detail.as_deref().unwrap_or_default());
@@ -271,6 +282,10 @@ fn shortfall(operation: &Operation) -> Option<String> {
     let detail = operation.detail.as_deref().unwrap_or_default();
     let is_job = matches!(kind, OperationKind::Replay | OperationKind::Restore);
     let incomplete = || {
+        // The total does not include what was gone before the operation began.
+        if messages >= total {
+            return format!("the {kind} is incomplete: {detail}");
+        }
         let total = count(*total);
         format!("the {kind} is incomplete, with {messages} of {total}: {detail}")
     };

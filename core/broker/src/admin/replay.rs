@@ -2,8 +2,8 @@
 
 use super::{Executor, Step, conflict, invalid, missing, not_found, stopping};
 use crate::replay::{
-    Replayer, all_copies, collect_lists, earlier_replays, keep_waiting, losses_in_period,
-    new_record, source_list, subject_of, to_wall_ms,
+    Replayer, all_copies, as_new_replay, collect_lists, earlier_replays, keep_waiting,
+    losses_in_period, new_record, source_list, subject_of, to_wall_ms,
 };
 use packhorse_access::{Right, Role};
 use packhorse_engine::command::{
@@ -60,7 +60,7 @@ impl Executor<'_> {
     pub(super) fn on_replay_mail(&mut self, mut mail: ReplayMail) {
         if let ReplayMail::Lists(purpose, lists) = &mut mail {
             lists.extend(self.queues.retained_lists(self.cx));
-            if let ListsFor::Command { copies, .. } = purpose {
+            if let ListsFor::Command { copies, .. } | ListsFor::OtherNode { copies, .. } = purpose {
                 keep_waiting(self.cx, self.queues, copies);
             }
             if self.cx.shard() != REGISTRY {
@@ -391,12 +391,13 @@ impl Executor<'_> {
         if record.kind == JobKind::Restore && extension.sequences.is_empty() {
             extension.losses = losses_in_period(self.cx, lists, &record.filter);
         }
-        if record.kind == JobKind::Replay
-            && !order.request.is_repeated
+        extension.is_repeated = order.request.is_repeated;
+
+        if let Some(new) = as_new_replay(&record)
             && let Ok(target) = self.find(record.to.as_str())
         {
             let jobs = &self.admin.replays.jobs;
-            record.extension.0.earlier = earlier_replays(jobs, order.copies, &record, target);
+            record.extension.0.earlier = earlier_replays(jobs, order.copies, &new, target);
         }
 
         check_not_service(record.to.as_str())?;

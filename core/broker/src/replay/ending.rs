@@ -48,9 +48,10 @@ pub(super) fn conclude(record: &mut JobRecord, mut end: JobEnd) {
     let mut missing = describe_losses(record);
 
     let unread = record.total.saturating_sub(record.messages);
-    if is_complete && unread > 0 {
+    if is_complete && unread > 0 && record.skipped_nodes.is_empty() {
         missing.push(format!(
-            "{unread} messages were damaged, or no longer retained when their turn came"
+            "{} damaged, or no longer retained when their turn came",
+            count_were(unread)
         ));
     }
     // A restore that has skipped a node may have left messages there.
@@ -98,7 +99,8 @@ fn describe_losses(record: &JobRecord) -> Vec<String> {
             .sum();
         if messages > 0 {
             texts.push(format!(
-                "{bound}{messages} messages cannot be restored, because {why}"
+                "{bound}{} cannot be restored, because {why}",
+                count(messages)
             ));
         }
     }
@@ -112,21 +114,31 @@ fn describe_exceptions(record: &JobRecord) -> Vec<String> {
 
     if extension.skipped > 0 {
         texts.push(format!(
-            "{} messages were skipped, because copies from an earlier replay of them are still in queue \"{}\"; --again copies them too",
-            extension.skipped, record.to
+            "{} skipped, because copies from an earlier replay are still in queue \"{}\"; --again copies them too",
+            count_were(extension.skipped), record.to
         ));
     }
     if extension.expired > 0 {
         texts.push(format!(
-            "{} messages had expired, and take the queue's route for expired messages",
-            extension.expired
+            "{} had expired, and will take the queue's route for expired messages",
+            count(extension.expired)
         ));
     }
     if extension.renewed > 0 {
         texts.push(format!(
-            "{} messages had expired; the queue would discard them, so they return without their old time to live",
-            extension.renewed
+            "{} had expired; the queue would discard them, so they return without their old time to live",
+            count(extension.renewed)
         ));
     }
     texts
+}
+
+fn count(messages: u64) -> String {
+    let noun = if messages == 1 { "message" } else { "messages" };
+    format!("{messages} {noun}")
+}
+
+fn count_were(messages: u64) -> String {
+    let verb = if messages == 1 { "was" } else { "were" };
+    format!("{} {verb}", count(messages))
 }

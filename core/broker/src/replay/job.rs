@@ -8,6 +8,8 @@
 
 use super::ending;
 use super::feeds::{Feeds, needs_file_copy};
+use super::outages::Outages;
+use super::repeats::{add_earlier, as_new_replay};
 use super::wire::{
     CHUNK_BYTES, Count, HOLD_MS, ListRequest, Narrowing, ReplayScope, Request, Response, Selection,
 };
@@ -19,8 +21,8 @@ use packhorse_engine::command::{ReplayReport, ReplayState};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    FreeCapacity, JobBatch, JobContent, JobCursor, JobEnd, JobItem, JobKind, JobRecord, ListId,
-    LocalBacklog, Principal, ReplayMail, Service, SourceList, StoreResult,
+    EarlierReplay, FreeCapacity, JobBatch, JobContent, JobCursor, JobEnd, JobItem, JobKind,
+    JobRecord, ListId, LocalBacklog, Principal, ReplayMail, Service, SourceList, StoreResult,
 };
 use packhorse_engine::storage::Client;
 use packhorse_engine::topology::{Scope, Topology};
@@ -75,6 +77,9 @@ pub(super) struct Job {
     is_canceled: bool,
     /// The nodes that have not named their lists. They are asked again when all else is done.
     silent: SortedSet<BrokerId>,
+    outages: Outages,
+    /// The node that the job cannot do without, and that is down.
+    missing: Option<BrokerId>,
     /// The job's age when it last asked a node for its lists.
     asked_after_ms: u64,
     feeds: Feeds,
@@ -103,6 +108,8 @@ impl Job {
             must_store: !is_finished,
             is_canceled: false,
             silent: SortedSet::new(),
+            outages: Outages::default(),
+            missing: None,
             asked_after_ms: 0,
             feeds: Feeds::default(),
             copy: None,
@@ -149,7 +156,7 @@ impl Job {
         if self.must_store {
             return self.store_record(cx);
         }
-        if let Some(index) = unerased_cursor(&self.record) {
+        if let Some(index) = self.next_erasure(cx) {
             let cursor = &self.record.cursors[index];
             let request = ListRequest::Erase(cursor.unerased.clone());
             return self.ask_list(cx, cursor.list, request, Awaiting::Erasure(index));
@@ -169,7 +176,11 @@ impl Job {
         let mut unopened = self.record.unopened.iter();
         if let Some((node, subject)) = unopened.find(|(node, _)| !self.silent.contains(node)) {
             self.asked_after_ms = cx.wall_ms().saturating_sub(self.record.started_ms);
-            return self.call(cx, *node, &Request::Open(subject.clone()), Awaiting::Lists);
+            let request = Request::Open {
+                subject: subject.clone(),
+                replay: Trailing(as_new_replay(&self.record)),
+            };
+            return self.call(cx, *node, &request, Awaiting::Lists);
         }
         if let Some((index, from)) = self.next_count() {
             let list = self.record.lists[index].id;
@@ -182,6 +193,18 @@ impl Job {
         } else {
             self.end(JobEnd::Done);
         }
+    }
+
+    /// Returns the cursor whose copied messages must be erased now. Those on a node that is down
+    /// wait until all else is done.
+    fn next_erasure(&self, cx: &Context) -> Option<usize> {
+        let can_wait = |cursor: &JobCursor| {
+            self.record.end.is_none()
+                && cursor.next >= cursor.below
+                && self.outages.is_down(cursor.list.node, cx.now.mono_ms())
+        };
+        let mut cursors = self.record.cursors.iter();
+        cursors.position(|cursor| !cursor.unerased.is_empty() && !can_wait(cursor))
     }
 
     /// Keeps the lists that the job still needs from expiring. They expire oldest first, which is
@@ -334,8 +357,18 @@ impl Job {
             self.note_once("a node has left the cluster with its retained messages");
         }
 
+        self.missing = None;
+        if response.is_some() || from == cx.storage.broker_id() {
+            self.outages.on_answer(from);
+        } else if awaited != Awaiting::Lists {
+            self.outages.on_failure(from, cx.now.mono_ms());
+        }
+
         match (awaited, response.unwrap_or(Response::Busy)) {
-            (Awaiting::Lists, Response::Lists(lists)) => self.on_lists(from, lists),
+            (Awaiting::Lists, Response::Lists { lists, earlier }) => {
+                self.on_earlier_replays(earlier.0);
+                self.on_lists(from, lists)
+            }
             (Awaiting::Lists, Response::HandingOver) => self.on_handing_over(cx, from),
             (Awaiting::Lists, _) => self.on_silence(cx, from),
 
@@ -361,13 +394,49 @@ impl Job {
                 self.record.cursors[cursor].unerased.clear();
                 self.must_store = self.record.end.is_some();
             }
+            _ if self.outages.is_down(from, cx.now.mono_ms()) => self.on_down(cx, from, awaited),
             _ => self.await_node(cx, from),
+        }
+    }
+
+    /// A restore goes on without the node's lists, because it can be repeated. Any other job waits.
+    fn on_down(&mut self, cx: &mut Context, node: BrokerId, awaited: Awaiting) {
+        let can_skip = self.record.kind == JobKind::Restore
+            && self.record.end.is_none()
+            && awaited != Awaiting::Capacity;
+        if !can_skip {
+            self.missing = Some(node);
+            return self.await_node(cx, node);
+        }
+
+        self.drop_read_ahead(cx);
+        for list in &mut self.record.lists {
+            if list.id.node == node {
+                list.count_from = None;
+            }
+        }
+        for cursor in &mut self.record.cursors {
+            if cursor.list.node == node {
+                cursor.below = cursor.next;
+            }
+        }
+
+        let name = node_name(cx, node);
+        if !self.record.skipped_nodes.contains(&name) {
+            self.record.skipped_nodes.push(name);
         }
     }
 
     fn note_once(&mut self, note: &str) {
         if self.record.notes.iter().all(|earlier| earlier != note) {
             self.record.notes.push(note.into());
+        }
+    }
+
+    /// Those of a node that answers late are ignored, because the job reads what it has counted.
+    fn on_earlier_replays(&mut self, earlier: Vec<EarlierReplay>) {
+        if self.record.cursors.is_empty() {
+            add_earlier(&mut self.record.extension.0.earlier, earlier);
         }
     }
 
@@ -676,13 +745,15 @@ impl Job {
         report.messages = record.messages;
         report.has_created_queue = record.has_created_queue;
         report.detail = (!details.is_empty()).then(|| details.join("; "));
+
+        let mut missing = SortedSet::from_iter(self.missing);
         if !is_counting {
-            let members = record
-                .unopened
-                .iter()
-                .filter_map(|(node, _)| cx.members.others.get(node));
-            report.missing_nodes = members.map(|member| member.name.clone()).collect();
+            missing.extend(record.unopened.iter().map(|(node, _)| *node));
         }
+        let members = missing
+            .iter()
+            .filter_map(|node| cx.members.others.get(node));
+        report.missing_nodes = members.map(|member| member.name.clone()).collect();
         report
     }
 }
@@ -714,7 +785,10 @@ fn unerased_cursor(record: &JobRecord) -> Option<usize> {
 /// Returns the answer of a node that has nothing.
 fn empty_response(awaited: Awaiting) -> Response {
     match awaited {
-        Awaiting::Lists => Response::Lists(Vec::new()),
+        Awaiting::Lists => Response::Lists {
+            lists: Vec::new(),
+            earlier: Trailing::default(),
+        },
         Awaiting::Count(_) => Response::Counted {
             counts: Vec::new(),
             next: None,

@@ -1,12 +1,13 @@
 //! Keeps a replay from copying a message while its copy from an earlier replay waits in the target.
 //!
 //! A job remembers the range of its copies. A new replay asks the target's shard which of those
-//! ranges still have a message, and passes the selections of those jobs to its sources.
+//! ranges still have a message, and passes the selections of those jobs to its sources. The other
+//! nodes name theirs together with their lists.
 
 use super::jobs::Jobs;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    EarlierCursor, EarlierList, EarlierReplay, JobKind, JobRecord, ReplayCopies,
+    EarlierCursor, EarlierList, EarlierReplay, JobEnd, JobKind, JobRecord, NewReplay, ReplayCopies,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_model::{QueueId, sort_by};
@@ -44,36 +45,85 @@ pub(crate) fn keep_waiting(cx: &Context, queues: &QueueSet, copies: &mut Vec<Rep
     });
 }
 
-/// Returns the replays whose messages a `new` one must skip.
+/// Describes a job to the nodes that may have earlier replays, unless it skips no message.
+pub(crate) fn as_new_replay(record: &JobRecord) -> Option<NewReplay> {
+    let skips = record.kind == JobKind::Replay && !record.extension.0.is_repeated;
+    skips.then(|| NewReplay {
+        id: record.id,
+        started_ms: record.started_ms,
+        queue: record.queue.clone(),
+        to: record.to.clone(),
+    })
+}
+
+/// Returns this node's replays whose messages a `new` one must skip.
 pub(crate) fn earlier_replays(
     jobs: &Jobs,
     waiting: &[ReplayCopies],
-    new: &JobRecord,
+    new: &NewReplay,
     target: QueueId,
 ) -> Vec<EarlierReplay> {
     let mut records = Vec::new();
     for record in jobs.records() {
         let is_waiting = record.end.is_none() || waiting.iter().any(|other| other.job == record.id);
-        // What a replay has skipped cannot be told from what it has copied. Copying both again is
-        // the safe choice.
-        let has_skipped = record.extension.0.skipped > 0;
-
         if record.kind == JobKind::Replay
             && record.target == Some(target)
             && record.queue == new.queue
             && is_waiting
-            && !has_skipped
+            && precedes(record, new)
         {
             records.push(record);
         }
     }
-
     sort_by(&mut records, |a, b| b.started_ms.cmp(&a.started_ms));
-    records
-        .into_iter()
-        .take(MAX_EARLIER)
-        .map(describe)
-        .collect()
+
+    let mut all = Vec::new();
+    for record in records {
+        // A selection also covers what its replay has skipped. So it counts only together with the
+        // replays that have copied those messages.
+        if let Some(mut group) = skipped_for(jobs, record) {
+            group.push(describe(record));
+            add_earlier(&mut all, group);
+        }
+    }
+    all
+}
+
+/// Adds a group of replays to `all`, if it fits as a whole.
+pub(super) fn add_earlier(all: &mut Vec<EarlierReplay>, mut group: Vec<EarlierReplay>) {
+    group.retain(|replay| all.iter().all(|other| other.id != replay.id));
+    if all.len() + group.len() <= MAX_EARLIER {
+        all.append(&mut group);
+    }
+}
+
+/// Two replays that begin on different nodes at once must not each leave the messages to the other.
+fn precedes(record: &JobRecord, new: &NewReplay) -> bool {
+    let mut earlier = record.extension.0.earlier.iter();
+    if earlier.any(|replay| replay.id == new.id) {
+        return false;
+    }
+    record.end.is_some() || (record.started_ms, record.id) < (new.started_ms, new.id)
+}
+
+/// Returns the replays for which a job has skipped messages. Returns `None` if one of them may have
+/// stopped before it had copied those.
+fn skipped_for(jobs: &Jobs, record: &JobRecord) -> Option<Vec<EarlierReplay>> {
+    let extension = &record.extension.0;
+    if extension.skipped == 0 && record.end.is_some() {
+        return Some(Vec::new());
+    }
+
+    for replay in &extension.earlier {
+        let was_running = replay.lists.iter().any(|list| list.cursors.is_none());
+        let is_unbroken = |other: &JobRecord| {
+            other.id == replay.id && matches!(other.end, None | Some(JobEnd::Done))
+        };
+        if was_running && !jobs.records().any(is_unbroken) {
+            return None;
+        }
+    }
+    Some(extension.earlier.clone())
 }
 
 /// Describes what a replay has copied, or will have copied at its end.

@@ -5,7 +5,7 @@ use packhorse_content::amqp091::Mark;
 use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{
     DeletedList, DeletedQueue, EarlierReplay, FreeCapacity, JobFilter, JobMessage, JobRecord,
-    JobSubject, ListId, SourceList, UndoRecord,
+    JobSubject, ListId, NewReplay, SourceList, UndoRecord,
 };
 use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
@@ -19,7 +19,7 @@ pub(super) const HOLD_MS: u64 = 3_000;
 wire_enum! {
     pub(super) enum Request {
         /// Answered by `Lists` or `HandingOver`.
-        1 => Open(subject: JobSubject),
+        1 => Open { subject: JobSubject, replay: Trailing<Option<NewReplay>> },
         2 => List { queue: QueueId, request: ListRequest, narrowing: Trailing<Narrowing> },
         /// To the home of a job's target.
         3 => Capacity(queue: QueueName),
@@ -81,7 +81,7 @@ wire_enum! {
     pub(super) enum Response {
         /// The caller should ask again later.
         0 => Busy,
-        1 => Lists(lists: Vec<SourceList>),
+        1 => Lists { lists: Vec<SourceList>, earlier: Trailing<Vec<EarlierReplay>> },
         2 => HandingOver,
         3 => Counted { counts: Vec<Count>, next: Option<Sequence>, skipped: Trailing<u64> },
         4 => Page { messages: Vec<JobMessage>, next: Option<Sequence> },

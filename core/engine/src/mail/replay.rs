@@ -83,7 +83,13 @@ pub enum ListsFor {
         /// This node's replays. Each shard drops those whose copies have left its queues.
         copies: Vec<ReplayCopies>,
     },
-    OtherNode(Caller, JobSubject),
+    OtherNode {
+        caller: Caller,
+        subject: JobSubject,
+        replay: Option<NewReplay>,
+        /// As for a command.
+        copies: Vec<ReplayCopies>,
+    },
     Drain,
     Cleanup,
 }
@@ -232,6 +238,8 @@ wire_struct! {
         /// The restored messages whose time to live had run out, and that have kept it or not.
         pub expired: u64,
         pub renewed: u64,
+        /// See [`crate::command::ReplayRequest::is_repeated`].
+        pub is_repeated: bool,
     }
 }
 
@@ -248,6 +256,16 @@ wire_struct! {
     pub struct ListLosses {
         pub list: QueueId,
         pub losses: Vec<Loss>,
+    }
+}
+
+wire_struct! {
+    /// A replay that asks for the earlier ones whose messages it must skip.
+    pub struct NewReplay {
+        pub id: u64,
+        pub started_ms: u64,
+        pub queue: QueueName,
+        pub to: QueueName,
     }
 }
 

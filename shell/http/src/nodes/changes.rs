@@ -124,7 +124,11 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String], messages
     };
 
     let mut detail = format!("{verb} on {done}; {}", errors.join("; "));
-    if messages > 0 {
+    // A client that follows a running operation would find this number outdated.
+    let is_running = answers
+        .iter()
+        .any(|answer| answer.body["state"] == "running");
+    if messages > 0 && !is_running {
         detail += &format!("; {} in total so far", count_messages(messages));
     }
     Problem::new(status, "cluster-incomplete", detail)

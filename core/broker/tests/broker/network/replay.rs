@@ -140,6 +140,59 @@ fn a_replay_names_a_node_that_is_down_and_takes_its_messages_later() {
 }
 
 #[test]
+fn a_replay_that_is_repeated_on_another_node_makes_no_second_copy() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, B, 0..2);
+        consume(mesh, C, 2..4);
+
+        assert_eq!(begin(mesh, A, replay("q")).messages, 4);
+        assert_eq!(begin(mesh, B, replay("q")).messages, 0);
+        assert_eq!(mesh.depths("q"), [4, 0, 0]);
+
+        let again = replay_with(|request| request.is_repeated = true);
+        assert_eq!(begin(mesh, B, again).messages, 4);
+    });
+}
+
+#[test]
+fn of_two_replays_that_begin_at_once_one_takes_the_messages() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, C, 0..4);
+
+        mesh[A].command(0, replay("q"));
+        mesh[B].command(0, replay("q"));
+        mesh.pass(4_000);
+
+        let mut copies = numbers(mesh, C, "q");
+        copies.sort_unstable();
+        copies.dedup();
+        assert_eq!(copies, [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn a_replay_names_a_node_that_fails_while_it_is_being_read() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        mesh.execute(A, declaration("small", "max_messages=1"));
+        consume(mesh, C, 0..3);
+        let id = begin(mesh, A, replay_to("small")).id;
+
+        isolate(mesh, C);
+        mesh.execute(A, change("small", "max_messages=10"));
+        mesh.pass(60_000);
+        assert_eq!(progress(&mut mesh[A], id).missing_nodes, ["c"]);
+
+        heal(mesh);
+        mesh.pass(15_000);
+        assert_eq!(progress(&mut mesh[A], id).state, ReplayState::Done);
+        assert_eq!(numbers(mesh, A, "small"), [0, 1, 2]);
+    });
+}
+
+#[test]
 fn a_home_drops_no_copy_as_a_duplicate_and_pushes_none_out() {
     clusters(|mesh| {
         mesh.execute(A, declaration("q", &format!("{RETAIN} home=a")));
@@ -460,6 +513,26 @@ fn a_repeated_restore_takes_prefetched_messages_from_a_node_that_was_down() {
         assert_eq!(begin(mesh, A, restore.clone()).messages, 4);
         assert_eq!(begin(mesh, A, restore).messages, 0);
         assert_eq!(numbers(mesh, C, "q"), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn a_restore_goes_on_without_a_node_that_fails_meanwhile() {
+    one_cluster(|mesh| {
+        let restore = delete_after_prefetch(mesh, "max_messages=10", 10);
+        mesh.execute(A, declaration("q", "max_messages=1"));
+        let id = begin(mesh, A, restore.clone()).id;
+
+        isolate(mesh, B);
+        mesh.execute(A, change("q", "max_messages=10"));
+        mesh.pass(60_000);
+        let report = progress(&mut mesh[A], id);
+        assert_eq!((report.state, report.messages), (ReplayState::Failed, 7));
+        assert!(report.detail.unwrap().contains("node b did not answer"));
+
+        heal(mesh);
+        assert_eq!(begin(mesh, A, restore).messages, 3);
+        assert_eq!(sorted_numbers(mesh), Vec::from_iter(0..10));
     });
 }
 

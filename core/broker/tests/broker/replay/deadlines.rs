@@ -117,10 +117,7 @@ fn a_restored_message_expires_when_it_would_have() {
             world.restart();
 
             let detail = complete(world, restore("q")).detail.unwrap();
-            assert!(
-                detail.starts_with("1 messages had expired, and"),
-                "{detail}"
-            );
+            assert!(detail.starts_with("1 message had expired, and"), "{detail}");
             assert_eq!(take(world, "Expiry"), [0]);
 
             world.pass(4_000);

@@ -78,7 +78,7 @@ fn a_restore_names_the_non_persistent_messages_that_a_restart_has_lost() {
             let detail = report.detail.unwrap();
             assert_eq!((report.state, report.messages), (ReplayState::Failed, 1));
             assert!(
-                detail.starts_with("1 messages cannot be restored"),
+                detail.starts_with("1 message cannot be restored"),
                 "{detail}"
             );
         });

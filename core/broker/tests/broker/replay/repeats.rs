@@ -70,3 +70,19 @@ fn a_wider_replay_adds_the_rest_and_a_repeated_one_all() {
         assert_eq!(take(world, "q"), [1, 0, 2, 0, 1, 2]);
     });
 }
+
+#[test]
+fn a_replay_that_has_skipped_messages_is_not_repeated_either() {
+    each(|world| {
+        consume(world, (0..3).map(Msg::new));
+        complete(world, replay_with(|request| request.sequences = vec![1]));
+        assert_eq!(complete(world, replay_acknowledged()).messages, 2);
+        assert_eq!(complete(world, replay_acknowledged()).messages, 0);
+
+        // The first replay has no copy left in the queue, but the second has.
+        acknowledge_first(world);
+        assert_eq!(complete(world, replay_acknowledged()).messages, 1);
+        assert_eq!(complete(world, replay_acknowledged()).messages, 0);
+        assert_eq!(take(world, "q"), [1, 2, 0]);
+    });
+}

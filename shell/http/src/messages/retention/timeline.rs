@@ -193,7 +193,7 @@ pub(super) fn coverage(queue: &RetentionReport) -> String {
         }
         (None, true) => "the messages that were deleted with this queue".into(),
         (None, false) if queue.messages > 0 => {
-            "waiting and restorable messages only (no retention)".into()
+            "waiting messages, and those that are still kept (no retention now)".into()
         }
         (None, false) => "waiting messages only (no retention)".into(),
     }
