@@ -155,8 +155,9 @@ fn a_replay_that_is_repeated_on_another_node_makes_no_second_copy() {
     });
 }
 
+/// Neither may know the other's lists yet, so each may copy the messages.
 #[test]
-fn of_two_replays_that_begin_at_once_one_takes_the_messages() {
+fn two_replays_that_begin_at_once_leave_no_message_to_each_other() {
     one_cluster(|mesh| {
         mesh.execute(A, declaration("q", RETAIN));
         consume(mesh, C, 0..4);
