@@ -110,6 +110,8 @@ fn a_policy_displaces_retention(apps: &Broker, desk: &Broker) {
 }
 
 fn limits_drop_waiting_messages(apps: &Broker, desk: &Broker) {
+    // The first dead letter would create it, and might do so between two exports.
+    run(desk, "queue create DLQ");
     run(desk, "queue create jobs");
     run(apps, &format!("send jobs {} --count 2", "x".repeat(5_000)));
     run(apps, "send jobs small --count 20");
