@@ -6,6 +6,7 @@
 //! the batch's content.
 
 pub(crate) mod lanes;
+mod relocations;
 pub(crate) mod transactions;
 
 use crate::bytes_io::{
@@ -21,6 +22,9 @@ use packhorse_model::{
     planted,
 };
 use packhorse_store::{Batch, LaneOp, Meta, Op, Retain, Stored};
+use relocations::{Relocation, Relocations};
+use std::iter::Peekable;
+use std::slice;
 use transactions::{Content, TxnRecord, read_content};
 
 /// Record codes. Reserved for later: Schedule 4, Damage 6.
@@ -51,6 +55,7 @@ pub(crate) mod code {
     pub(crate) const VALUE: u8 = 27;
     pub(crate) const PAGE: u8 = 28;
     pub(crate) const RETAIN: u8 = 30;
+    pub(crate) const RELOCATIONS: u8 = 31;
     pub(crate) const BATCH: u8 = 64;
 }
 
@@ -155,10 +160,9 @@ impl Encoded {
                     put_ranges(&mut out, std::iter::once((*first, *last)).chain(following));
                     close(&mut out, start);
                 }
+                Op::Relocate { .. } => put_relocations(&mut out, op, &mut ops, &mut relocated),
                 op => {
-                    if let Op::Relocate { from, .. } = op {
-                        relocated.push(*from);
-                    } else if let Op::Retain(retain) = op {
+                    if let Op::Retain(retain) = op {
                         relocated.extend(retained_keys(retain));
                     }
                     put_op(&mut out, op, &bodies, &mut large);
@@ -186,6 +190,29 @@ impl Encoded {
     pub(crate) fn bytes(&self) -> usize {
         self.meta.len() + self.content as usize
     }
+}
+
+/// Encodes a relocation, in one record with those of `rest` that directly follow it between the same
+/// queues. Appends their old keys to `relocated`.
+#[inline(never)]
+fn put_relocations(
+    out: &mut Vec<u8>,
+    op: &Op,
+    rest: &mut Peekable<slice::Iter<'_, Op>>,
+    relocated: &mut Vec<EntryKey>,
+) {
+    let first = Relocation::of(op).expect("the operation is a relocation");
+    relocated.push(first.from);
+    if !rest.peek().is_some_and(|op| first.shares_queues_with(op)) {
+        return first.put_alone(out);
+    }
+
+    let following = std::iter::from_fn(|| {
+        let next = Relocation::of(rest.next_if(|op| first.shares_queues_with(op))?)?;
+        relocated.push(next.from);
+        Some(next)
+    });
+    first.put_with(out, following);
 }
 
 /// Returns the keys of the entries that an operation copies.
@@ -366,7 +393,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             put_u32s(out, &[retain.count.into(), retain.deliveries]);
             put_overlay(out, &retain.overlay);
         }),
-        Op::Acknowledge { .. } => unreachable!("acknowledgements are encoded in runs"),
+        Op::Acknowledge { .. } | Op::Relocate { .. } => unreachable!("these are encoded in runs"),
 
         Op::Redeliver {
             entry,
@@ -383,22 +410,6 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             }
             close(out, start);
         }
-
-        Op::Relocate {
-            from,
-            to,
-            head,
-            deliveries,
-            attempts,
-            overlay,
-        } => put_record(out, code::RELOCATE, OVERLAY, |out| {
-            put_key(out, *from);
-            put_key(out, *to);
-            put_head(out, head);
-            put_u32(out, *deliveries);
-            put_u32(out, *attempts);
-            put_overlay(out, overlay);
-        }),
 
         Op::DispatchMark {
             queue,
@@ -719,19 +730,47 @@ impl Iterator for Ranges<'_> {
     }
 }
 
-/// Reads the records of a block's metadata one by one.
+/// Reads the records of a block's metadata one by one. A Relocations record appears as a
+/// [`Record::Relocate`] for each of its entries.
 pub(crate) struct Records<'a> {
     rest: &'a [u8],
+    /// The Relocations record that is being read.
+    relocations: Option<Box<Relocations<'a>>>,
 }
 
 impl<'a> Records<'a> {
     pub(crate) fn new(meta: &'a [u8]) -> Records<'a> {
-        Records { rest: meta }
+        Records {
+            rest: meta,
+            relocations: None,
+        }
     }
 
     /// The next record, `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Record<'a>>, Malformed> {
+        if self.relocations.is_some() || self.rest.first() == Some(&code::RELOCATIONS) {
+            return self.next_relocation();
+        }
         self.next_with(decode)
+    }
+
+    /// Continues or begins a Relocations record. After its end, returns the record that follows.
+    #[inline(never)]
+    fn next_relocation(&mut self) -> Result<Option<Record<'a>>, Malformed> {
+        if let Some(relocations) = &mut self.relocations {
+            if relocations.advance()? {
+                return Ok(Some(relocations.current()));
+            }
+            self.relocations = None;
+            return self.next();
+        }
+
+        self.relocations = self.next_with(|_, _, body| {
+            let mut reader = Reader::new(body);
+            let following = reader.u32()?;
+            Relocations::new(reader, following).map(Box::new)
+        })?;
+        Ok(self.relocations.as_deref().map(Relocations::current))
     }
 
     /// Decodes the next record from its code, flags and body. The items of a checkpoint have the
@@ -803,14 +842,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
                 None
             },
         },
-        code::RELOCATE => Record::Relocate {
-            from: read_key(&mut reader)?,
-            to: read_key(&mut reader)?,
-            head: read_head(&mut reader)?,
-            deliveries: reader.u32()?,
-            attempts: reader.u32()?,
-            overlay: Box::new(read_overlay(&mut reader)?),
-        },
+        code::RELOCATE => Relocations::new(reader, 0)?.current(),
 
         code::DISPATCH_MARK if flags & CLEARS_MARKS != 0 => Record::ClearMarks {
             queue: QueueId(reader.u64()?),

@@ -407,3 +407,88 @@ fn a_batch_is_never_partly_written() {
     });
     drop(Encoded::new(batch));
 }
+
+/// Returns relocations from `Q` in which each field changes, or does not, at random.
+fn random_relocations(seed: u64, count: usize) -> Vec<Op> {
+    let mut rng = crate::bytes_io::Rng::new(seed);
+    let mut pick = |usual: u64| match rng.next() % 8 {
+        0 => rng.next(),
+        1 => usual + 1,
+        _ => usual,
+    };
+
+    let mut ops = Vec::new();
+    for sequence in 0..count as u64 {
+        let head = Head {
+            arrived_ms: pick(sequence),
+            ttl_ms: pick(0) as u32,
+            message_format: pick(0) as u32,
+            priority: pick(4) as u8,
+            flags: HeadFlags(pick(1) as u8),
+            format: [ContentFormat::Amqp10, ContentFormat::OpenWire][pick(0) as usize % 2],
+        };
+        ops.push(Op::Relocate {
+            from: EntryKey {
+                queue: Q,
+                sequence: pick(sequence),
+            },
+            to: EntryKey {
+                queue: QueueId(pick(3)),
+                sequence: pick(sequence),
+            },
+            head,
+            deliveries: pick(0) as u32,
+            attempts: pick(0) as u32,
+            overlay: match pick(0) {
+                0 => Box::default(),
+                _ => sample_overlay(),
+            },
+        });
+    }
+    ops
+}
+
+fn encode(ops: Vec<Op>) -> Encoded {
+    let mut batch = Batch::default();
+    for op in ops {
+        batch.push(op);
+    }
+    Encoded::new(batch)
+}
+
+#[test]
+fn consecutive_relocations_round_trip() {
+    for seed in 1..50 {
+        let mut ops = random_relocations(seed, 100);
+        ops.push(Op::QueueDelete { id: Q });
+        let expected = Vec::from_iter(ops.iter().map(|op| format!("{op:?}")));
+
+        let encoded = encode(ops);
+        assert_eq!(decoded(&encoded)[1..], expected);
+        assert_eq!(encoded.relocated.len(), 100);
+    }
+}
+
+#[test]
+fn a_restored_message_takes_four_bytes() {
+    let ops = (0..1000).map(|sequence| Op::Relocate {
+        from: EntryKey { queue: Q, sequence },
+        to: EntryKey {
+            queue: QueueId(3),
+            sequence,
+        },
+        head: sample_head(),
+        deliveries: 0,
+        attempts: 0,
+        overlay: Box::default(),
+    });
+
+    let bytes = encode(ops.collect()).bytes();
+    assert!(bytes <= 4 * 1000 + 128, "{bytes}");
+}
+
+#[test]
+fn changed_relocations_never_make_the_reader_panic() {
+    let refused = read_damaged(&encode(random_relocations(1, 12)).meta, 1, |_| {});
+    assert!(refused > 5_000, "{refused}");
+}

@@ -1275,6 +1275,69 @@ fn retained_copies_are_written_and_read() {
     check_retained(&RETAINED_10, to);
 }
 
+/// A store whose three messages were moved from one queue to another by one record.
+const RELOCATED: [(FileName, &[u8]); 2] = [
+    FILES[0],
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v11/relocated/00000001.seg"),
+    ),
+];
+
+#[test]
+fn consecutive_relocations_are_written_and_read() {
+    let mut batch = Batch::default();
+    for (id, name) in [(A, "orders"), (B, "parked")] {
+        batch.push(Op::QueueCreate {
+            id,
+            name: QueueName::new(name).unwrap(),
+            settings: settings(NONE),
+            reserved: RESERVE,
+        });
+    }
+    for sequence in 0..3 {
+        let content = Stored::Body(batch.copy_body(b"body"));
+        batch.push(Op::Enqueue {
+            queue: A,
+            sequence,
+            head: head(4),
+            content,
+            volatile: false,
+        });
+    }
+
+    // The second relocation repeats the first, and the third differs in every field.
+    let moved = [(4, 0, None), (4, 0, None), (7, 2, Some(overlay()))];
+    for (sequence, (priority, deliveries, overlay)) in (0..).zip(moved.clone()) {
+        batch.push(Op::Relocate {
+            from: EntryKey { queue: A, sequence },
+            to: EntryKey { queue: B, sequence },
+            head: head(priority),
+            deliveries,
+            attempts: 0,
+            overlay: overlay.unwrap_or_default(),
+        });
+    }
+
+    let sim = open_with(SimDisk::new(1), Checkpoints::never());
+    sim.handle(ShardId(0)).submit(batch);
+    sim.settle();
+    same_bytes(&sim.stop(), &RELOCATED);
+
+    let mut recovered = Vec::new();
+    open(planted(&RELOCATED))
+        .handle(ShardId(0))
+        .recover(100, &mut recovered);
+    let mut found = Vec::new();
+    for item in recovered {
+        if let Recovered::Entry(entry) = item {
+            assert_eq!(entry.key.queue, B);
+            found.push((entry.head.priority, entry.deliveries, entry.overlay));
+        }
+    }
+    assert_eq!(found, moved);
+}
+
 fn check_retained(files: &[(FileName, &[u8])], to: QueueId) {
     let mut found = Vec::new();
     open(planted(files))
@@ -1347,6 +1410,7 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         PAGED_10.to_vec(),
         RETAINED_10.to_vec(),
         RETAINED.to_vec(),
+        RELOCATED.to_vec(),
         PAGED.to_vec(),
     ]) {
         let (findings, saved) = crate::repair::salvage(planted(&files));
