@@ -30,6 +30,8 @@ pub struct ListReport {
     pub undo: SectionReport,
     /// The earliest deadline in that section.
     pub undo_ends_ms: Option<u64>,
+    /// Whether some of its messages may join the history when their undo ends.
+    pub undo_joins_history: bool,
     /// What that section has lost, unless a restore has reported it.
     pub losses: Vec<Loss>,
     /// Nothing that has left since this time was trimmed. `None` without retention.

@@ -158,11 +158,11 @@ fn is_shortened(period: &SettingPreview) -> bool {
     millis(period.new.value.as_deref()) < millis(period.old.value.as_deref())
 }
 
-/// Returns the part of the history that a lower size limit removes. With retention, restorable
-/// messages count too, because they join the history when their undo ends.
+/// Returns the part of the history that a lower size limit removes. Restorable messages count too,
+/// if they join the history when their undo ends.
 fn erased(list: &ListReport, before: &Policy, after: &Policy) -> MessageVolume {
     let mut history = list.history;
-    if before.retain_ms > before.undo_ms {
+    if list.undo_joins_history {
         history.messages += list.undo.messages;
         history.bytes += list.undo.bytes;
     }

@@ -9,11 +9,11 @@ use packhorse_engine::command::{
     Command, MessageCommand, Refusal, RefusalKind, Removal, RoutingCommand, TopicCommand,
 };
 use packhorse_engine::mail::{
-    CommandStep, Principal, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
+    CommandStep, Principal, QueueDefinition, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
 };
 use packhorse_engine::retained::{Keep, Remover};
 use packhorse_lane::wire::Wire;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, QueueKind};
 
 /// Maximum size of an undo record, which must fit into one command and one call.
 const MAX_UNDO_RECORD_BYTES: usize = 2 << 20;
@@ -78,9 +78,7 @@ impl Executor<'_> {
         };
 
         // A user who may not even delete must learn nothing of the settings.
-        let policy = self.topology.policy(id);
-        let has_retention = policy.is_some_and(|policy| policy.retain_ms > 0);
-        if !has_retention || need(Right::Delete).is_err() {
+        if !self.has_retention(queue) || need(Right::Delete).is_err() {
             return Ok(Keep::ByPolicy);
         }
 
@@ -92,6 +90,20 @@ impl Executor<'_> {
                 error.text
             ),
         })
+    }
+
+    /// Returns whether a queue has retention. A topic has it if a subscription that ends with it has.
+    fn has_retention(&self, queue: &QueueDefinition) -> bool {
+        let retains = |id| {
+            let policy = self.topology.policy(id);
+            policy.is_some_and(|policy| policy.retain_ms > 0)
+        };
+        if queue.id.kind() != QueueKind::Topic {
+            return retains(queue.id);
+        }
+
+        let subscriptions = self.topology.subscriptions();
+        retains(queue.id) || subscriptions.exactly_on(&queue.name).any(retains)
     }
 
     /// Registry only: sends a command to its shard, directly behind its intent.

@@ -361,6 +361,7 @@ impl Target<'_> {
                     history: SectionReport::default(),
                     undo: SectionReport::default(),
                     undo_ends_ms: None,
+                    undo_joins_history: false,
                     losses: Vec::new(),
                     complete_since_ms: None,
                     now_ms: self.cx.broker_ms(),

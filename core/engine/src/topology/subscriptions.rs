@@ -35,6 +35,14 @@ impl Subscriptions {
         self.by_id.iter().map(|(id, binding)| (*id, binding))
     }
 
+    /// Returns the subscriptions that name this topic, and not a pattern that matches it.
+    pub fn exactly_on(&self, topic: &QueueName) -> impl Iterator<Item = QueueId> {
+        self.iter()
+            .filter(move |(_, binding)| binding.topic.as_str() == topic.as_str())
+            .map(|(id, _)| id)
+            .filter(|id| !id.has_virtual_topic())
+    }
+
     pub fn has_durable(&self, client_id: &str) -> bool {
         // Keys sort by client id first, and this is the lowest key that the client can have.
         let first = SubscriptionKey {

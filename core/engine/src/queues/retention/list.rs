@@ -559,6 +559,12 @@ impl List {
 
     pub(super) fn report(&self, now_ms: u64) -> ListReport {
         let record = &self.record;
+        let undo = self.section_report(Section::Undo);
+        let undo_joins_history = undo.oldest_ms.is_some_and(|oldest_ms| {
+            let history = self.timeline(Section::History);
+            history.outlasts_since(self.timeline(Section::Undo), oldest_ms)
+        });
+
         ListReport {
             queue: self.queue,
             name: record.name.clone(),
@@ -567,8 +573,9 @@ impl List {
             retain_bytes: record.retain_bytes,
             undo_ms: record.undo_ms,
             history: self.section_report(Section::History),
-            undo: self.section_report(Section::Undo),
+            undo,
             undo_ends_ms: self.directory(Section::Undo).first_deadline_ms(),
+            undo_joins_history,
             losses: self.losses.incurred().to_vec(),
             complete_since_ms: record.complete_since_ms,
             now_ms,

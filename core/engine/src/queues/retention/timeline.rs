@@ -59,6 +59,13 @@ impl Timeline {
         first_ms
     }
 
+    /// Returns whether this has a longer period than `other` at any time from `since_ms` on.
+    pub(super) fn outlasts_since(&self, other: &Timeline, since_ms: u64) -> bool {
+        let is_longer_at = |left_ms: u64| self.period_ms(left_ms) > other.period_ms(left_ms);
+        let mut steps = self.steps.iter().chain(&other.steps);
+        steps.any(|step| is_longer_at(step.since_ms.max(since_ms)))
+    }
+
     /// Records a new period, which came into force at an unknown time in `changed_ms`. Messages
     /// that left within that range get the longer of the two periods.
     pub(super) fn change(&mut self, changed_ms: RangeInclusive<u64>, period_ms: u64) {

@@ -69,6 +69,44 @@ fn a_size_limit_needs_the_right_manage_however_it_comes_into_force() {
 }
 
 #[test]
+fn a_size_limit_needs_the_right_manage_for_purged_messages_after_retention_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path());
+    let ann = |line: &str| online(&broker, "ann", line);
+
+    ann("policy set p --match app.# --priority 1 retain_ms=1d").unwrap();
+    admin(&broker, "policy set low --match app.# retain_bytes=1");
+    admin(&broker, "send app.purged saddle --count 2");
+    admin(&broker, "queue erase app.q --all");
+    admin(&broker, "queue purge app.purged");
+
+    // The purged messages join the history after an hour, whatever the setting is then.
+    ann("policy set p --match app.# --priority 1 retain_ms=0").unwrap();
+    has(
+        &ann("policy delete p").unwrap_err(),
+        "erase retained messages",
+    );
+}
+
+#[test]
+fn a_permanent_deletion_of_a_topic_needs_the_right_manage_for_its_subscriptions() {
+    const DELETE: &str = "topic delete app.prices --force --permanent";
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path());
+    admin(&broker, "permission grant ann app.# receive,delete");
+    admin(
+        &broker,
+        "subscription create audit --topic app.prices --retain 1h",
+    );
+    admin(&broker, "send topic://app.prices saddle");
+
+    has(&online(&broker, "ann", DELETE).unwrap_err(), "manage");
+
+    admin(&broker, "subscription update audit --retain 0");
+    online(&broker, "ann", DELETE).unwrap();
+}
+
+#[test]
 fn a_policymaker_who_shortens_the_periods_erases_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path());
