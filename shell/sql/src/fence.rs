@@ -4,6 +4,7 @@
 //! being replicated when its session is canceled or its server restarts. Only a clean commit
 //! confirms a block, along with all earlier ones.
 
+mod headroom;
 pub(crate) mod replica;
 mod restores;
 mod space;
@@ -90,18 +91,9 @@ impl Fence {
         self.reclaimer = Some(reclaimer);
     }
 
-    /// Holds back the space that the reclaimer will need. Call it between two blocks.
-    pub(crate) async fn keep_reserve(&mut self) {
-        if let Some(reclaimer) = &mut self.reclaimer {
-            reclaimer.keep_reserve().await;
-        }
-    }
-
-    /// Lets retained messages give way to the catalog's log. Call it between two blocks.
-    pub(crate) async fn make_room_for_log(&mut self) {
-        if let Some(reclaimer) = &mut self.reclaimer {
-            reclaimer.make_room_for_log().await;
-        }
+    /// Returns the reclaimer, for use between two blocks.
+    pub(crate) fn reclaimer(&mut self) -> Option<&mut Reclaimer> {
+        self.reclaimer.as_mut()
     }
 
     /// Returns how many attempts have failed so far.

@@ -26,8 +26,9 @@ const RELEASED_PAGES: i64 = 16;
 /// The reserve keeps this much, for a login and for new maps of free space and visibility.
 const MIN_RESERVE_PAGES: i64 = 64;
 
+/// Crash recovery empties an unlogged table first, and so finds space too.
 const CREATE_RESERVE: &str = "
-    CREATE TABLE IF NOT EXISTS packhorse.reserve (filler varchar(450))
+    CREATE UNLOGGED TABLE IF NOT EXISTS packhorse.reserve (filler varchar(450))
     WITH (fillfactor = 10, autovacuum_enabled = false, vacuum_truncate = false)";
 
 /// Extends the reserve to `$1` pages. Each row takes one.
@@ -85,7 +86,7 @@ pub(crate) async fn fill_reserve(connection: &mut Connection) {
 
 /// Returns a connection for statements that need space. Their failure closes it, and the caller's
 /// own must survive a full disk.
-fn another(connection: &Connection) -> Connection {
+pub(crate) fn another(connection: &Connection) -> Connection {
     Connection::new(connection.database(), "vacuum")
 }
 

@@ -1,14 +1,16 @@
-//! Deletes the oldest retained messages when a block finds the database's disk full.
+//! Deletes the oldest retained messages when the database's disk is low, or a block finds it full.
 //!
 //! The shards cannot do that, because their batches wait behind the block. They are told afterwards.
 
 use super::Restores;
+use super::headroom::{self, Cause, HEADROOM_MIB, Headroom};
 use crate::vacuum::{self, Refill};
 use crate::{Connection, Error, Lease, Param};
 use packhorse_model::{Companion, QueueId};
 use packhorse_store::Displaced;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 /// What goes after each failed attempt at one block: a kind of companion, and how many eighths of
@@ -28,6 +30,8 @@ const STAGES: [(Companion, u64); 8] = [
 
 /// Outlasts the transaction of an overlapping block, which would hold back vacuum.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// The same between two blocks, when that transaction has just been abandoned.
+const IDLE_SETTLING_TIME: Duration = Duration::from_millis(100);
 /// The least time between two checks of the reserve.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(600);
 /// If the catalog's log fails again within this time, the last stage has not helped it.
@@ -65,6 +69,12 @@ struct LogProgress {
     ended: Instant,
 }
 
+/// The result of a probe that has found the disk low.
+pub(crate) struct LowDisk {
+    cause: Cause,
+    table_bytes: i64,
+}
+
 /// Frees space for a node's blocks.
 pub(crate) struct Reclaimer {
     lease: Lease,
@@ -74,6 +84,9 @@ pub(crate) struct Reclaimer {
     report: Box<dyn Fn(Displaced) + Send + Sync>,
     reserve_due: Instant,
     log_progress: Option<LogProgress>,
+    headroom: Headroom,
+    /// What has been done about a low disk.
+    trimming: Progress,
 }
 
 impl Reclaimer {
@@ -89,10 +102,13 @@ impl Reclaimer {
             report: Box::new(report),
             reserve_due: Instant::now(),
             log_progress: None,
+            headroom: Headroom::default(),
+            trimming: Progress::default(),
         }
     }
 
-    pub(super) async fn keep_reserve(&mut self) {
+    /// Holds back the space that a vacuum on a full disk will need.
+    pub(crate) async fn keep_reserve(&mut self) {
         if Instant::now() < self.reserve_due {
             return;
         }
@@ -101,8 +117,73 @@ impl Reclaimer {
         Box::pin(vacuum::fill_reserve(&mut self.connection)).await;
     }
 
+    /// Counts what a block has written, and the messages that it has added to histories.
+    pub(crate) fn on_block(&mut self, bytes: u64, retained: u64) {
+        self.headroom.on_block(bytes, retained);
+    }
+
+    /// Probes the disk, if that is due and this node has a history that could give way.
+    pub(crate) async fn find_low_disk(&mut self) -> Option<LowDisk> {
+        if !self.headroom.begin_measurement() {
+            return None;
+        }
+
+        Box::pin(self.probe()).await.unwrap_or_else(|error| {
+            tracing::debug!("cannot measure the tables of messages: {error}");
+            None
+        })
+    }
+
+    async fn probe(&mut self) -> Result<Option<LowDisk>, Error> {
+        let table_bytes = headroom::measure_tables(&mut self.connection).await?;
+        let Some(cause) = self.headroom.probe_cause(table_bytes) else {
+            return Ok(None);
+        };
+
+        if self.companions(Companion::History).await?.is_empty() {
+            self.headroom.on_skipped(table_bytes);
+            return Ok(None);
+        }
+        if headroom::is_disk_low(&mut vacuum::another(&self.connection)).await {
+            return Ok(Some(LowDisk { cause, table_bytes }));
+        }
+
+        self.headroom.on_ample(table_bytes);
+        Ok(None)
+    }
+
+    /// Deletes the oldest eighth of each history. Restorable messages stay until the disk is full.
+    pub(crate) async fn trim_histories(&mut self, low: LowDisk) {
+        let mut progress = std::mem::take(&mut self.trimming);
+        self.lease.set_writing(true);
+        let result = self.trim(&low, &mut progress).await;
+        self.lease.set_writing(false);
+        self.trimming = progress;
+
+        if let Err(error) = result {
+            tracing::debug!("cannot free the space of retained messages: {error}");
+        }
+    }
+
+    async fn trim(&mut self, low: &LowDisk, progress: &mut Progress) -> Result<(), Error> {
+        // While the last deletion has not been vacuumed, another would free no space.
+        if !progress.needs_vacuum {
+            progress.needs_vacuum = true;
+            let deleted = self.delete_oldest(Companion::History, 1, progress).await?;
+            self.headroom.on_low(low.table_bytes, low.cause, deleted);
+            warn_of_deletion(&format!("has less than {HEADROOM_MIB} MiB free"), deleted);
+            progress.oldest_id = self.oldest_id().await?;
+        }
+
+        if !self.is_held_back(progress, IDLE_SETTLING_TIME).await? {
+            vacuum::reclaim(&mut self.connection, Refill::Whole).await?;
+            progress.needs_vacuum = false;
+        }
+        Ok(())
+    }
+
     /// Runs the next stage for the catalog's log, which has found the disk full.
-    pub(super) async fn make_room_for_log(&mut self) {
+    pub(crate) async fn make_room_for_log(&mut self) {
         let mut progress = match self.log_progress.take() {
             Some(last) if last.ended.elapsed() < LOG_PROGRESS_TIMEOUT => last.progress,
             _ => Progress::default(),
@@ -141,7 +222,13 @@ impl Reclaimer {
             progress.stage += 1;
             // After an error, some slices may have been deleted.
             progress.needs_vacuum = true;
-            progress.needs_vacuum = self.delete_oldest(kind, eighths, progress).await?;
+            progress.needs_vacuum = if eighths == 0 {
+                !self.companions(kind).await?.is_empty()
+            } else {
+                let deleted = self.delete_oldest(kind, eighths, progress).await?;
+                warn_of_deletion("is full", deleted);
+                deleted > 0
+            };
             progress.oldest_id = self.oldest_id().await?;
         }
         if !progress.needs_vacuum {
@@ -149,10 +236,7 @@ impl Reclaimer {
             return vacuum::shrink_reserve(&mut self.connection, 0).await;
         }
 
-        sleep(SETTLING_TIME).await;
-        let is_held_back =
-            progress.oldest_id.is_some() && progress.oldest_id == self.oldest_id().await?;
-        if is_held_back {
+        if self.is_held_back(progress, SETTLING_TIME).await? {
             return Ok(false);
         }
 
@@ -168,21 +252,29 @@ impl Reclaimer {
         Ok(true)
     }
 
-    /// Deletes the first part of each companion of a kind. Returns whether a vacuum may help.
+    /// Returns whether a transaction from before the last deletion is still open after a pause.
+    async fn is_held_back(&mut self, progress: &Progress, pause: Duration) -> Result<bool, Error> {
+        sleep(pause).await;
+        Ok(progress.oldest_id.is_some() && progress.oldest_id == self.oldest_id().await?)
+    }
+
+    async fn companions(&mut self, kind: Companion) -> Result<Vec<Row>, Error> {
+        let params: [Param<'_>; _] = [
+            (&self.lease.node(), Type::INT4),
+            (&(kind as i64), Type::INT8),
+        ];
+        self.connection.query(COMPANIONS, &params).await
+    }
+
+    /// Deletes the first part of each companion of a kind. Returns the number of messages.
     async fn delete_oldest(
         &mut self,
         kind: Companion,
         eighths: u64,
         progress: &mut Progress,
-    ) -> Result<bool, Error> {
-        let params: [Param<'_>; _] = [
-            (&self.lease.node(), Type::INT4),
-            (&(kind as i64), Type::INT8),
-        ];
-        let companions = self.connection.query(COMPANIONS, &params).await?;
-
+    ) -> Result<u64, Error> {
         let mut messages = 0;
-        for companion in &companions {
+        for companion in self.companions(kind).await? {
             let id: i64 = companion.get(0);
             let mut next: i64 = companion.get(1);
             let range = next.abs_diff(companion.get(2)) + 1;
@@ -202,14 +294,7 @@ impl Reclaimer {
                 (self.report)(displaced);
             }
         }
-
-        if messages > 0 {
-            tracing::warn!(
-                "the database's disk is full, so the oldest {messages} retained or restorable messages were \
-                 removed early; add space, or lower retain_ms or retain_bytes"
-            );
-        }
-        Ok(messages > 0 || eighths == 0 && !companions.is_empty())
+        Ok(messages)
     }
 
     async fn delete_slice(
@@ -243,5 +328,14 @@ impl Reclaimer {
     async fn oldest_id(&mut self) -> Result<Option<String>, Error> {
         let holders = self.connection.query(vacuum::OLDEST_SNAPSHOT, &[]).await?;
         Ok(holders.first().map(|holder| holder.get(1)))
+    }
+}
+
+fn warn_of_deletion(disk_state: &str, messages: u64) {
+    if messages > 0 {
+        tracing::warn!(
+            "the database's disk {disk_state}, so the oldest {messages} retained or restorable messages were \
+             removed early; add space, or lower retain_ms or retain_bytes"
+        );
     }
 }

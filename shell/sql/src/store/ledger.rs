@@ -62,6 +62,10 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
+    pub(super) fn has_companions(&self) -> bool {
+        self.queues.has_companions()
+    }
+
     /// Completes the block and begins the next one.
     pub(super) fn take_block(&mut self) -> Block {
         let mut block = std::mem::take(&mut self.block);

@@ -9,7 +9,7 @@ use super::recovered::Recovery;
 use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
-use crate::fence::{PendingRestore, Reclaimer};
+use crate::fence::{PendingRestore, Reclaimer, is_undo};
 use crate::{Error, Fence};
 use packhorse_model::{BrokerClock, QueueId, ShardId};
 use packhorse_store::{
@@ -97,8 +97,10 @@ pub(super) struct Writer<'a> {
     heartbeat_until: Instant,
     /// Whether the last block was a slow one.
     was_slow: bool,
-    /// A batch of this run has used retention.
+    /// The node has had retained messages, or a queue with retention, during this run.
     has_retained: bool,
+    /// How many messages the next block adds to histories.
+    retained_messages: u64,
     pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
@@ -151,11 +153,13 @@ impl<'a> Writer<'a> {
             heartbeat_until: now,
             was_slow: false,
             has_retained: false,
+            retained_messages: 0,
             clock: BrokerClock::new(start.now_ms, started_us),
             origin,
             status: StoreStatus::default(),
         };
 
+        writer.has_retained = writer.ledger.has_companions();
         writer.commit(None).await?;
         if let Some(fence) = &mut writer.fence {
             fence.set_reclaimer(reclaimer(tasks));
@@ -254,7 +258,14 @@ impl<'a> Writer<'a> {
         for row in ops.iter().filter_map(Op::taken_outbox_row) {
             self.outbox.take(row, &mut self.ledger.block.more.outbox);
         }
-        self.has_retained |= ops.iter().any(|op| matches!(op, Op::Retain(_)));
+        for op in &ops {
+            if let Op::Retain(retain) = op {
+                self.has_retained = true;
+                if !is_undo(retain.to) {
+                    self.retained_messages += u64::from(retain.count);
+                }
+            }
+        }
         self.ledger.add_batch(ops, pieces);
     }
 
@@ -286,20 +297,33 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Lets retained messages give way before the next block, if the disk requires it. The open
+    /// transaction of that block is then abandoned, because it would hold back the vacuum.
+    async fn free_space(&mut self, reclaimer: &mut Reclaimer) {
+        if self.has_retained {
+            reclaimer.keep_reserve().await;
+            if let Some(low) = reclaimer.find_low_disk().await {
+                self.overlap.abandon();
+                Box::pin(reclaimer.trim_histories(low)).await;
+            }
+        }
+
+        let lease = &self.tasks.lease;
+        if lease.log_lacks_space() {
+            self.overlap.abandon();
+            Box::pin(reclaimer.make_room_for_log()).await;
+            lease.set_log_lacks_space(false);
+        }
+    }
+
     /// Sends the block and returns when it is durable. Meanwhile it builds the next one from
     /// `writes`, if they are given.
     async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
         let mut fence = self.fence.take().expect("one block is in flight");
 
-        if self.has_retained {
-            fence.keep_reserve().await;
-        }
-        if lease.log_lacks_space() {
-            // The open transaction of this block would hold back the vacuum.
-            self.overlap.abandon();
-            Box::pin(fence.make_room_for_log()).await;
-            lease.set_log_lacks_space(false);
+        if let Some(reclaimer) = fence.reclaimer() {
+            self.free_space(reclaimer).await;
         }
 
         let chunk_bytes = self
@@ -308,6 +332,10 @@ impl<'a> Writer<'a> {
         let block = self.ledger.take_block();
         let completion = std::mem::take(&mut self.completion);
         let restores = std::mem::take(&mut self.restores);
+        if let Some(reclaimer) = fence.reclaimer() {
+            let retained = std::mem::take(&mut self.retained_messages);
+            reclaimer.on_block(completion.bytes + chunk_bytes, retained);
+        }
 
         // If the block's first rows were inserted ahead, it continues their transaction.
         let sent = Instant::now();

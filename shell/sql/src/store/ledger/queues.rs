@@ -137,6 +137,11 @@ impl Queues {
         self.queues.get(&id).is_some()
     }
 
+    pub(super) fn has_companions(&self) -> bool {
+        let mut queues = self.queues.range(..);
+        queues.any(|queue| queue.key().is_companion())
+    }
+
     pub(super) fn create(
         &mut self,
         id: QueueId,

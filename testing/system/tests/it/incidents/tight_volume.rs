@@ -255,7 +255,7 @@ fn start_retaining(volume_mib: u64) -> Site {
 }
 
 /// Passes `rounds` times 2 MB through a queue with retention, on a volume with `free_mib` for it.
-fn outgrow_the_volume(free_mib: u64, rounds: u64) {
+fn outgrow_the_volume(free_mib: u64, rounds: u64) -> Site {
     let site = start_retaining(200 + free_mib);
     site.run("send waiting untouched");
     site.volume.leave_free(free_mib * MIB);
@@ -270,6 +270,27 @@ fn outgrow_the_volume(free_mib: u64, rounds: u64) {
     assert!(!log.contains("are paused"), "{log}");
     assert!(site.broker.queue("bench")["retained"].as_u64() > Some(0));
     has(&site.run("receive waiting --count 1"), "untouched");
+    site
+}
+
+/// Checks that retention has left room for another file of the write-ahead log, and has kept as
+/// much as it could beside that.
+fn assert_headroom(site: &Site, retained_mib: u64) {
+    assert!(!site.log().contains("is full"), "{}", site.log());
+    let server_log = site.server.as_ref().unwrap().log();
+    assert!(!server_log.contains("PANIC"), "{server_log}");
+
+    let free = site.volume.free_bytes();
+    let retained = site.broker.queue("bench")["retained_bytes"].as_u64();
+    println!("{free} bytes are free, and {retained:?} are retained");
+    assert!(free > 16 * MIB);
+    assert!(retained > Some(retained_mib * MIB));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and root"]
+fn retained_messages_leave_space_for_the_write_ahead_log_on_postgres() {
+    assert_headroom(&outgrow_the_volume(60, 6), 2);
 }
 
 #[test]
@@ -388,6 +409,7 @@ mod long {
     #[test]
     #[ignore = "needs PostgreSQL and root"]
     fn retained_messages_give_way_many_times_on_postgres() {
-        outgrow_the_volume(40, 120);
+        assert_headroom(&outgrow_the_volume(40, 120), 2);
+        assert_headroom(&outgrow_the_volume(150, 400), 50);
     }
 }
