@@ -8,8 +8,8 @@ use crate::page::{Extent, Page, PageKey};
 use crate::record::{BATCH_BYTES, copies_meta};
 use packhorse_model::QueueId;
 
-/// A block may page one entry for this many bytes of its metadata. That is more entries than the
-/// block can add, so paging keeps up.
+/// A block may page one entry for this many bytes of its metadata, and one for each that it
+/// relocates. That is more entries than the block can add, so paging keeps up.
 const META_BYTES_PER_ENTRY: usize = 32;
 /// Pages that a block may write in addition, to work off a backlog.
 const EXTRA_PAGES: usize = 4;
@@ -30,8 +30,9 @@ impl PageBatch {
         free_bytes: u64,
         segment_capacity: u64,
     ) -> PageBatch {
-        let budget =
-            plan.meta_bytes / META_BYTES_PER_ENTRY + EXTRA_PAGES * index.pager.rules.page_entries;
+        let budget = plan.meta_bytes / META_BYTES_PER_ENTRY
+            + plan.relocated.len()
+            + EXTRA_PAGES * index.pager.rules.page_entries;
         let max_bytes = ((free_bytes - plan.length) as usize).saturating_sub(BATCH_BYTES);
         let drafts = index.draft_pages(budget, max_bytes, segment_capacity as usize);
         if drafts.is_empty() {
