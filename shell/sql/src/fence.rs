@@ -164,6 +164,8 @@ impl Fence {
                     is_full = true;
                     on_full(true);
                 }
+            } else if let Some(reclaimer) = &mut self.reclaimer {
+                reclaimer.on_lost_connection();
             }
 
             tip = self

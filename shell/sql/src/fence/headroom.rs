@@ -8,6 +8,7 @@
 //! stop growing: each deletion makes room for as many new messages as it has removed.
 
 use crate::{Connection, Error, ErrorKind};
+use std::time::{Duration, Instant};
 use tokio_postgres::types::Type;
 
 /// The disk is low with less than this, which is four files of the write-ahead log.
@@ -19,9 +20,17 @@ const AMPLE_GROWTH_BYTES: i64 = 16 << 20;
 /// The same otherwise. Indexes and other tables grow a little although rows were deleted.
 const LOW_GROWTH_BYTES: i64 = 512 << 10;
 
+/// For how long a failed probe counts. Each one fills the disk for a moment, so they must be rare.
+const LOW_VALIDITY: Duration = Duration::from_secs(10);
+/// Limits what one deletion takes from large tables, and so how long confirms wait for it.
+const MAX_DELETION_BYTES: f64 = (256 << 20) as f64;
+
 const MEASURE_TABLES: &str = "
     SELECT pg_total_relation_size('packhorse.ref') + pg_total_relation_size('packhorse.body')
         + pg_total_relation_size('packhorse.chunk')";
+
+/// Two probes at once would need twice the space. The key is "pkhsroom" in ASCII.
+const LOCK_PROBE: &str = "SELECT pg_try_advisory_xact_lock(x'706b6873726f6f6d'::int8)";
 
 /// Sends a statement's rows to a temporary file, on the volume of the messages.
 const PREPARE_PROBE: &str = "
@@ -51,14 +60,16 @@ pub(super) struct Headroom {
     limit_bytes: i64,
     /// How many more messages may be retained before the next probe. `None` unless the disk is low.
     allowance: Option<i64>,
+    /// When a probe last ran out of space.
+    failed_at: Option<Instant>,
 }
 
 impl Headroom {
-    /// Counts what a block has written, and the messages that it has added to histories.
-    pub(super) fn on_block(&mut self, bytes: u64, retained: u64) {
+    /// Counts what a block has written, and by how many messages it has lengthened histories.
+    pub(super) fn on_block(&mut self, bytes: u64, retained: i64) {
         self.unmeasured_bytes += bytes;
         if let Some(allowance) = &mut self.allowance {
-            *allowance -= retained as i64;
+            *allowance -= retained;
         }
     }
 
@@ -83,6 +94,34 @@ impl Headroom {
         match self.allowance {
             Some(..0) => Some(Cause::Replacement),
             _ => None,
+        }
+    }
+
+    /// Returns the share of the histories that must go, which have so many `messages`.
+    pub(super) fn share_to_delete(&self, messages: u64, table_bytes: i64) -> f64 {
+        // An eighth of a short history is less than what arrives between two measurements.
+        let excess = self.allowance.unwrap_or(0).min(0).unsigned_abs();
+        let share = (excess as f64 / messages as f64).clamp(0.125, 0.5);
+        share.min(MAX_DELETION_BYTES / table_bytes as f64)
+    }
+
+    /// Returns whether the disk is low. Returns `None` while another node probes it.
+    pub(super) async fn is_disk_low(&mut self, connection: &mut Connection) -> Option<bool> {
+        if self.failed_at.is_some_and(|at| at.elapsed() < LOW_VALIDITY) {
+            return Some(true);
+        }
+
+        match probe(connection).await {
+            Ok(has_probed) => has_probed.then_some(false),
+            Err(error) if error.kind == ErrorKind::Full => {
+                self.failed_at = Some(Instant::now());
+                Some(true)
+            }
+            // Any other failure proves nothing, and so must delete nothing.
+            Err(error) => {
+                tracing::debug!("cannot probe the free space of the database: {error}");
+                Some(false)
+            }
         }
     }
 
@@ -114,25 +153,19 @@ pub(super) async fn measure_tables(connection: &mut Connection) -> Result<i64, E
     Ok(connection.query_one(MEASURE_TABLES, &[]).await?.get(0))
 }
 
-/// Returns whether the disk has proved to be low. Any other failure of the probe proves nothing.
-pub(super) async fn is_disk_low(connection: &mut Connection) -> bool {
-    let probe = async {
-        connection.begin().await?;
+/// Writes the temporary file, unless another node is doing that. Returns whether it has.
+async fn probe(connection: &mut Connection) -> Result<bool, Error> {
+    connection.begin().await?;
+    let has_lock = connection.query_one(LOCK_PROBE, &[]).await?.get(0);
+    if has_lock {
         connection.batch(PREPARE_PROBE).await?;
         connection
             .query(PROBE, &[(&HEADROOM_MIB, Type::INT4)])
             .await?;
-        connection.commit().await
-    };
-
-    match probe.await {
-        Ok(()) => false,
-        Err(error) if error.kind == ErrorKind::Full => true,
-        Err(error) => {
-            tracing::debug!("cannot probe the free space of the database: {error}");
-            false
-        }
     }
+
+    connection.commit().await?;
+    Ok(has_lock)
 }
 
 #[cfg(test)]
@@ -150,6 +183,18 @@ mod tests {
         headroom.on_block(1 << 30, 1_000_000);
         assert_eq!(headroom.probe_cause(16 * MIB), None);
         assert_eq!(headroom.probe_cause(17 * MIB), Some(Cause::Growth));
+    }
+
+    #[test]
+    fn more_of_a_short_history_goes_at_once_and_less_of_a_long_one() {
+        let mut headroom = Headroom::default();
+        assert_eq!(headroom.share_to_delete(10, MIB), 0.125);
+
+        headroom.on_low(MIB, Cause::Replacement, 50);
+        headroom.on_block(0, 150);
+        let shares = [10_000, 400, 100].map(|messages| headroom.share_to_delete(messages, MIB));
+        assert_eq!(shares, [0.125, 0.25, 0.5]);
+        assert_eq!(headroom.share_to_delete(1 << 30, 256 << 30), 1.0 / 1024.0);
     }
 
     #[test]

@@ -9,13 +9,12 @@ use crate::{Connection, Error, Lease, Param};
 use packhorse_model::{Companion, QueueId};
 use packhorse_store::Displaced;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-use tokio_postgres::Row;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::types::Type;
 
 /// What goes after each failed attempt at one block: a kind of companion, and how many eighths of
 /// its range of sequence numbers.
-const STAGES: [(Companion, u64); 8] = [
+const STAGES: [(Companion, u8); 8] = [
     (Companion::History, 1),
     // A table without retained messages may have to grow, for which the reserve now shrinks.
     (Companion::History, 0),
@@ -32,6 +31,9 @@ const STAGES: [(Companion, u64); 8] = [
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// The same between two blocks, when that transaction has just been abandoned.
 const IDLE_SETTLING_TIME: Duration = Duration::from_millis(100);
+/// A measurement can wait for an operator's statement that waits for the next block's transaction.
+/// PostgreSQL cannot see that deadlock.
+const MEASURING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between two checks of the reserve.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(600);
 /// If the catalog's log fails again within this time, the last stage has not helped it.
@@ -69,10 +71,25 @@ struct LogProgress {
     ended: Instant,
 }
 
-/// The result of a probe that has found the disk low.
+/// What to do about a low disk.
 pub(crate) struct LowDisk {
     cause: Cause,
     table_bytes: i64,
+    /// How much of each history must go, from 0 to 1.
+    share: f64,
+}
+
+/// The messages of a companion lie within `first..=last`.
+struct Span {
+    companion: i64,
+    first: i64,
+    last: i64,
+}
+
+impl Span {
+    fn length(&self) -> u64 {
+        self.first.abs_diff(self.last) + 1
+    }
 }
 
 /// Frees space for a node's blocks.
@@ -117,8 +134,13 @@ impl Reclaimer {
         Box::pin(vacuum::fill_reserve(&mut self.connection)).await;
     }
 
-    /// Counts what a block has written, and the messages that it has added to histories.
-    pub(crate) fn on_block(&mut self, bytes: u64, retained: u64) {
+    /// Notes that the server may have crashed or been replaced, which empties the reserve.
+    pub(super) fn on_lost_connection(&mut self) {
+        self.reserve_due = Instant::now();
+    }
+
+    /// Counts what a block has written, and by how many messages it has lengthened histories.
+    pub(crate) fn on_block(&mut self, bytes: u64, retained: i64) {
         self.headroom.on_block(bytes, retained);
     }
 
@@ -128,31 +150,48 @@ impl Reclaimer {
             return None;
         }
 
-        Box::pin(self.probe()).await.unwrap_or_else(|error| {
-            tracing::debug!("cannot measure the tables of messages: {error}");
-            None
-        })
+        self.lease.set_writing(true);
+        let low = Box::pin(self.probe_if_due()).await;
+        self.lease.set_writing(false);
+        low
     }
 
-    async fn probe(&mut self) -> Result<Option<LowDisk>, Error> {
+    async fn probe_if_due(&mut self) -> Option<LowDisk> {
+        let measured = timeout(MEASURING_TIMEOUT, self.measure()).await.ok()?;
+        let suspected = measured
+            .inspect_err(|error| tracing::debug!("cannot measure the tables of messages: {error}"))
+            .ok()??;
+
+        let connection = &mut vacuum::another(&self.connection);
+        if self.headroom.is_disk_low(connection).await? {
+            return Some(suspected);
+        }
+        self.headroom.on_ample(suspected.table_bytes);
+        None
+    }
+
+    /// Returns what must go if the disk is low, unless no probe is due.
+    async fn measure(&mut self) -> Result<Option<LowDisk>, Error> {
         let table_bytes = headroom::measure_tables(&mut self.connection).await?;
         let Some(cause) = self.headroom.probe_cause(table_bytes) else {
             return Ok(None);
         };
 
-        if self.companions(Companion::History).await?.is_empty() {
+        let histories = self.companions(Companion::History).await?;
+        if histories.is_empty() {
             self.headroom.on_skipped(table_bytes);
             return Ok(None);
         }
-        if headroom::is_disk_low(&mut vacuum::another(&self.connection)).await {
-            return Ok(Some(LowDisk { cause, table_bytes }));
-        }
 
-        self.headroom.on_ample(table_bytes);
-        Ok(None)
+        let messages = histories.iter().map(Span::length).sum();
+        Ok(Some(LowDisk {
+            cause,
+            table_bytes,
+            share: self.headroom.share_to_delete(messages, table_bytes),
+        }))
     }
 
-    /// Deletes the oldest eighth of each history. Restorable messages stay until the disk is full.
+    /// Deletes the oldest part of each history. Restorable messages stay until the disk is full.
     pub(crate) async fn trim_histories(&mut self, low: LowDisk) {
         let mut progress = std::mem::take(&mut self.trimming);
         self.lease.set_writing(true);
@@ -169,9 +208,15 @@ impl Reclaimer {
         // While the last deletion has not been vacuumed, another would free no space.
         if !progress.needs_vacuum {
             progress.needs_vacuum = true;
-            let deleted = self.delete_oldest(Companion::History, 1, progress).await?;
+            let deleted = self
+                .delete_oldest(Companion::History, low.share, progress)
+                .await?;
             self.headroom.on_low(low.table_bytes, low.cause, deleted);
-            warn_of_deletion(&format!("has less than {HEADROOM_MIB} MiB free"), deleted);
+            warn_of_deletion(
+                &format!("has less than {HEADROOM_MIB} MiB free"),
+                Companion::History,
+                deleted,
+            );
             progress.oldest_id = self.oldest_id().await?;
         }
 
@@ -225,8 +270,10 @@ impl Reclaimer {
             progress.needs_vacuum = if eighths == 0 {
                 !self.companions(kind).await?.is_empty()
             } else {
-                let deleted = self.delete_oldest(kind, eighths, progress).await?;
-                warn_of_deletion("is full", deleted);
+                let deleted = self
+                    .delete_oldest(kind, f64::from(eighths) / 8.0, progress)
+                    .await?;
+                warn_of_deletion("is full", kind, deleted);
                 deleted > 0
             };
             progress.oldest_id = self.oldest_id().await?;
@@ -258,27 +305,33 @@ impl Reclaimer {
         Ok(progress.oldest_id.is_some() && progress.oldest_id == self.oldest_id().await?)
     }
 
-    async fn companions(&mut self, kind: Companion) -> Result<Vec<Row>, Error> {
+    async fn companions(&mut self, kind: Companion) -> Result<Vec<Span>, Error> {
         let params: [Param<'_>; _] = [
             (&self.lease.node(), Type::INT4),
             (&(kind as i64), Type::INT8),
         ];
-        self.connection.query(COMPANIONS, &params).await
+        let rows = self.connection.query(COMPANIONS, &params).await?;
+
+        let spans = rows.iter().map(|row| Span {
+            companion: row.get(0),
+            first: row.get(1),
+            last: row.get(2),
+        });
+        Ok(spans.collect())
     }
 
-    /// Deletes the first part of each companion of a kind. Returns the number of messages.
+    /// Deletes the first `share` of each companion of a kind. Returns the number of messages.
     async fn delete_oldest(
         &mut self,
         kind: Companion,
-        eighths: u64,
+        share: f64,
         progress: &mut Progress,
     ) -> Result<u64, Error> {
         let mut messages = 0;
-        for companion in self.companions(kind).await? {
-            let id: i64 = companion.get(0);
-            let mut next: i64 = companion.get(1);
-            let range = next.abs_diff(companion.get(2)) + 1;
-            let last = next + (range.div_ceil(8) * eighths) as i64 - 1;
+        for span in self.companions(kind).await? {
+            let id = span.companion;
+            let mut next = span.first;
+            let last = next + (span.length() as f64 * share).ceil() as i64 - 1;
 
             while next <= last {
                 if self.restores.is_taking_from(QueueId(id as u64)) {
@@ -292,6 +345,9 @@ impl Reclaimer {
                 next = displaced.sequences.end as i64;
                 messages += displaced.messages;
                 (self.report)(displaced);
+
+                // A deletion that makes progress is not stuck, however long it takes.
+                self.lease.set_writing(true);
             }
         }
         Ok(messages)
@@ -331,11 +387,15 @@ impl Reclaimer {
     }
 }
 
-fn warn_of_deletion(disk_state: &str, messages: u64) {
+fn warn_of_deletion(disk_state: &str, kind: Companion, messages: u64) {
+    let kind = match kind {
+        Companion::Undo => "restorable",
+        _ => "retained",
+    };
     if messages > 0 {
         tracing::warn!(
-            "the database's disk {disk_state}, so the oldest {messages} retained or restorable messages were \
-             removed early; add space, or lower retain_ms or retain_bytes"
+            "the database's disk {disk_state}, so the oldest {messages} {kind} messages were removed early; \
+             add space, or lower retain_ms or retain_bytes"
         );
     }
 }

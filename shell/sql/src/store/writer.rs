@@ -9,9 +9,9 @@ use super::recovered::Recovery;
 use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
-use crate::fence::{PendingRestore, Reclaimer, is_undo};
+use crate::fence::{PendingRestore, Reclaimer};
 use crate::{Error, Fence};
-use packhorse_model::{BrokerClock, QueueId, ShardId};
+use packhorse_model::{BrokerClock, Companion, QueueId, ShardId};
 use packhorse_store::{
     BLAME_MS, Batch, Displaced, Event, LargeOp, Op, StoreStatus, Ticket, UncleanExit,
 };
@@ -99,8 +99,8 @@ pub(super) struct Writer<'a> {
     was_slow: bool,
     /// The node has had retained messages, or a queue with retention, during this run.
     has_retained: bool,
-    /// How many messages the next block adds to histories.
-    retained_messages: u64,
+    /// By how many messages the next block lengthens histories.
+    retained_messages: i64,
     pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
@@ -259,12 +259,8 @@ impl<'a> Writer<'a> {
             self.outbox.take(row, &mut self.ledger.block.more.outbox);
         }
         for op in &ops {
-            if let Op::Retain(retain) = op {
-                self.has_retained = true;
-                if !is_undo(retain.to) {
-                    self.retained_messages += u64::from(retain.count);
-                }
-            }
+            self.has_retained |= matches!(op, Op::Retain(_));
+            self.retained_messages += history_growth(op);
         }
         self.ledger.add_batch(ops, pieces);
     }
@@ -424,6 +420,18 @@ impl<'a> Writer<'a> {
         if sent < self.heartbeat_until {
             self.send_within(Duration::from_secs(1));
         }
+    }
+}
+
+/// Returns by how many messages an operation lengthens a history.
+fn history_growth(op: &Op) -> i64 {
+    let is_history = |queue: QueueId| queue == queue.source().companion(Companion::History);
+    match op {
+        Op::Retain(retain) if is_history(retain.to) => retain.count.into(),
+        Op::Acknowledge { queue, first, last } if is_history(*queue) => {
+            -i64::from(u32::try_from(last - first).unwrap_or(u32::MAX)) - 1
+        }
+        _ => 0,
     }
 }
 

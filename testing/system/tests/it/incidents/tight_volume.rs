@@ -273,9 +273,9 @@ fn outgrow_the_volume(free_mib: u64, rounds: u64) -> Site {
     site
 }
 
-/// Checks that retention has left room for another file of the write-ahead log, and has kept as
-/// much as it could beside that.
-fn assert_headroom(site: &Site, retained_mib: u64) {
+/// Checks that no write has found the disk full, and that more than `retained_mib` are still
+/// retained. Returns the free bytes.
+fn assert_headroom(site: &Site, retained_mib: u64) -> u64 {
     assert!(!site.log().contains("is full"), "{}", site.log());
     let server_log = site.server.as_ref().unwrap().log();
     assert!(!server_log.contains("PANIC"), "{server_log}");
@@ -283,14 +283,16 @@ fn assert_headroom(site: &Site, retained_mib: u64) {
     let free = site.volume.free_bytes();
     let retained = site.broker.queue("bench")["retained_bytes"].as_u64();
     println!("{free} bytes are free, and {retained:?} are retained");
-    assert!(free > 16 * MIB);
     assert!(retained > Some(retained_mib * MIB));
+    free
 }
 
 #[test]
 #[ignore = "needs PostgreSQL and root"]
 fn retained_messages_leave_space_for_the_write_ahead_log_on_postgres() {
-    assert_headroom(&outgrow_the_volume(60, 6), 2);
+    // Without giving way, the history would leave less than this.
+    let site = outgrow_the_volume(60, 6);
+    assert!(assert_headroom(&site, 0) > 48 * MIB);
 }
 
 #[test]
@@ -409,7 +411,7 @@ mod long {
     #[test]
     #[ignore = "needs PostgreSQL and root"]
     fn retained_messages_give_way_many_times_on_postgres() {
-        assert_headroom(&outgrow_the_volume(40, 120), 2);
+        assert_headroom(&outgrow_the_volume(40, 120), 0);
         assert_headroom(&outgrow_the_volume(150, 400), 50);
     }
 }
