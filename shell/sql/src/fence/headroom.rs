@@ -100,8 +100,7 @@ impl Headroom {
     /// Returns the share of the histories that must go, which have so many `messages`.
     pub(super) fn share_to_delete(&self, messages: u64, table_bytes: i64) -> f64 {
         // An eighth of a short history is less than what arrives between two measurements.
-        let excess = self.allowance.unwrap_or(0).min(0).unsigned_abs();
-        let share = (excess as f64 / messages as f64).clamp(0.125, 0.5);
+        let share = (self.excess() as f64 / messages as f64).clamp(0.125, 0.5);
         share.min(MAX_DELETION_BYTES / table_bytes as f64)
     }
 
@@ -140,11 +139,18 @@ impl Headroom {
     /// Notes that the disk is low, and that so many messages were deleted for that.
     pub(super) fn on_low(&mut self, table_bytes: i64, cause: Cause, deleted: u64) {
         self.limit_bytes = table_bytes + LOW_GROWTH_BYTES;
+
+        // The deletion first makes up for the messages that were retained beyond the allowance.
+        let allowance = deleted as i64 - self.excess() as i64;
         self.allowance = Some(match cause {
-            // The history was too long for the tables, so these messages are not replaced.
-            Cause::Growth => 0,
-            Cause::Replacement => deleted as i64,
+            // The history was too long for the tables, so no deleted message is replaced.
+            Cause::Growth => allowance.min(0),
+            Cause::Replacement => allowance,
         });
+    }
+
+    fn excess(&self) -> u64 {
+        self.allowance.unwrap_or(0).min(0).unsigned_abs()
     }
 }
 
@@ -206,7 +212,7 @@ mod tests {
         assert_eq!(headroom.probe_cause(100 * MIB), Some(Cause::Replacement));
 
         headroom.on_low(100 * MIB, Cause::Replacement, 400);
-        headroom.on_block(0, 400);
+        headroom.on_block(0, 399);
         assert_eq!(headroom.probe_cause(100 * MIB), None);
         assert_eq!(headroom.probe_cause(101 * MIB), Some(Cause::Growth));
         headroom.on_block(0, 1);
