@@ -11,19 +11,22 @@ use crate::{Connection, Error, ErrorKind};
 use std::time::{Duration, Instant};
 use tokio_postgres::types::Type;
 
-/// The disk is low with less than this, which is four files of the write-ahead log.
-pub(super) const HEADROOM_MIB: i32 = 64;
+/// The disk is low with less than this, which is eight files of the write-ahead log. Under load, that
+/// log exceeds `max_wal_size` by several.
+pub(super) const HEADROOM_MIB: i32 = 128;
 /// How much the blocks write between two measurements of the tables.
 const MEASURING_INTERVAL_BYTES: u64 = 1 << 20;
 /// How far the tables may grow before the next probe, if the last one has found space.
-const AMPLE_GROWTH_BYTES: i64 = 16 << 20;
+const AMPLE_GROWTH_BYTES: i64 = 32 << 20;
 /// The same otherwise. Indexes and other tables grow a little although rows were deleted.
 const LOW_GROWTH_BYTES: i64 = 512 << 10;
 
 /// For how long a failed probe counts. Each one fills the disk for a moment, so they must be rare.
 const LOW_VALIDITY: Duration = Duration::from_secs(10);
-/// Limits what one deletion takes from large tables, and so how long confirms wait for it.
-const MAX_DELETION_BYTES: f64 = (256 << 20) as f64;
+/// Limits one deletion, which copies each page that it touches to the write-ahead log.
+const MAX_DELETION_BYTES: f64 = (16 << 20) as f64;
+/// Large tables lose this share instead, because each vacuum reads all their indexes.
+const MIN_SHARE: f64 = 1.0 / 256.0;
 
 const MEASURE_TABLES: &str = "
     SELECT pg_total_relation_size('packhorse.ref') + pg_total_relation_size('packhorse.body')
@@ -101,7 +104,8 @@ impl Headroom {
     pub(super) fn share_to_delete(&self, messages: u64, table_bytes: i64) -> f64 {
         // An eighth of a short history is less than what arrives between two measurements.
         let share = (self.excess() as f64 / messages as f64).clamp(0.125, 0.5);
-        share.min(MAX_DELETION_BYTES / table_bytes as f64)
+        let max_share = MAX_DELETION_BYTES / table_bytes as f64;
+        share.min(max_share.max(MIN_SHARE))
     }
 
     /// Returns whether the disk is low. Returns `None` while another node probes it.
@@ -187,8 +191,8 @@ mod tests {
 
         headroom.on_ample(MIB);
         headroom.on_block(1 << 30, 1_000_000);
-        assert_eq!(headroom.probe_cause(16 * MIB), None);
-        assert_eq!(headroom.probe_cause(17 * MIB), Some(Cause::Growth));
+        assert_eq!(headroom.probe_cause(32 * MIB), None);
+        assert_eq!(headroom.probe_cause(33 * MIB), Some(Cause::Growth));
     }
 
     #[test]
@@ -200,7 +204,8 @@ mod tests {
         headroom.on_block(0, 150);
         let shares = [10_000, 400, 100].map(|messages| headroom.share_to_delete(messages, MIB));
         assert_eq!(shares, [0.125, 0.25, 0.5]);
-        assert_eq!(headroom.share_to_delete(1 << 30, 256 << 30), 1.0 / 1024.0);
+        assert_eq!(headroom.share_to_delete(1 << 30, 1 << 30), 1.0 / 64.0);
+        assert_eq!(headroom.share_to_delete(1 << 30, 1 << 40), MIN_SHARE);
     }
 
     #[test]

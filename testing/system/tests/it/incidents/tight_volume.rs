@@ -412,6 +412,6 @@ mod long {
     #[ignore = "needs PostgreSQL and root"]
     fn retained_messages_give_way_many_times_on_postgres() {
         assert_headroom(&outgrow_the_volume(40, 120), 0);
-        assert_headroom(&outgrow_the_volume(150, 400), 50);
+        assert_headroom(&outgrow_the_volume(250, 400), 64);
     }
 }
