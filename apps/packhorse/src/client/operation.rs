@@ -21,6 +21,10 @@ use packhorse_model::SortedSet;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+/// How long an interrupted command waits for the end of its operation.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether SIGINT or SIGTERM has arrived. The first use installs the handlers. A second signal ends
 /// the process.
@@ -156,6 +160,7 @@ pub(crate) fn follow(
     mut operation: Answer<Operation>,
     meter: &mut Meter,
 ) -> Result<Answer<Operation>, End> {
+    let mut canceled_at = None;
     while operation.body.state == OperationState::Running && operation.body.missing_nodes.is_empty()
     {
         let id = escape(&operation.body.id);
@@ -172,6 +177,11 @@ pub(crate) fn follow(
         });
 
         let method = if is_interrupted() {
+            if canceled_at.get_or_insert_with(Instant::now).elapsed() > CANCEL_TIMEOUT {
+                return Err(End::Refused(format!(
+                    "operation {id} has not ended, perhaps because the store cannot write; see `packhorse operation show {id}`"
+                )));
+            }
             Method::DELETE
         } else {
             Method::GET

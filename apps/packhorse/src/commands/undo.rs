@@ -141,8 +141,15 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
             "packhorse: warning: the disk is low, so these messages may be dropped at any moment"
         );
     }
+
+    // The time is that of the queue's earliest removal, which a filter leaves out.
+    let until = if filter.contains("--since") {
+        "at least until"
+    } else {
+        "until"
+    };
     errln!(
-        "packhorse: {kept} kept until {}; to undo, run:",
+        "packhorse: {kept} kept {until} {}; to undo, run:",
         utc(removal.until_ms)
     );
 

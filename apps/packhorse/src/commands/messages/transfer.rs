@@ -3,7 +3,8 @@
 use super::arguments::{Filter, Queue};
 use super::period::Period;
 use crate::client::coverage::Coverage;
-use crate::client::http::{Answer, Method, download};
+use crate::client::http::{Answer, Method, download, try_get};
+use crate::client::options::Online;
 use crate::client::url::{query, queue_path};
 use crate::client::{operation, scope};
 use crate::output::destination::Destination;
@@ -14,6 +15,7 @@ use crate::{CommandResult, End, input};
 use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::messages::ExportError;
+use packhorse_api::network::ClusterStatus;
 use packhorse_api::operations::{Operation, OperationState};
 use packhorse_http::{MAX_IMPORT_BYTES, parse_message_line};
 use std::fs::File;
@@ -48,7 +50,7 @@ pub(crate) struct Export {
     /// Export at most N messages
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Start after this sequence number
+    /// Start after this sequence number; in a cluster, this covers one node
     #[arg(long, value_name = "SEQUENCE")]
     after: Option<String>,
 }
@@ -98,6 +100,11 @@ impl Export {
         {
             coverage.warn_of_other_nodes("export");
         }
+        if is_retained && self.after.is_some() && !online.scope.is_given() && is_clustered(online) {
+            errln!(
+                "packhorse: warning: each node has its own sequence numbers, so --after exports only those of this one; choose another with --node"
+            );
+        }
 
         let lines =
             BufReader::new(download(online, &Method::GET, &online.scope.apply(&path))?).lines();
@@ -122,6 +129,11 @@ impl Export {
         errln!("packhorse: {} exported", count(exported));
         Ok(())
     }
+}
+
+fn is_clustered(online: &Online) -> bool {
+    try_get::<ClusterStatus>(online, "/api/v1/cluster")
+        .is_some_and(|status| status.cluster.name.is_some())
 }
 
 impl Import {
