@@ -69,7 +69,10 @@ async function checkRelease(t, api, namespace, values) {
 
   const set = objects.find(({ kind }) => kind === "StatefulSet");
   const pods = hosts.slice(0, set.spec.replicas).map((_, index) => new Pod(api, set, hosts, index));
-  assert.equal(objects.some(({ kind }) => kind === "PodDisruptionBudget"), pods.length > 1);
+  const budget = objects.find(({ kind }) => kind === "PodDisruptionBudget");
+  const spreadKeys = set.spec.template.spec.topologySpreadConstraints?.map(({ topologyKey }) => topologyKey);
+  assert.equal(budget !== undefined, pods.length > 1);
+  assert.deepEqual(spreadKeys, pods.length > 1 ? ["topology.kubernetes.io/zone"] : undefined);
   await Promise.all(pods.map((pod) => pod.start(t)));
   const serving = (candidates) =>
     until("a pod that serves", async () => {
@@ -96,6 +99,33 @@ async function checkRelease(t, api, namespace, values) {
   await until("the new certificate", () => cli(second, "send", "other", "text").catch(() => false));
   assert.equal(await cli(second, "receive", "orders", "--count=1", "--timeout=2m"), "two saddles\n");
   for (const pod of pods) assert.deepEqual(readdirSync(pod.server.dir), [], "nothing is written outside the volume");
+}
+
+/** Renders the chart with these further arguments, and returns its object of a kind. */
+async function render(api, kind, ...args) {
+  const documents = parseAllDocuments(await api.helm("template", "shop", CHART, "-n", "single", "--set=mode=cluster", ...args));
+  return documents.map((document) => document.toJS()).find((object) => object.kind === kind);
+}
+
+async function checkScheduling(api) {
+  const evictionPolicy = async (version) => (await render(api, "PodDisruptionBudget", `--kube-version=${version}`)).spec.unhealthyPodEvictionPolicy;
+  assert.equal(await evictionPolicy("1.27.0"), "AlwaysAllow");
+  assert.equal(await evictionPolicy("1.26.0"), undefined);
+
+  const set = await render(api, "StatefulSet", "--set-json=topologySpreadConstraints=[]");
+  assert.deepEqual(set.spec.template.spec.topologySpreadConstraints, []);
+}
+
+async function checkProjectedToken(api) {
+  const set = await render(api, "StatefulSet", "--set=serviceAccount.name=broker,serviceAccount.mountToken=true,serviceAccount.audience=vault");
+  set.metadata.name = "with-token";
+  await api.apply(set, "&dryRun=All");
+
+  const { serviceAccountName, volumes, containers } = set.spec.template.spec;
+  const mount = containers[0].volumeMounts.find(({ mountPath }) => mountPath === "/run/packhorse/service-account");
+  const { sources } = volumes.find(({ name }) => name === mount.name).projected;
+  assert.equal(serviceAccountName, "broker");
+  assert.deepEqual(sources[0], { serviceAccountToken: { path: "token", audience: "vault" } });
 }
 
 /** Returns a token of the service account `app` in a namespace. */
@@ -141,6 +171,8 @@ test("the Helm chart", async (t) => {
     spec: { group: "monitoring.coreos.com", scope: "Namespaced", names, versions: [{ name: "v1", served: true, storage: true, schema }] },
   });
   for (const [name, values] of Object.entries(RELEASES)) await t.test(name, (t) => checkRelease(t, api, name, values));
+  await t.test("pods are spread, and unready ones can be evicted", () => checkScheduling(api));
+  await t.test("a token can be projected", () => checkProjectedToken(api));
   await t.test("a service account logs in", (t) => checkServiceAccountLogin(t, api));
   for (const [value, error] of [["mode=ha", /needs postgres/], ["replicas=2", /got 2/], ["tls.enabled=true", /enabled/], ["mode=HA", /single/]]) {
     await assert.rejects(api.helm("template", CHART, "--set", value), ({ stderr }) => error.test(stderr));

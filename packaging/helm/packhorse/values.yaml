@@ -46,6 +46,14 @@ config: ""
 # Names of further Secrets, each of which is mounted at /run/packhorse/secrets/NAME.
 extraSecrets: []
 
+serviceAccount:
+  # An existing service account. The default is that of the namespace.
+  name: ""
+  # Mounts its token and the API server's ca.crt at /run/packhorse/service-account.
+  mountToken: false
+  # The token's audience. The default is the API server.
+  audience: ""
+
 # "[::]" for an IPv6 cluster.
 listenAddress: 0.0.0.0
 service:
@@ -59,7 +67,7 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
-# With several pods, lets a node drain evict only one at a time.
+# With several pods, lets a node drain evict only one ready pod at a time.
 disruptionBudget: true
 resources:
   requests: {cpu: 500m, memory: 1Gi}
@@ -76,3 +84,5 @@ nodeSelector: {}
 tolerations: []
 # The default prefers a separate machine for each pod.
 affinity: {}
+# The default prefers to spread several pods evenly over the zones. [] turns that off.
+topologySpreadConstraints: null

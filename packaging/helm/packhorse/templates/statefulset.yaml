@@ -33,6 +33,9 @@ spec:
       labels: {{- include "packhorse.labels" . | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
+      {{- with .Values.serviceAccount.name }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       # Variables such as PACKHORSE_PORT would be read as settings.
       enableServiceLinks: false
@@ -51,6 +54,16 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{- include "packhorse.selector" . | nindent 20 }}
+      {{- end }}
+      {{- if not (kindIs "invalid" .Values.topologySpreadConstraints) }}
+      topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
+      {{- else if gt $replicas 1 }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "packhorse.selector" . | nindent 14 }}
       {{- end }}
       containers:
         - name: packhorse
@@ -131,6 +144,9 @@ spec:
             {{- range $path, $_ := $secrets }}
             - {name: {{ regexReplaceAll "[/.]" $path "-" }}, mountPath: /run/packhorse/{{ $path }}, readOnly: true}
             {{- end }}
+            {{- if .Values.serviceAccount.mountToken }}
+            - {name: service-account, mountPath: /run/packhorse/service-account, readOnly: true}
+            {{- end }}
             {{- if not $database }}
             - {name: data, mountPath: /var/lib/packhorse}
             {{- end }}
@@ -138,6 +154,14 @@ spec:
         - {name: config, configMap: {name: {{ $name }}}}
         {{- range $path, $secret := $secrets }}
         - {name: {{ regexReplaceAll "[/.]" $path "-" }}, secret: {{ set $secret "defaultMode" 0440 | toJson }}}
+        {{- end }}
+        {{- if .Values.serviceAccount.mountToken }}
+        - name: service-account
+          projected:
+            defaultMode: 0440
+            sources:
+              - serviceAccountToken: {path: token, audience: {{ quote .Values.serviceAccount.audience }}}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
   {{- if not $database }}
   volumeClaimTemplates:
