@@ -506,12 +506,26 @@ impl Reconciler<'_> {
         }
     }
 
-    fn evict(&mut self, queue: QueueId, key: &Key, disposal: Disposal) {
+    fn evict(&mut self, queue: QueueId, key: &Key, mut disposal: Disposal) {
         let stored = self.topology.stored_generation(queue);
         let name = UndoRecord::record_name(key, stored.map_or(0, |stored| stored.number));
+        let undo = self.cx.catalog.value(Kind::Undo, &name);
+        let undo = undo.and_then(|value| UndoRecord::decode(value).ok());
+
+        // A client that has deleted the queue without this node could not see its messages. An
+        // operator may have asked for their permanent removal, or may still undo the deletion.
+        let is_covered = undo
+            .as_ref()
+            .is_some_and(|undo| undo.is_permanent || self.cx.wall_ms() < undo.until_ms());
+        let is_shared_queue = key.kind == Kind::Queue
+            && stored.is_some_and(|stored| !stored.is_own && !stored.is_exclusive);
+        let is_missed = !self.cx.is_current() && is_shared_queue && !is_covered;
+        if disposal == Disposal::Discard && is_missed {
+            disposal = Disposal::DeadLetter;
+        }
+
         if disposal != Disposal::Keep
-            && let Some(value) = self.cx.catalog.value(Kind::Undo, &name)
-            && let Ok(undo) = UndoRecord::decode(value)
+            && let Some(undo) = undo
         {
             self.cx.outbox.send(
                 self.cx.outbox.owner(queue),

@@ -27,6 +27,17 @@ fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
     client.exchange(&mut mesh[node], "")
 }
 
+/// Deletes `q` as an operator, who also gives up the messages of nodes that are unreachable.
+fn delete_permanently(mesh: &mut Mesh) {
+    let command = Command::QueueDelete {
+        name: "q".into(),
+        force: true,
+        by: None,
+    };
+    let is_permanent = true;
+    mesh.execute(A, command.by_operator(is_permanent));
+}
+
 fn delete_if_empty() -> Command {
     Command::QueueDelete {
         name: "q".into(),
@@ -124,7 +135,7 @@ fn a_queue_and_its_bindings_go_together_or_not_at_all() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_late_node_drops_the_deleted_generation_and_leaves_its_successor_alone() {
+fn a_late_node_dead_letters_the_deleted_generation_and_leaves_its_successor_alone() {
     for restarts in [false, true] {
         clusters(|mesh| {
             run(mesh, A, "queue q; bind amq.direct q k");
@@ -139,7 +150,7 @@ fn a_late_node_drops_the_deleted_generation_and_leaves_its_successor_alone() {
             heal(mesh);
 
             assert_eq!(mesh.depths("q"), [1, 0, 0]);
-            assert_eq!(mesh.depths("DLQ"), [0; 3]);
+            assert_eq!(mesh.depths("DLQ"), [0, 0, 3]);
             assert_eq!(
                 run(
                     mesh,
@@ -163,7 +174,8 @@ fn what_a_node_confirms_without_knowing_of_the_deletion_becomes_dead_letters() {
             run(mesh, A, "queue q x-dead-letter-exchange=amq.fanout");
             mesh[C].fill("q", 0..300);
             isolate(mesh, C);
-            assert_eq!(run(mesh, A, "delete q; queue q"), "");
+            delete_permanently(mesh);
+            assert_eq!(run(mesh, A, "queue q"), "");
 
             mesh[C].fill("q", 300..900);
             if restarts {
@@ -193,7 +205,7 @@ fn an_earlier_outage_does_not_turn_deleted_messages_into_dead_letters() {
         heal(mesh);
 
         isolate(mesh, C);
-        delete(mesh, A, "q");
+        delete_permanently(mesh);
         send(mesh, C, "q", [Msg::new(3).durable(false)]);
         heal(mesh);
 
@@ -228,8 +240,11 @@ fn a_stopped_node_prevents_a_conditional_deletion_only_of_the_queues_that_it_has
         mesh.crash(C);
         heal(mesh);
         assert_eq!(exists(mesh, "empty"), [false; 3]);
-        assert_eq!(mesh.depths("DLQ"), [0; 3]);
         assert_eq!(run(mesh, A, "get q +no-ack"), "x");
+
+        // The client that has deleted this message's queue could not see it.
+        assert_eq!(run(mesh, C, "get DLQ +no-ack"), "y");
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
 
         // The record of the earlier run no longer counts.
         isolate(mesh, C);
@@ -357,7 +372,7 @@ fn the_late_messages_of_a_deleted_dead_letter_queue_go_to_its_successor() {
         mesh[C].fill("DLQ", [1]);
         heal(mesh);
 
-        assert_eq!(mesh.consume(A, "DLQ", 1_000), fresh([1]));
+        assert_eq!(mesh.consume(A, "DLQ", 1_000), fresh([0, 1]));
     });
 }
 
@@ -504,7 +519,7 @@ fn prepared_work_in_a_deleted_queue_can_still_be_decided() {
             mesh[C].fill("q", [0]);
             prepare(mesh, C);
             isolate(mesh, C);
-            delete(mesh, A, "q");
+            delete_permanently(mesh);
             mesh.execute(A, declaration("q", ""));
             heal(mesh);
 
@@ -532,7 +547,7 @@ fn messages_on_their_way_to_another_node_do_not_keep_a_deleted_queue() {
         mesh[C].fill("q", [1]);
 
         isolate(mesh, C);
-        delete(mesh, A, "q");
+        delete_permanently(mesh);
         mesh[C].fill("q", [2]);
         heal(mesh);
 

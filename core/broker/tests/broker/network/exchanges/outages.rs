@@ -224,7 +224,7 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 #[ignore = "needs an optimized build"]
 fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
     for (option, depths, first) in [
-        ("x-expires=2000", [0, 0, 1], "late"),
+        ("x-expires=2000", [0, 0, 3], "x"),
         ("+auto-delete", [1, 1, 3], "x"),
     ] {
         cluster(|mesh| {
