@@ -1,6 +1,6 @@
 //! The rules that every implementation of the [log](crate::log) must keep, as a test suite.
 
-use crate::log::{LogEvent, LogRequest, LogStatus};
+use crate::log::{Applied, LogEvent, LogRequest, LogStatus};
 use crate::{Command, Kind, Lease, LogId, Operation, Outcome, Proposal, State, stable_hash};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap};
@@ -275,6 +275,7 @@ impl Suite<'_> {
             node: node_id(node),
             name: node_name(node),
             is_restored: false,
+            applied: Applied::default(),
         };
         self.logs.request(node, open);
         self.announce_peers();

@@ -19,6 +19,8 @@ pub enum LogRequest {
         name: String,
         /// The node's store has gone back in time, so a local log must not be trusted.
         is_restored: bool,
+        /// What the node's store has applied. A local log that ends before it has lost entries.
+        applied: Applied,
     },
     /// Starts a log from this snapshot, and is always answered by a snapshot. It replaces a local
     /// log, and makes this node the only voter. A shared log that exists already stays.
@@ -41,6 +43,15 @@ pub enum LogRequest {
     HandOver,
     /// The last request of a run.
     Close,
+}
+
+/// A position in a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The log, or 0 for none.
+    pub log_id: LogId,
+    /// The position of the last change.
+    pub position: u64,
 }
 
 /// What a log tells its node.

@@ -18,7 +18,7 @@ pub use handle::LogPhase;
 pub use lease::Currency;
 pub use requests::{Decision, REQUEST_TIMEOUT_MS, RequestId, Unavailable};
 
-use crate::log::{LogEvent, LogRequest, LogStatus};
+use crate::log::{Applied, LogEvent, LogRequest, LogStatus};
 use crate::{Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Outcome};
 use acknowledgement::Acknowledger;
 use entrance::Entrance;
@@ -218,6 +218,10 @@ impl Participant {
             node: self.own.node,
             name: self.entrance.name().to_owned(),
             is_restored,
+            applied: Applied {
+                log_id: catalog.state().log_id(),
+                position: catalog.state().last_change(),
+            },
         });
 
         self.log_id = catalog.state().log_id();

@@ -414,6 +414,21 @@ pub(crate) async fn abandon_peer(
     }
 }
 
+/// Found the cluster, or continue it without its majority
+///
+/// Founds a new cluster although a node of `cluster.join` has not answered. If all members of a cluster are connected but have no majority, continues it from this node's definitions.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/cluster/bootstrap",
+    responses((status = 200, body = Cluster, description = "The cluster has a majority"))
+))]
+pub(crate) async fn bootstrap(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+    request.query.allow(&[])?;
+    ask(&app, NetworkCommand::Bootstrap).await?;
+
+    let report = cluster(&app, NetworkCommand::ClusterStatus).await?;
+    Ok(Json(shapes::cluster(report)))
+}
+
 /// Discard stranded topic messages
 ///
 /// These are kept for subscriptions at a broker that no bridge or known node leads to; see the alarm `messages-stranded`.

@@ -221,6 +221,7 @@ routes! {
         DELETE "/cluster/drain" Admin => network::cancel_drain;
         POST "/cluster/remove" Admin => network::remove_node;
         POST "/cluster/abandon-peer" Admin => network::abandon_peer;
+        POST "/cluster/bootstrap" Admin => network::bootstrap;
         POST "/cluster/discard-stranded" Admin => network::discard_stranded;
     }
 

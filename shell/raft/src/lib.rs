@@ -7,6 +7,7 @@
 //! Start reading at [`RaftLog`]. Its thread runs `service.rs`, which opens, founds or follows a log,
 //! and then `replica.rs`, which takes part in it.
 
+mod backoff;
 mod codec;
 mod fuzzing;
 mod leader;

@@ -121,6 +121,7 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
+        let last_change = lock(&self.applied).state.last_change();
         let mut accepted = Vec::new();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -128,6 +129,12 @@ impl RaftStateMachine<Types> for StateMachine {
             if let Some(responder) = responder {
                 responder.send(());
             }
+        }
+
+        // Raft applies what a majority has stored. If the broker stored a change before this replica
+        // has, the next start after a crash would take the log for one that has lost entries.
+        if lock(&self.applied).state.last_change() != last_change {
+            self.storage.await_writes().await?;
         }
 
         if !accepted.is_empty() {

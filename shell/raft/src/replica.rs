@@ -1,6 +1,7 @@
 //! A running replica: it passes proposals and messages to Raft, and reports Raft's status.
 
 use crate::Host;
+use crate::backoff::ElectionBackoff;
 use crate::leader::{self, Roster};
 use crate::machine::StateMachine;
 use crate::message::{Announcement, Append, Greeting, Request, Response};
@@ -8,11 +9,11 @@ use crate::rollback::Sighting;
 use crate::rpc::{self, INSTALL_TIMEOUT, Network, WRITE_TIMEOUT};
 use crate::storage::{Identity, Storage};
 use crate::transport::{Caller, PART_BYTES, Transport};
-use crate::types::{Metrics, Proposal, Raft, ReplicaId, random};
+use crate::types::{Metrics, Proposal, Raft, ReplicaId, Vote, random};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, Instant as _, SnapshotPolicy};
-use packhorse_catalog::log::{LogEvent, LogRequest, LogStatus};
+use packhorse_catalog::log::{Applied, LogEvent, LogRequest, LogStatus};
 use packhorse_model::BrokerId;
 use std::io;
 use std::sync::Arc;
@@ -69,6 +70,7 @@ pub(crate) struct Replica<'a> {
     /// Sends a large proposal to the leader.
     forwarding: Option<JoinHandle<()>>,
 
+    backoff: ElectionBackoff,
     roster: Roster,
     announced_at: Instant,
     membership_step: Option<JoinHandle<()>>,
@@ -118,6 +120,7 @@ impl<'a> Replica<'a> {
             start,
             checked_peers: Vec::new(),
             forwarding: None,
+            backoff: ElectionBackoff::default(),
             roster: Roster::default(),
             announced_at: Instant::now(),
             membership_step: None,
@@ -135,6 +138,7 @@ impl<'a> Replica<'a> {
     ) -> io::Result<Option<LogRequest>> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut votes = self.local.storage.watch_votes();
         self.announce();
 
         loop {
@@ -147,6 +151,10 @@ impl<'a> Replica<'a> {
                     Some(LogRequest::Follow(log_id)) if log_id == self.identity.log_id => {}
                     other => return Ok(other),
                 },
+                Ok(()) = votes.changed() => {
+                    let vote = *votes.borrow_and_update();
+                    self.on_vote(vote)?;
+                }
                 _ = ticks.tick() => self.update().await?,
                 () = self.changed.notified() => self.update().await?,
                 () = self.lost_entries.notified() => break,
@@ -161,7 +169,25 @@ impl<'a> Replica<'a> {
             node: self.identity.replica.broker,
             name: self.local.name.clone(),
             is_restored: true,
+            applied: Applied::default(),
         }))
+    }
+
+    fn on_vote(&mut self, vote: Option<Vote>) -> io::Result<()> {
+        if let Some(vote) = vote {
+            self.backoff
+                .on_vote(vote.leader_id.term, random()?, Instant::now());
+            self.pace_elections();
+        }
+        Ok(())
+    }
+
+    fn pace_elections(&self) {
+        let is_allowed = self.backoff.allows_election(Instant::now());
+        let config = self.raft.runtime_config();
+        if config.is_elect_enabled() != is_allowed {
+            config.elect(is_allowed);
+        }
     }
 
     /// Passes a proposal to the leader, if one is known. The broker repeats it if it is lost.
@@ -326,6 +352,11 @@ impl<'a> Replica<'a> {
         tokio::task::yield_now().await;
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
+
+        if is_leader_established(&metrics) {
+            self.backoff.on_leader(metrics.vote.leader_id.term);
+        }
+        self.pace_elections();
 
         if self.announced_at.elapsed() >= ANNOUNCE_INTERVAL {
             self.announce();

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 /// The next heartbeat waits for this one, so a lost one must time out before an election begins.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 /// For a request that the receiver must flush.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last entry that a follower has reported stored, and the leader that it told.

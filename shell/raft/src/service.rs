@@ -5,7 +5,7 @@ use crate::machine::decode_state;
 use crate::replica::{Local, Replica};
 use crate::storage::{Identity, Storage};
 use crate::types::{ReplicaId, random};
-use packhorse_catalog::log::{LogEvent, LogRequest};
+use packhorse_catalog::log::{Applied, LogEvent, LogRequest};
 use packhorse_model::BrokerId;
 use std::io;
 use std::path::Path;
@@ -65,12 +65,14 @@ fn prepare(
                 node,
                 name,
                 is_restored,
+                applied,
             },
             _,
         ) => {
             *broker = Some(node);
             local.name = name;
-            return Ok(resume(local, node, is_restored));
+            let is_outdated = is_restored || ends_before(&local.storage, applied)?;
+            return Ok(resume(local, node, is_outdated));
         }
         (LogRequest::Found(state), Some(broker)) => {
             let identity = new_identity(decode_state(&state)?.log_id(), broker)?;
@@ -91,11 +93,31 @@ fn prepare(
     Ok(None)
 }
 
+/// Returns whether the files have lost entries that the node's store has applied. If a majority of
+/// such replicas voted, they would undo those changes.
+fn ends_before(storage: &Storage, applied: Applied) -> io::Result<bool> {
+    let Some(snapshot) = storage.snapshot() else {
+        return Ok(false);
+    };
+    let mut state = decode_state(&snapshot.snapshot)?;
+    for proposal in storage.proposals_after(snapshot.meta.last_log_id) {
+        state.apply(&proposal.0);
+    }
+
+    let has_lost_entries = state.log_id() == applied.log_id && state.position() < applied.position;
+    if has_lost_entries {
+        tracing::error!(
+            "the catalog log lacks changes that this node has applied: this node votes again once it has fetched the log from its cluster; check the disk"
+        );
+    }
+    Ok(has_lost_entries)
+}
+
 /// Returns the stored replica if it may continue, and otherwise reports that there is no log.
-fn resume(local: &Local, broker: BrokerId, is_restored: bool) -> Option<Identity> {
+fn resume(local: &Local, broker: BrokerId, is_outdated: bool) -> Option<Identity> {
     if let Some(identity) = local.storage.identity() {
         // A replica without a snapshot has never voted, so nothing is lost with it.
-        if identity.replica.broker == broker && !is_restored && local.storage.snapshot().is_some() {
+        if identity.replica.broker == broker && !is_outdated && local.storage.snapshot().is_some() {
             return Some(identity);
         }
         local.storage.reset(None);

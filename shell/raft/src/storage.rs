@@ -26,7 +26,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use writer::{OnDurable, Write, Writer};
 
 /// The entries for one call to a follower end with the proposal that takes them to this size.
@@ -51,6 +51,7 @@ struct Inner {
     appended_bytes: usize,
     /// `None` if the log is kept only in memory.
     writer: Option<Writer>,
+    votes: watch::Sender<Option<Vote>>,
 }
 
 impl Inner {
@@ -113,6 +114,7 @@ impl Storage {
             unwritten: Vec::new(),
             appended_bytes: 0,
             writer: Some(Writer::start(files, Arc::clone(host))?),
+            votes: watch::Sender::default(),
         };
         Ok(Storage(Arc::new(Mutex::new(inner))))
     }
@@ -123,6 +125,23 @@ impl Storage {
 
     pub(crate) fn snapshot(&self) -> Option<Snapshot> {
         lock(&self.0).content.snapshot.clone()
+    }
+
+    /// Returns the proposals that follow an entry, whether or not they are committed.
+    pub(crate) fn proposals_after(&self, entry: Option<EntryId>) -> Vec<Proposal> {
+        let content = &lock(&self.0).content;
+        let mut proposals = Vec::new();
+        for (_, entry) in content.entries.range(entry.next_index()..) {
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                proposals.push(proposal.clone());
+            }
+        }
+        proposals
+    }
+
+    /// Returns a signal for each vote that is stored from now on, which comes before its flush.
+    pub(crate) fn watch_votes(&self) -> watch::Receiver<Option<Vote>> {
+        lock(&self.0).votes.subscribe()
     }
 
     pub(crate) fn watermark(&self) -> Watermark {
@@ -223,17 +242,41 @@ impl Storage {
         lock(&self.0).write(Box::new(|| {}));
     }
 
+    /// Waits for the writes that have been started, and starts none.
+    pub(crate) async fn await_writes(&self) -> io::Result<()> {
+        let (on_durable, durable) = durability();
+        match &lock(&self.0).writer {
+            Some(writer) => writer.submit(Write {
+                records: Vec::new(),
+                replaces: false,
+                on_durable,
+            }),
+            None => on_durable(),
+        }
+        durable.await
+    }
+
     /// Makes all changes durable.
     pub(crate) async fn flush(&self) -> io::Result<()> {
-        let (sender, durable) = oneshot::channel();
-        lock(&self.0).write(Box::new(move || {
-            // The replica may have stopped meanwhile.
-            let _ = sender.send(());
-        }));
-        durable
+        let (on_durable, durable) = durability();
+        lock(&self.0).write(on_durable);
+        durable.await
+    }
+}
+
+/// Returns a callback for a write, and a future that waits for it.
+fn durability() -> (OnDurable, impl Future<Output = io::Result<()>>) {
+    let (sender, receiver) = oneshot::channel();
+    let on_durable = Box::new(move || {
+        // The replica may have stopped meanwhile.
+        let _ = sender.send(());
+    });
+    let durable = async {
+        receiver
             .await
             .map_err(|_| io::Error::other("a write has failed"))
-    }
+    };
+    (on_durable, durable)
 }
 
 /// Reads the input as a file, and as records, which must survive a compaction.
@@ -308,6 +351,7 @@ impl RaftLogStorage<Types> for Storage {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         lock(&self.0).record(Record::Vote(*vote));
+        lock(&self.0).votes.send_replace(Some(*vote));
         self.flush().await
     }
 

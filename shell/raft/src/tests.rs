@@ -7,7 +7,7 @@ use crate::message::Message;
 use crate::transport::PART_BYTES;
 use cluster::{Cluster, LOG_ID, RealLogs};
 use packhorse_catalog::contract::{self, Logs, node_id};
-use packhorse_catalog::log::LogRequest;
+use packhorse_catalog::log::{Applied, LogRequest};
 use packhorse_catalog::{Command, Kind};
 use std::fs;
 use std::path::PathBuf;
@@ -153,6 +153,28 @@ fn a_log_that_was_rolled_back_in_place_helps_no_outdated_node_to_a_majority() {
 }
 
 #[test]
+fn a_log_that_ends_before_what_the_store_has_applied_is_dropped() {
+    for (log_id, lost_entries, is_dropped) in [(LOG_ID, 0, false), (9, 1, false), (LOG_ID, 1, true)]
+    {
+        let mut cluster = cluster(1);
+        cluster.create(0, "q");
+        let position = cluster.nodes[&0].state.position() + lost_entries;
+        cluster.kill(0);
+
+        cluster.open(
+            0,
+            LogRequest::Open {
+                node: node_id(0),
+                name: "a".into(),
+                is_restored: false,
+                applied: Applied { log_id, position },
+            },
+        );
+        assert_eq!(cluster.nodes[&0].is_missing, is_dropped);
+    }
+}
+
+#[test]
 fn the_log_beside_a_restored_or_foreign_store_is_dropped_for_good() {
     for (node, is_restored) in [(node_id(0), true), (node_id(1), false)] {
         let mut cluster = cluster(1);
@@ -163,6 +185,7 @@ fn the_log_beside_a_restored_or_foreign_store_is_dropped_for_good() {
                 node,
                 name: "a".into(),
                 is_restored,
+                applied: Applied::default(),
             },
         );
         assert!(cluster.nodes[&0].is_missing);

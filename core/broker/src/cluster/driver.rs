@@ -170,7 +170,8 @@ pub(super) fn alarm(cx: &Context) -> Option<Alarm> {
         (
             "no-majority",
             "this node cannot reach a majority of its cluster, so it changes no definitions; start or \
-             reconnect the other nodes, or use `packhorse cluster abandon-peer` if they are lost for good",
+             reconnect the other nodes. If they are lost for good, run `packhorse cluster abandon-peer NODE --force`. \
+             If all are connected and this lasts, as after a restore, run `packhorse cluster bootstrap`",
         )
     };
     Some(Alarm {

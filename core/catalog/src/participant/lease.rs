@@ -15,6 +15,8 @@ pub struct Currency {
     /// The node has lost the majority, and has not read the log to its end since. Even while it is
     /// current, it may then lack a change that was committed but never acknowledged.
     pub is_in_doubt: bool,
+    /// The node has never been current, so it knows none of its cluster's definitions.
+    pub has_never_joined: bool,
 }
 
 impl Currency {
@@ -23,6 +25,7 @@ impl Currency {
         current_until_ms: u64::MAX,
         claims_until_ms: u64::MAX,
         is_in_doubt: false,
+        has_never_joined: false,
     };
 
     fn of(lease: Lease, start_ms: u64) -> Currency {
@@ -30,7 +33,7 @@ impl Currency {
             Lease::None => Currency {
                 current_until_ms: start_ms,
                 claims_until_ms: start_ms,
-                is_in_doubt: false,
+                ..Currency::default()
             },
             Lease::Limited {
                 current_ms,
@@ -38,7 +41,7 @@ impl Currency {
             } => Currency {
                 current_until_ms: start_ms.saturating_add(current_ms),
                 claims_until_ms: start_ms.saturating_add(claims_ms),
-                is_in_doubt: false,
+                ..Currency::default()
             },
             Lease::Unlimited => Currency::UNLIMITED,
         }

@@ -79,6 +79,10 @@ pub enum NetworkCommand {
     /// As `AbandonPeer`. If the cluster has no majority, the reachable nodes continue under a new
     /// log. The other nodes must not be running.
     ForceAbandonPeer(String),
+    /// Founds the cluster although a seed has not answered. If the cluster has no majority although
+    /// all its members are connected, continues it under a new log. Answered by
+    /// [`NetworkReply::Done`], at once if the cluster has a majority.
+    Bootstrap,
     /// Answered by [`NetworkReply::Held`].
     Hold(Box<HoldRequest>),
 }

@@ -78,6 +78,12 @@ impl Context {
         self.currency.deadlines.is_in_doubt
     }
 
+    /// See [`Currency::has_never_joined`].
+    #[inline]
+    pub fn has_never_joined(&self) -> bool {
+        self.currency.deadlines.has_never_joined
+    }
+
     /// Returns whether no other node can have been given this node's claims.
     #[inline]
     pub fn holds_claims(&self) -> bool {
@@ -150,7 +156,11 @@ impl Context {
     /// Registry only: gives all shards the node's mode and deadlines, if they have changed.
     pub fn share_currency(&mut self) {
         let mode = self.log.mode();
-        let deadlines = self.log.currency();
+        let mut deadlines = self.log.currency();
+        let is_new = self.catalog.state().log_id() == 0 || self.has_never_joined();
+        deadlines.has_never_joined =
+            mode == Mode::Log && is_new && deadlines.current_until_ms <= self.now.mono_ms();
+
         if mode != self.currency.mode || deadlines != self.currency.deadlines {
             self.outbox
                 .send_to_others(|| ClusterMail::Currency(mode, deadlines).into());

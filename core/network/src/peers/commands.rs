@@ -1,7 +1,7 @@
 //! Operators' commands about bridges and the cluster.
 
 use super::connection::Stage;
-use super::founding::Abandoning;
+use super::founding::{Abandoning, Request};
 use super::handshake::MAX_PEERS;
 use super::proposals::{Purpose, takes_commands};
 use super::readiness::Waiter;
@@ -69,6 +69,7 @@ impl Peers {
                 let force = true;
                 return self.abandon_named(cx, id, &name, force);
             }
+            NetworkCommand::Bootstrap => return self.bootstrap(cx, id),
             NetworkCommand::ResolveConflicts { from, name } if cx.mode() == Mode::Upgrading => {
                 cx.outbox
                     .post(ClusterMail::Resolve { id, from, name }.into());
@@ -394,7 +395,7 @@ impl Peers {
             self.proposals
                 .propose(cx, command, Purpose::Abandon(abandoning));
         } else if force || is_survivor {
-            self.refound_without(cx, abandoning)?;
+            self.refound(cx, Request::Abandon(abandoning))?;
         } else if self.restored.contains(&node) {
             // The node runs, and helps to regain the majority once it is accepted.
             self.abandon(cx, node, AbandonCause::Command(Some(id)));

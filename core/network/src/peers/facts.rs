@@ -17,8 +17,6 @@ pub(super) const FORGOTTEN: &str = "forgotten";
 pub(super) const ALONE: &str = "alone";
 /// The broker had no definitions when it first tried to join, and has not joined yet.
 pub(super) const NEW: &str = "new";
-/// The node began on an empty disk with several seeds, and has not shared a log with another since.
-pub(super) const AWAITS_SEEDS: &str = "awaits-seeds";
 /// The store was restored, and the local copy of the log has not been dropped since.
 pub(super) const STALE_LOG: &str = "stale-log";
 /// Another node has refused this data directory as a copy.

@@ -8,7 +8,7 @@ mod meeting;
 mod refounding;
 
 pub(super) use meeting::upgrade_in_progress;
-pub(super) use refounding::Abandoning;
+pub(super) use refounding::{Abandoning, Request};
 
 use super::admission::own_definitions;
 use super::connection::{Connection, Stage};
@@ -17,7 +17,7 @@ use super::{Peers, facts};
 use former_cluster::FormerCluster;
 use meeting::Step;
 use packhorse_catalog::{Command, LogId, LogPhase, Mode};
-use packhorse_engine::command::Stall;
+use packhorse_engine::command::{NetworkReply, Refusal, Reply, Stall, conflict};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::SessionRef;
 use packhorse_engine::options::Cluster;
@@ -121,25 +121,8 @@ impl Peers {
     /// Takes the next steps towards one log for all nodes. Returns when a wait ends.
     pub(super) fn update_log(&mut self, cx: &mut Context) -> Option<u64> {
         let choice_deadline = self.choose_log(cx);
-        let awaits_seeds = self.check_seeds(cx);
-        let hold_deadline = self.founding.former_cluster.update(cx, awaits_seeds);
+        let hold_deadline = self.founding.former_cluster.update(cx);
         choice_deadline.into_iter().chain(hold_deadline).min()
-    }
-
-    /// Returns whether this node has founded a log on an empty disk, although its settings name other
-    /// nodes that may have an older one.
-    fn check_seeds(&mut self, cx: &mut Context) -> bool {
-        if !self.facts.has(facts::AWAITS_SEEDS) {
-            return false;
-        }
-
-        let cluster = cx.network.cluster.as_ref();
-        let has_other_seeds = cluster.is_some_and(|cluster| self.has_other_seeds(cluster));
-        if !has_other_seeds || has_other_members(cx) {
-            self.facts.remove(cx, facts::AWAITS_SEEDS);
-            return false;
-        }
-        self.founding.founded.is_some() || cx.catalog.state().log_id() != 0
     }
 
     fn choose_log(&mut self, cx: &mut Context) -> Option<u64> {
@@ -153,9 +136,6 @@ impl Peers {
         if self.founding.started_ms.is_none() {
             self.founding.started_ms = Some(cx.now.mono_ms());
             self.note_own_definitions(cx);
-            if cx.storage.run() == 1 && cluster.seeds.len() > 1 && !network.shares_database {
-                self.facts.insert(cx, facts::AWAITS_SEEDS);
-            }
         } else if self.facts.has(facts::NEW)
             && cx.log.phase() == LogPhase::Missing
             && !network.shares_database
@@ -372,10 +352,7 @@ impl Peers {
     /// Starts the cluster if this node is to do that. Returns when its wait for other nodes ends.
     fn update_founding(&mut self, cx: &mut Context, cluster: &Cluster) -> Option<u64> {
         let own = self.summary(cx, cluster);
-        // A log that this node was entering when it last stopped belongs to a cluster too.
-        let is_entering = own.log == 0 && !self.founding.lacks_log(cx);
-        let knows_cluster = own.has_cluster() || is_entering || self.founding.has_met_cluster;
-        if knows_cluster || !self.is_founder(cx, cluster) {
+        if self.knows_cluster(cx, &own) || !self.is_founder(cx, cluster) {
             self.founding.chosen_since_ms = None;
             return None;
         }
@@ -397,29 +374,88 @@ impl Peers {
             return None;
         }
 
+        let until_ms = started_ms + ROUTING_HOLD_FACTOR * cluster.founding_delay_ms;
+        if own.log == 0 && own.is_first_seed && now_ms < until_ms {
+            self.founding.former_cluster.await_call(cx, until_ms);
+        }
+        self.start_cluster(cx, &own);
+        None
+    }
+
+    /// Returns whether this node belongs to a cluster, or has met a node that does.
+    fn knows_cluster(&self, cx: &Context, own: &LogSummary) -> bool {
+        // A log that this node was entering when it last stopped belongs to a cluster too.
+        let is_entering = own.log == 0 && !self.founding.lacks_log(cx);
+        own.has_cluster() || is_entering || self.founding.has_met_cluster
+    }
+
+    /// Makes this node the one whose log others enter.
+    fn start_cluster(&mut self, cx: &mut Context, own: &LogSummary) {
         if own.is_first_seed {
             self.facts.insert(cx, facts::ALONE);
         } else {
             self.facts.remove(cx, facts::ALONE);
         }
         if own.log == 0 {
-            let until_ms = started_ms + ROUTING_HOLD_FACTOR * cluster.founding_delay_ms;
-            if own.is_first_seed && now_ms < until_ms {
-                self.founding.former_cluster.await_call(cx, until_ms);
-            }
             self.founding.found_from_catalog(cx);
         }
-        None
     }
 
-    /// Returns whether this node starts the cluster, given that no connected node has one.
+    /// Runs [`Bootstrap`](packhorse_engine::command::NetworkCommand::Bootstrap) as the command `id`.
+    pub(super) fn bootstrap(&mut self, cx: &mut Context, id: u64) -> Result<(), Refusal> {
+        let network = cx.network.clone();
+        let Some(cluster) = &network.cluster else {
+            let detail = "this broker is in no cluster; see `packhorse serve --help`";
+            return Err(conflict("not-clustered", detail.into()));
+        };
+        if network.shares_database {
+            let detail = "the log of this cluster is in its database, and needs no bootstrap; check the database";
+            return Err(conflict("shared-database", detail.into()));
+        }
+        if cx.mode() == Mode::Upgrading {
+            return Err(conflict("node-outdated", upgrade_in_progress().text));
+        }
+        if self.readiness.is_closed() {
+            return self.check_ready(cx);
+        }
+        self.check_not_apart(cx)?;
+
+        let own = self.summary(cx, cluster);
+        let request = Request::Bootstrap { id };
+        if own.has_cluster() && own.has_majority {
+            cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
+        } else if own.offers_log() {
+            self.check_all_present(cx)?;
+            self.refound(cx, request)?;
+        } else if self.knows_cluster(cx, &own) || self.founding.refounding.is_busy() {
+            let detail = "this node is joining a cluster that exists already; if that has no majority, run the \
+                          command on a node that has its definitions";
+            return Err(conflict("cluster-exists", detail.into()));
+        } else if self.founding.has_caller
+            || self.connections.values().any(Connection::awaits_summary)
+        {
+            let detail = "another node is connecting, and may have a cluster already; try again";
+            return Err(conflict("node-connecting", detail.into()));
+        } else {
+            cx.outbox
+                .warn("an operator has founded the cluster on this node".into());
+            self.start_cluster(cx, &own);
+            self.founding.refounding.complete_later(request);
+        }
+
+        self.wake();
+        Ok(())
+    }
+
+    /// Returns whether this node starts the cluster, given that no connected node has one. A seed
+    /// that has not answered may have one.
     fn is_founder(&self, cx: &Context, cluster: &Cluster) -> bool {
         let own = cx.storage.broker_id();
         if self.is_first_seed(cluster) {
             let has_rival = self
                 .summaries()
                 .any(|(node, peer)| peer.is_first_seed && node < own);
-            return self.has_tried_seeds(cluster) && !has_rival;
+            return self.reaches_seeds(cluster) && !has_rival;
         }
 
         // Without a first seed, the lowest id founds once every node has heard from all.

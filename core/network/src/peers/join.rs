@@ -280,18 +280,8 @@ impl Peers {
             .all(|seed| states.contains(&self.seed_state(cluster, seed)))
     }
 
-    pub(super) fn has_other_seeds(&self, cluster: &Cluster) -> bool {
-        !self.all_seeds_are(cluster, &[SeedState::Own])
-    }
-
     pub(super) fn reaches_seeds(&self, cluster: &Cluster) -> bool {
         self.all_seeds_are(cluster, &[SeedState::Own, SeedState::Answered])
-    }
-
-    /// Returns whether each seed has answered or is down.
-    pub(super) fn has_tried_seeds(&self, cluster: &Cluster) -> bool {
-        use SeedState::{Answered, Own, Unreachable};
-        self.all_seeds_are(cluster, &[Own, Answered, Unreachable])
     }
 
     /// Returns whether the settings make this node the one that others join.
@@ -356,6 +346,12 @@ impl Peers {
     }
 
     fn describe_join(&self, cx: &Context) -> String {
+        if self.founding.has_met_cluster && self.summaries().next().is_some() {
+            return "this node has found its cluster but is not admitted yet, so it refuses messages; that needs a \
+                    majority, so see `packhorse status` on a node that has joined"
+                .into();
+        }
+
         let seeds = cx
             .network
             .cluster
@@ -371,8 +367,8 @@ impl Peers {
                 )
             });
         format!(
-            "this node has not joined its cluster, so it refuses messages for topics; start a node of cluster.join, or \
-             correct that setting: {}",
+            "this node has not joined its cluster, so it refuses messages; start the nodes of cluster.join, correct \
+             that setting, or run `packhorse cluster bootstrap` to found a new cluster without them: {}",
             seeds.collect::<Vec<_>>().join(", ")
         )
     }

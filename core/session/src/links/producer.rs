@@ -445,7 +445,7 @@ impl Broker<'_> {
         // Most messages go straight to one existing queue.
         if let Addressee::One(Recipient::Found(route)) = to
             && !self.is_forwarded(route.queue)
-            && (self.cx.knows_routes() || route.queue.kind() != QueueKind::Topic)
+            && (self.cx.knows_routes() || self.knows_enough_for(route.queue))
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
             && !self.follows_round(from)

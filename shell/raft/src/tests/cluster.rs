@@ -3,7 +3,7 @@
 use crate::RaftLog;
 use bytes::Bytes;
 use packhorse_catalog::contract::{self, Logs, node_id, node_name};
-use packhorse_catalog::log::{LogEvent, LogRequest, LogStatus};
+use packhorse_catalog::log::{Applied, LogEvent, LogRequest, LogStatus};
 use packhorse_catalog::{Command, Kind, Lease, LogId, State};
 use packhorse_lane::wire::Wire;
 use std::collections::BTreeMap;
@@ -130,6 +130,7 @@ impl Cluster {
                 node: node_id(node),
                 name: name.into(),
                 is_restored: false,
+                applied: Applied::default(),
             },
         );
         self.follow(node, LOG_ID);
@@ -143,6 +144,7 @@ impl Cluster {
                 node: node_id(node),
                 name: node_name(node),
                 is_restored: false,
+                applied: Applied::default(),
             },
         );
     }

@@ -50,6 +50,7 @@ impl Member {
             node: contract::node_id(node),
             name: contract::node_name(node),
             is_restored: false,
+            applied: Default::default(),
         });
 
         let first =

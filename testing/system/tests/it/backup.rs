@@ -320,6 +320,14 @@ fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broke
     broker
 }
 
+/// A restored node has no vote, so the other one of two has no majority.
+fn rejoin(survivor: &Broker, restored: &Broker) {
+    until("the node has joined", || {
+        survivor.run(&["cluster", "bootstrap"]);
+        readiness(restored) == "ready"
+    });
+}
+
 #[test]
 fn a_restored_node_rejoins_by_itself_only_at_its_own_address() {
     let dir = tempfile::tempdir().unwrap();
@@ -335,7 +343,7 @@ fn a_restored_node_rejoins_by_itself_only_at_its_own_address() {
         assert_eq!(readiness(&drill), "restored");
         assert!(drill.done(&["status"]).contains("cluster.rejoin"));
     }
-    joined(dir, "drill", Some(&a), &["--listen", &address]);
+    rejoin(&a, &start(dir, "drill", Some(&a), &["--listen", &address]));
 }
 
 #[test]
@@ -352,5 +360,5 @@ fn an_operator_can_let_a_restored_node_rejoin_elsewhere() {
         .split([' ', '`'])
         .find(|word| word.starts_with("cluster.rejoin="))
         .expect(&status);
-    joined(dir, "moved", Some(&a), &["--set", setting]);
+    rejoin(&a, &start(dir, "moved", Some(&a), &["--set", setting]));
 }

@@ -20,6 +20,7 @@ mod in_doubt;
 mod incidents;
 mod journal;
 mod logins;
+mod lost_majority;
 mod manual;
 mod matching;
 mod monitoring;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 const STATUS: &str = "/api/v1/cluster";
 const DRAIN: &str = "/api/v1/cluster/drain";
+const BOOTSTRAP: &str = "/api/v1/cluster/bootstrap";
 const DISCARD: &str = "/api/v1/cluster/discard-stranded";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -62,6 +63,12 @@ pub(crate) enum Verb {
         #[command(flatten)]
         online: Online,
     },
+    /// Found the cluster, or continue it without its majority
+    ///
+    /// Founds a new cluster although a node of cluster.join has not answered; make sure that it has
+    /// no cluster already. If all members of a cluster are connected but have no majority, as after
+    /// a restore, continues it from this node's definitions.
+    Bootstrap(Online),
     /// Discard the topic messages that are kept for a broker which no bridge or known node leads to
     ///
     /// `packhorse status` lists them under the alarm `messages-stranded`.
@@ -109,6 +116,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             timeout,
             online,
         } => removal::run(name, timeout.unwrap_or(Duration::MAX), online),
+        Verb::Bootstrap(online) => request(online, Method::POST, BOOTSTRAP, "{}", print_node),
         Verb::DiscardStranded(online) => request(
             online,
             Method::POST,

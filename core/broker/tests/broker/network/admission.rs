@@ -483,6 +483,14 @@ fn a_wiped_node_with_an_old_users_file_brings_back_no_user() {
 
             mesh.isolated.clear();
             start_with_users(mesh, B, users(&[("ann", "admin"), ("removed", "admin")]));
+            if !is_abandoned {
+                // Of two voters, one is lost.
+                mesh.pass(5_000);
+                assert_eq!(readiness(mesh, B), "not-joined");
+                mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+                    .unwrap();
+            }
+
             assert_eq!(
                 settle_users(mesh, [A, B]),
                 [present.clone(), present.clone()]

@@ -64,9 +64,8 @@ fn a_node_that_has_never_joined_is_not_ready_and_confirms_no_topic_message() {
                 "SEND destination:/topic/t receipt:1|92;",
                 "not joined",
             );
-            // A producer that cannot be told has its message kept, and queues need no other node.
+            // A producer that cannot be told has its message kept.
             world[c].send_as(s, number(run), true, 0);
-            world.fill("q", [run]);
             mesh.pass(10);
             mesh.crash(B);
         }
@@ -126,7 +125,7 @@ fn a_node_that_has_joined_is_ready_after_a_restart_while_its_seed_is_down() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
+fn new_nodes_start_a_cluster_only_when_they_reach_all_their_seeds() {
     let ready = |mesh: &mut Mesh| {
         mesh.pass(20_000);
         [A, B, C].map(|node| is_ready(mesh, node))
@@ -137,7 +136,7 @@ fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
             [A, B, C]
                 .into_iter()
                 .for_each(|node| join(mesh, node, seeds[node]));
-            assert_eq!(ready(mesh), [true, false, false]);
+            assert_eq!(ready(mesh), [seeds[A].is_empty(), false, false]);
             mesh.isolated.clear();
             assert_eq!(ready(mesh), [true; 3]);
         });

@@ -1,7 +1,7 @@
 //! Continues a cluster under a new log, when the old one cannot get a majority again.
 //!
-//! That happens by itself if every member is connected, as after a restore of most nodes. Otherwise
-//! an operator must give up the missing ones. The steps keep the old log from going on as well:
+//! That may give up committed changes, so it takes an operator's command. Only the sole member of a
+//! log does it by itself. The steps keep the old log from going on as well:
 //!
 //! 1. The node with the latest catalog announces the id of the next log.
 //! 2. Each connected node without a majority follows that log, and so drops its old vote.
@@ -10,17 +10,15 @@
 use super::{has_other_members, new_log_id};
 use crate::peers::Peers;
 use crate::peers::connection::{Connection, Stage};
-use crate::peers::facts::{self, REMOVED_NODE, is_marked};
+use crate::peers::facts;
 use crate::peers::frames::LogSummary;
 use packhorse_catalog::{Command, Kind, LogId};
-use packhorse_engine::command::{Refusal, Reply, conflict};
+use packhorse_engine::command::{NetworkReply, Refusal, Reply, conflict};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::AbandonCause;
 use packhorse_engine::options::Cluster;
 use packhorse_model::{BrokerId, SortedSet};
 
-/// How long all members must be connected without a majority. An election is over long before.
-const STALL_MS: u64 = 5_000;
 /// How long the other nodes have to follow the announced log.
 const ATTEMPT_MS: u64 = 5_000;
 /// The prefix of the [`Kind::Node`] records that name a replaced log.
@@ -28,11 +26,12 @@ const PREDECESSOR: &str = "predecessor:";
 
 #[derive(Debug, Default)]
 pub(super) struct Refounding {
-    /// Since when all members have been connected without a majority, in monotonic milliseconds.
-    stalled_since_ms: Option<u64>,
+    /// Since when this node has been the sole member of a log that it lacks, in monotonic
+    /// milliseconds.
+    lacking_since_ms: Option<u64>,
     attempt: Option<Attempt>,
     /// The command that continues when this node has entered the new log.
-    completing: Option<Abandoning>,
+    completing: Option<Request>,
 }
 
 #[derive(Debug)]
@@ -41,7 +40,22 @@ struct Attempt {
     /// The nodes that must follow first.
     nodes: SortedSet<BrokerId>,
     deadline_ms: u64,
-    abandoning: Option<Abandoning>,
+    request: Option<Request>,
+}
+
+/// An operator's command that needs a new log.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::peers) enum Request {
+    Abandon(Abandoning),
+    Bootstrap { id: u64 },
+}
+
+impl Request {
+    fn id(self) -> u64 {
+        match self {
+            Request::Abandon(Abandoning { id, .. }) | Request::Bootstrap { id } => id,
+        }
+    }
 }
 
 /// An operator's command to abandon a member.
@@ -65,6 +79,15 @@ impl Abandoning {
 impl Refounding {
     pub(super) fn next_log(&self) -> Option<LogId> {
         self.attempt.as_ref().map(|attempt| attempt.log)
+    }
+
+    /// Continues a command when this node has entered the log that it has just founded.
+    pub(super) fn complete_later(&mut self, request: Request) {
+        self.completing = Some(request);
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.attempt.is_some() || self.completing.is_some()
     }
 }
 
@@ -99,30 +122,32 @@ impl Peers {
         if self.founding.founded.is_some() {
             return None;
         }
-        if let Some(Abandoning { id, node }) = self.founding.refounding.completing.take() {
-            self.abandon(cx, node, AbandonCause::Command(Some(id)));
+        match self.founding.refounding.completing.take() {
+            Some(Request::Abandon(Abandoning { id, node })) => {
+                self.abandon(cx, node, AbandonCause::Command(Some(id)));
+            }
+            Some(Request::Bootstrap { id }) => {
+                cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
+            }
+            None => {}
         }
         if self.founding.refounding.attempt.is_some() {
             return self.continue_attempt(cx);
         }
 
-        if !self.must_refound(cx, cluster) {
-            self.founding.refounding.stalled_since_ms = None;
+        if !self.is_sole_member_without_log(cx, cluster) {
+            self.founding.refounding.lacking_since_ms = None;
             return None;
         }
 
+        // The node may run on a backup from before others joined, and those may call.
         let now_ms = cx.now.mono_ms();
-        let wait_ms = if self.founding.lacks_log(cx) && !has_other_members(cx) {
-            cluster.founding_delay_ms
-        } else {
-            STALL_MS
-        };
-        let due_ms = *self
+        let since_ms = self
             .founding
             .refounding
-            .stalled_since_ms
-            .get_or_insert(now_ms)
-            + wait_ms;
+            .lacking_since_ms
+            .get_or_insert(now_ms);
+        let due_ms = *since_ms + cluster.founding_delay_ms;
         if now_ms < due_ms {
             return Some(due_ms);
         }
@@ -134,28 +159,37 @@ impl Peers {
         self.continue_attempt(cx)
     }
 
-    /// Returns whether all members are connected without a majority, and this node has the latest
-    /// catalog among them.
-    fn must_refound(&self, cx: &Context, cluster: &Cluster) -> bool {
-        let own_id = cx.storage.broker_id();
-        let own = self.summary(cx, cluster);
-        if own.log == 0 || own.is_entering() || own.has_majority || self.readiness.is_closed() {
+    /// Returns whether this node lacks its log, and knows of no other node that has got further in it.
+    fn is_sole_member_without_log(&self, cx: &Context, cluster: &Cluster) -> bool {
+        if !self.founding.lacks_log(cx) || has_other_members(cx) || self.readiness.is_closed() {
             return false;
         }
 
-        let goes_first = |(node, peer): (BrokerId, &LogSummary)| {
-            let is_level = peer.catalog_log == own.log && peer.position == own.position;
-            peer.log == own.log
-                && (peer.has_majority || is_ahead(cx, peer) || (is_level && node < own_id))
+        let own = self.summary(cx, cluster);
+        let knows_more = |(_, peer): (BrokerId, &LogSummary)| {
+            peer.log == own.log && (peer.has_majority || is_ahead(cx, peer))
         };
-        let is_present = |(node, name)| {
-            node == own_id
-                || is_marked(cx, REMOVED_NODE, node)
+        own.log != 0 && !own.is_entering() && !self.summaries().any(knows_more)
+    }
+
+    /// Fails unless each member of the log is connected.
+    pub(super) fn check_all_present(&self, cx: &Context) -> Result<(), Refusal> {
+        let state = cx.catalog.state();
+        for (member, name) in state.members() {
+            let is_present = member == cx.storage.broker_id()
+                || facts::is_marked(cx, facts::REMOVED_NODE, member)
                 || self
-                    .nodes_in_log(own.log)
-                    .any(|connection| self.stands_for(cx, connection, node, name))
-        };
-        !self.summaries().any(goes_first) && cx.catalog.state().members().all(is_present)
+                    .nodes_in_log(state.log_id())
+                    .any(|connection| connection.opened.member == Some(member));
+            if !is_present {
+                let detail = format!(
+                    "node {name:?} is unreachable or has lost its disk, and may have had later definitions; start it, \
+                     or make sure that it is stopped and run `packhorse cluster abandon-peer {name} --force`"
+                );
+                return Err(conflict("node-unreachable", detail));
+            }
+        }
+        Ok(())
     }
 
     fn nodes_in_log(&self, log: LogId) -> impl Iterator<Item = &Connection> {
@@ -168,33 +202,11 @@ impl Peers {
         })
     }
 
-    /// Returns whether a connection leads to `member`, or to a node with an empty disk that has
-    /// taken over its name and address.
-    fn stands_for(
-        &self,
-        cx: &Context,
-        connection: &Connection,
-        member: BrokerId,
-        name: &str,
-    ) -> bool {
-        let Some(node) = connection.opened.member else {
-            return false;
-        };
-        let address = self
-            .known
-            .get(&member)
-            .and_then(|known| known.address.clone());
-        let is_replacement = connection.node() == name
-            && address.is_some()
-            && connection.advertised_address() == address;
-        node == member || (is_replacement && !facts::is_reachable(cx, member))
-    }
-
-    /// Replaces the log on an operator's word that the unreachable members do not run.
-    pub(in crate::peers) fn refound_without(
+    /// Replaces the log on an operator's word that no majority of it runs.
+    pub(in crate::peers) fn refound(
         &mut self,
         cx: &mut Context,
-        abandoning: Abandoning,
+        request: Request,
     ) -> Result<(), Refusal> {
         let log = cx.catalog.state().log_id();
         for connection in self.nodes_in_log(log) {
@@ -212,7 +224,7 @@ impl Peers {
         }
 
         let founding = &self.founding;
-        let is_busy = founding.refounding.attempt.is_some() || founding.founded.is_some();
+        let is_busy = founding.refounding.is_busy() || founding.founded.is_some();
         let has_majority = self
             .summaries()
             .any(|(_, peer)| peer.log == log && peer.has_majority);
@@ -220,11 +232,11 @@ impl Peers {
             return Err(disagreement());
         }
 
-        self.begin_attempt(cx, Some(abandoning));
+        self.begin_attempt(cx, Some(request));
         Ok(())
     }
 
-    fn begin_attempt(&mut self, cx: &mut Context, abandoning: Option<Abandoning>) {
+    fn begin_attempt(&mut self, cx: &mut Context, request: Option<Request>) {
         let nodes = self
             .nodes_in_log(cx.catalog.state().log_id())
             .filter_map(|connection| connection.opened.member)
@@ -234,12 +246,12 @@ impl Peers {
         if self.founding.following.take().is_some() {
             self.founding.has_dropped_log = true;
         }
-        self.founding.refounding.stalled_since_ms = None;
+        self.founding.refounding.lacking_since_ms = None;
         self.founding.refounding.attempt = Some(Attempt {
             log: new_log_id(cx),
             nodes,
             deadline_ms: cx.now.mono_ms() + ATTEMPT_MS,
-            abandoning,
+            request,
         });
     }
 
@@ -259,13 +271,11 @@ impl Peers {
             return Some(attempt.deadline_ms);
         }
 
-        let Attempt {
-            log, abandoning, ..
-        } = self.founding.refounding.attempt.take()?;
+        let Attempt { log, request, .. } = self.founding.refounding.attempt.take()?;
         self.wake();
         if !is_agreed {
             cx.outbox
-                .reply(abandoning?.id, Reply::Refused(disagreement()));
+                .reply(request?.id(), Reply::Refused(disagreement()));
             return None;
         }
 
@@ -280,11 +290,11 @@ impl Peers {
                     .into(),
             );
         }
-        if let Some(abandoning) = abandoning {
+        if let Some(Request::Abandon(abandoning)) = request {
             command = abandoning.add_to(cx, command);
         }
 
-        self.founding.refounding.completing = abandoning;
+        self.founding.refounding.completing = request;
         self.founding.found(cx, log, command);
         None
     }

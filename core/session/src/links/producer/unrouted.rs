@@ -18,7 +18,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::Topology;
-use packhorse_model::{Address, Host, Planted, QueueKind, Temporary, planted};
+use packhorse_model::{Address, Host, Planted, QueueId, QueueKind, Temporary, planted};
 
 /// A backlogged message that waits for its node to be current.
 #[derive(Debug)]
@@ -59,6 +59,12 @@ impl Broker<'_> {
         keys.all(|key| directory.by_name(&Host::of(prefix).qualify(key)).is_some())
     }
 
+    /// Returns whether a node that may lack routes can take a message for a destination without rules.
+    #[cold]
+    pub(super) fn knows_enough_for(&self, queue: QueueId) -> bool {
+        queue.kind() != QueueKind::Topic && (queue.is_transient() || !self.cx.has_never_joined())
+    }
+
     /// Settles `receipt` when [`Broker::check_routes`] is worth repeating. Returns false, and no
     /// answer follows, if this node has not been current for too long.
     pub fn await_routes(&mut self, receipt: Receipt) -> bool {
@@ -80,6 +86,20 @@ impl Broker<'_> {
     ) -> Result<bool, Error> {
         let may_wait = !from.closed && self.cx.may_await_routes();
         let is_answered = message.confirm.is_some() || message.txn.is_some();
+
+        // Any queue may have a rule that copies its messages.
+        if self.cx.has_never_joined()
+            && is_answered
+            && !is_temporary(to)
+            && !planted(Planted::RouteBeforeJoin)
+        {
+            return if may_wait {
+                Ok(true)
+            } else {
+                Err(never_joined())
+            };
+        }
+
         let Addressee::Exchange(address) = to else {
             // A topic stores a message that it cannot refuse, which is safer than waiting in memory.
             if !is_answered || planted(Planted::RouteBeforeJoin) {
@@ -194,6 +214,17 @@ fn may_reach_topic(topology: &Topology, to: &Addressee) -> bool {
         Addressee::Several(addresses) => addresses.iter().any(may_reach),
         _ => false,
     }
+}
+
+fn is_temporary(to: &Addressee) -> bool {
+    matches!(to, Addressee::One(Recipient::Found(route)) if route.queue.is_transient())
+}
+
+#[cold]
+fn never_joined() -> Error {
+    let text = "this node has not joined its cluster, so it does not know its subscriptions and forwarding rules; try \
+                again later, or use another node";
+    Error::new(ErrorKind::NotJoined, text)
 }
 
 fn is_shared_topic(address: &Address) -> bool {

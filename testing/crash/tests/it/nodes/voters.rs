@@ -204,6 +204,12 @@ fn a_wiped_node_votes_in_place_of_its_predecessor() {
     create(&nodes[2], "later");
 }
 
+/// Continues a cluster without a majority, from whichever node has the latest catalog.
+fn bootstrap(nodes: &[Node]) {
+    let continues = |node: &Node| node.try_cli("cluster bootstrap").status.success();
+    nodes[0].until("a bootstrap", || nodes.iter().any(continues));
+}
+
 #[test]
 fn a_node_that_is_restored_from_a_backup_catches_up_and_votes_again() {
     for size in 2..=3 {
@@ -225,6 +231,9 @@ fn a_node_that_is_restored_from_a_backup_catches_up_and_votes_again() {
         nodes[1].kill();
         restore_data(&nodes[1]);
         nodes[1].start();
+        if size == 2 {
+            bootstrap(&nodes);
+        }
         assert_everywhere(&nodes, "after-backup");
         create(&nodes[1], "later");
     }
@@ -241,6 +250,9 @@ fn a_cluster_whose_directories_were_all_copied_goes_on() {
         }
 
         nodes.iter_mut().for_each(Node::start);
+        if size > 1 {
+            bootstrap(&nodes);
+        }
         assert_everywhere(&nodes, "first");
         create(&nodes[0], "later");
     }

@@ -7,7 +7,7 @@ use crate::network::life_cycle::readiness;
 use crate::network::{A, B, C, send};
 use crate::topics::{DURABLE, TOPIC};
 use crate::world::{Mesh, Msg, meshes, number};
-use packhorse_broker::{Cluster, Reply, Secret};
+use packhorse_broker::{Cluster, NetworkCommand, Reply, Secret};
 use packhorse_model::BrokerId;
 use packhorse_store::Memory;
 
@@ -68,7 +68,13 @@ fn the_first_node_waits_for_its_former_peers_when_it_returns_with_an_empty_disk(
             let c = mesh[A].client("publisher");
             let s = mesh[A][c].sender(TOPIC);
             mesh[A][c].send(s, number(0));
-            mesh.pass(10_000);
+            mesh.pass(3_000);
+            if nodes.len() == 2 {
+                // Of two voters, one is lost.
+                mesh.ask(B, NetworkCommand::AbandonPeer("a".into()))
+                    .unwrap();
+            }
+            mesh.pass(7_000);
 
             assert_united(mesh, nodes, &[]);
             assert_eq!(mesh[A][c].confirmed(s).len(), 1);
@@ -171,10 +177,10 @@ fn wipe_behind_partition(mesh: &mut Mesh) {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_wiped_first_node_routes_nothing_while_its_other_seeds_are_unreachable() {
+fn a_wiped_first_node_founds_no_cluster_while_its_other_seeds_are_unreachable() {
     meshes(3, |mesh| {
         wipe_behind_partition(mesh);
-        assert_eq!(readiness(mesh, A), "ready");
+        assert_eq!(readiness(mesh, A), "not-joined");
         assert!(mesh[A].alarms().contains(&"not-joined"));
         assert_eq!(publish(mesh), "nack:1");
 
@@ -197,6 +203,49 @@ fn a_first_node_routes_once_its_unreachable_seeds_are_removed_from_its_settings(
 
         assert_eq!(publish(mesh), "ack:1");
         assert!(!mesh[A].alarms().contains(&"not-joined"));
+    });
+}
+
+#[test]
+fn an_operator_founds_the_cluster_on_any_node_without_its_other_seeds() {
+    for founder in [A, B] {
+        meshes(3, |mesh| {
+            mesh.isolated.push(C);
+            for node in [A, B, C] {
+                join(mesh, node, &[A, B, C]);
+            }
+            mesh.pass(20_000);
+            assert_eq!([A, B].map(|node| readiness(mesh, node)), ["not-joined"; 2]);
+
+            assert!(mesh.ask(founder, NetworkCommand::Bootstrap).is_ok());
+            mesh.pass(1_000);
+            create(mesh, B, "q");
+
+            mesh.isolated.clear();
+            mesh.pass(5_000);
+            assert_united(mesh, &[A, B, C], &["q"]);
+        });
+    }
+}
+
+#[test]
+fn a_node_that_has_never_joined_confirms_no_message_for_a_queue() {
+    meshes(2, |mesh| {
+        join(mesh, A, &[]);
+        mesh.isolated.push(A);
+        join(mesh, B, &[A]);
+
+        let client = mesh[B].client("publisher");
+        let sender = mesh[B][client].sender("q");
+        mesh[B][client].send(sender, number(0));
+        mesh.pass(11_000);
+        assert!(mesh[B][client].confirmed(sender).is_empty());
+
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        mesh[B][client].send(sender, number(1));
+        mesh.pass(1_000);
+        assert_eq!(mesh[B][client].confirmed(sender), [1]);
     });
 }
 

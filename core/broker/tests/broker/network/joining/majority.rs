@@ -1,4 +1,4 @@
-//! A cluster that has lost its majority for good continues under one new log.
+//! A cluster that has lost its majority for good continues under one new log, if an operator says so.
 
 use super::founding::{assert_united, create, form};
 use crate::network::life_cycle::readiness;
@@ -25,6 +25,10 @@ fn abandon(mesh: &mut Mesh, at: usize, peer: &str) -> Result<(), &'static str> {
 fn force(mesh: &mut Mesh, at: usize, peer: &str) -> Result<(), &'static str> {
     mesh.ask(at, NetworkCommand::ForceAbandonPeer(peer.into()))
         .map(drop)
+}
+
+fn bootstrap(mesh: &mut Mesh, at: usize) -> Result<(), &'static str> {
+    mesh.ask(at, NetworkCommand::Bootstrap).map(drop)
 }
 
 /// Forms a cluster whose nodes rejoin by themselves after a restore.
@@ -103,7 +107,7 @@ fn a_forced_log_does_not_overwrite_a_majority_that_was_only_cut_off() {
 }
 
 #[test]
-fn restored_nodes_continue_from_the_latest_backup_once_all_are_there() {
+fn an_operator_continues_restored_nodes_from_the_latest_backup() {
     meshes(3, |mesh| {
         form_with_sites(mesh, &ALL);
         let [a, c] = [A, C].map(|node| mesh.snapshot(node, node));
@@ -117,9 +121,15 @@ fn restored_nodes_continue_from_the_latest_backup_once_all_are_there() {
         isolate(mesh, &[B]);
         mesh.pass(20_000);
         assert_eq!(ALL.map(|node| readiness(mesh, node)), ["not-current"; 3]);
+        assert_eq!(bootstrap(mesh, A), Err("node-unreachable"));
 
         isolate(mesh, &[]);
-        mesh.pass(5_000);
+        mesh.pass(20_000);
+        assert_eq!(ALL.map(|node| readiness(mesh, node)), ["not-current"; 3]);
+
+        assert_eq!(bootstrap(mesh, A), Err("node-behind"));
+        assert_eq!(bootstrap(mesh, B), Ok(()));
+        mesh.pass(1_000);
         assert_united(mesh, &ALL, &["q"]);
     });
 }
@@ -143,6 +153,9 @@ fn a_restored_node_brings_back_no_deleted_queue() {
 
             restore(mesh, A, backup);
             mesh.pass(10_000);
+            // One of two nodes is no majority.
+            assert_eq!(bootstrap(mesh, B), Ok(()));
+            mesh.pass(1_000);
             assert_united(mesh, nodes, &["new"]);
             assert!(nodes.iter().all(|node| !mesh[*node].exists("old")));
         });
@@ -189,9 +202,9 @@ fn a_refounding_that_is_interrupted_at_any_turn_leaves_one_log() {
             form(mesh, &ALL);
             create(mesh, A, "q");
             mesh.without_log = ALL.to_vec();
-            mesh.pass(4_999);
+            mesh.pass(5_000);
 
-            mesh[A].now.mono_us += 1_000;
+            mesh[A].command(0, Command::Network(NetworkCommand::Bootstrap));
             for _ in 0..turns {
                 mesh.turn();
             }
@@ -202,7 +215,27 @@ fn a_refounding_that_is_interrupted_at_any_turn_leaves_one_log() {
 
             isolate(mesh, &[]);
             mesh.pass(10_000);
+            let continues = |node: &usize| bootstrap(mesh, *node).is_ok();
+            assert!(ALL.iter().any(continues), "after {turns} turns");
+            mesh.pass(1_000);
             assert_united(mesh, &ALL, &["q"]);
         });
     }
+}
+
+#[test]
+fn a_slow_election_founds_no_new_log() {
+    meshes(3, |mesh| {
+        form(mesh, &ALL);
+        let log = mesh.cluster(A).log.id;
+
+        mesh.without_log = ALL.to_vec();
+        mesh.pass(30_000);
+        assert!(mesh[A].alarms().contains(&"no-majority"));
+
+        mesh.without_log.clear();
+        isolate(mesh, &[A]);
+        assert_united(mesh, &[B, C], &[]);
+        assert_eq!(mesh.cluster(B).log.id, log);
+    });
 }
