@@ -36,7 +36,7 @@ use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
-    QueueKind, TxnId,
+    TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use plan::Planner;

@@ -781,7 +781,7 @@ fn the_document_describes_what_is_served() {
         }
     }
 
-    assert_eq!(asked, 57, "operations");
+    assert_eq!(asked, 58, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
     assert_eq!(
