@@ -26,7 +26,9 @@ use alloc::vec::Vec;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
+/// The first version with [`Frame::Probe`] and [`Control::Attach`].
+pub const PACING_VERSION: u16 = 9;
 /// The first version whose catalog follows an ordered log.
 /// Version 7 was not released, and cannot apply all entries.
 pub const LOG_VERSION: u16 = 8;
@@ -70,6 +72,10 @@ wire_enum! {
         /// From a queue to its namesake on another node, since [`LOG_VERSION`]: how many consumers
         /// want turns, and their priority in two's complement.
         10 => Consumers { source: QueueId, target: QueueId, count: u32, priority: u32 },
+        /// Asks for an `Echo` with the same fields at once, since [`PACING_VERSION`].
+        11 => Probe { shard: u16, offset: u64 },
+        /// The sender has received this many bytes from one of the receiver's shards.
+        12 => Echo { shard: u16, offset: u64 },
     }
 }
 

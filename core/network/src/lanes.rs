@@ -32,6 +32,7 @@ mod matching;
 mod ordering;
 mod outgoing;
 mod outlet;
+mod pacer;
 mod pairing;
 mod plain;
 mod propagation;

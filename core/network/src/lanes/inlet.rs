@@ -139,6 +139,16 @@ impl Lanes {
                 (Frame::Refresh, _) => cx
                     .outbox
                     .send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
+                (Frame::Probe { shard, offset }, _) => {
+                    cx.outbox.post(id.frame(&Frame::Echo { shard, offset }))
+                }
+                (Frame::Echo { shard, .. }, _) if shard >= cx.config.shards => {
+                    return Err(Malformed("unknown shard"));
+                }
+                (Frame::Echo { shard, .. }, _) if ShardId(shard) != cx.shard() => forwarded
+                    .entry(ShardId(shard))
+                    .or_default()
+                    .extend_from_slice(bytes),
                 // Topics are handled on the registry shard.
                 (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
                     self.on_topic_frame(host, from, frame)
@@ -305,7 +315,13 @@ impl Lanes {
                 self.review();
             }
 
-            Frame::Control(_) | Frame::Ready | Frame::Topic(_) => {
+            Frame::Echo { offset, .. } => {
+                if let Some(outlet) = self.shared.outlets.get_mut(from.id) {
+                    outlet.on_echo(offset, host.cx.now.mono_ms());
+                }
+            }
+
+            Frame::Control(_) | Frame::Ready | Frame::Topic(_) | Frame::Probe { .. } => {
                 unreachable!("it is not for a queue")
             }
         }

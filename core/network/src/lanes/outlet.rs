@@ -5,9 +5,10 @@
 //! and a fence before its answer. Only flow control may go at once, if it overtakes nothing.
 
 use super::agenda::UniqueFifo;
+use super::pacer::Pacer;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
-use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
+use packhorse_lane::wire::{Frame, LaneRefusal, PACING_VERSION, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted};
 use packhorse_store::Ticket;
 use std::sync::Arc;
@@ -26,6 +27,10 @@ pub(super) struct Outlet {
     held_until: Ticket,
     pub(super) has_transfers: bool,
     pub(super) in_flight_bytes: u64,
+    /// `None` if the peer answers no probes.
+    pacer: Option<Pacer>,
+    /// Queues that wait for [`Outlet::link_capacity`].
+    paced: UniqueFifo,
     /// Queues that wait for `in_flight_bytes` to fall.
     waiting: UniqueFifo,
     ending: bool,
@@ -34,16 +39,91 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
-    /// Returns whether a queue may send more. If not, it is visited when its turn has come.
-    pub(super) fn admits(&mut self, id: QueueId) -> bool {
+    /// Returns how many bytes of new messages a queue may send. If none, it is visited when its
+    /// turn has come.
+    pub(super) fn admit(&mut self, id: QueueId, now_ms: u64) -> u64 {
         if self.in_flight_bytes >= IN_FLIGHT_BYTES {
             self.waiting.push(id);
+            return 0;
         }
-        self.in_flight_bytes < IN_FLIGHT_BYTES
+        self.admit_chunks(id, now_ms)
+    }
+
+    /// As [`Outlet::admit`], for the rest of a message that is in flight already.
+    pub(super) fn admit_chunks(&mut self, id: QueueId, now_ms: u64) -> u64 {
+        if let Some(pacer) = &mut self.pacer {
+            pacer.restart_if_idle(now_ms);
+        }
+
+        let capacity = self.link_capacity();
+        if capacity == 0 {
+            self.paced.push(id);
+        }
+        capacity
+    }
+
+    /// Returns how many more bytes the link takes without a long delay.
+    fn link_capacity(&self) -> u64 {
+        match &self.pacer {
+            Some(pacer) => pacer.capacity().saturating_sub(self.frames.len() as u64),
+            None => u64::MAX,
+        }
+    }
+
+    pub(super) fn on_echo(&mut self, offset: u64, now_ms: u64) {
+        if let Some(pacer) = &mut self.pacer {
+            pacer.on_echo(offset, now_ms);
+        }
+    }
+
+    fn can_resume_waiting(&self) -> bool {
+        self.waiting.len() > 0 && self.in_flight_bytes < IN_FLIGHT_BYTES
+    }
+
+    fn can_resume_paced(&self) -> bool {
+        self.paced.len() > 0 && self.link_capacity() > 0
     }
 
     fn can_resume(&self) -> bool {
-        self.waiting.len() > 0 && self.in_flight_bytes < IN_FLIGHT_BYTES
+        self.can_resume_paced() || self.can_resume_waiting()
+    }
+
+    fn pop_resumable(&mut self) -> Option<QueueId> {
+        if self.can_resume_paced() {
+            self.paced.pop()
+        } else if self.can_resume_waiting() {
+            self.waiting.pop()
+        } else {
+            None
+        }
+    }
+
+    /// Sends the turn's frames: at once if they are only flow control and overtake nothing, or else
+    /// when the turn's batch is durable.
+    fn send_frames(&mut self, cx: &mut Context) {
+        let must_wait =
+            std::mem::take(&mut self.needs_flush) || cx.storage.durable() < self.held_until;
+        // `SendBeforeLeave` is a deliberate fault, which only tests enable.
+        let leaves_at_once = !must_wait
+            || std::mem::take(&mut self.has_transfers) && planted(Planted::SendBeforeLeave);
+        if !leaves_at_once {
+            self.held_until = cx.storage.last_written();
+        }
+
+        if let Some(pacer) = &mut self.pacer
+            && let Some(offset) = pacer.on_written(self.frames.len() as u64, self.held_until)
+        {
+            let shard = cx.shard().0;
+            Frame::Probe { shard, offset }.write(&mut self.frames);
+        }
+
+        let id = self.session.id;
+        let frames = id.event(PeerEvent::Send(std::mem::take(&mut self.frames).into()));
+        if leaves_at_once {
+            cx.outbox.send(id.shard, frames);
+        } else {
+            cx.send_when_durable(id.shard, frames);
+        }
     }
 }
 
@@ -53,6 +133,8 @@ pub(super) struct Outlets(SortedMap<SessionRef, Outlet>);
 impl Outlets {
     pub(super) fn insert(&mut self, session: Arc<Session>) {
         let outlet = Outlet {
+            pacer: (session.lane_version >= PACING_VERSION).then(Pacer::new),
+            paced: UniqueFifo::default(),
             session,
             frames: Vec::new(),
             needs_flush: false,
@@ -158,11 +240,7 @@ impl Outlets {
 
     /// Takes a queue that has waited for capacity on a session which has some again.
     pub(super) fn pop_waiting(&mut self) -> Option<QueueId> {
-        self.0
-            .values_mut()
-            .find(|outlet| outlet.can_resume())?
-            .waiting
-            .pop()
+        self.0.values_mut().find_map(Outlet::pop_resumable)
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
@@ -177,26 +255,14 @@ impl Outlets {
             .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
     }
 
-    /// Sends each session's frames: at once if they are only flow control and overtake nothing, or
-    /// else when the turn's batch is durable. Also reports the ending sessions that have no lanes
-    /// left.
+    /// Sends each session's frames, and reports the ending sessions that have no lanes left.
     pub(super) fn flush(&mut self, cx: &mut Context) {
         for (&id, outlet) in self.0.iter_mut() {
             if !outlet.frames.is_empty() {
-                let frames = id.event(PeerEvent::Send(std::mem::take(&mut outlet.frames).into()));
-                let must_wait = std::mem::take(&mut outlet.needs_flush)
-                    || cx.storage.durable() < outlet.held_until;
-
-                // `SendBeforeLeave` is a deliberate fault, which only tests enable.
-                if !must_wait
-                    || std::mem::take(&mut outlet.has_transfers)
-                        && planted(Planted::SendBeforeLeave)
-                {
-                    cx.outbox.send(id.shard, frames);
-                } else {
-                    outlet.held_until = cx.storage.last_written();
-                    cx.send_when_durable(id.shard, frames);
-                }
+                outlet.send_frames(cx);
+            }
+            if let Some(pacer) = &mut outlet.pacer {
+                pacer.on_durable(cx.storage.durable(), cx.now.mono_ms());
             }
 
             if outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty) {

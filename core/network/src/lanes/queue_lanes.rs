@@ -252,6 +252,9 @@ impl QueueLanes {
         }
         self.update_ordering(env);
 
+        for lane in &mut self.outgoing {
+            lane.send_chunks(env);
+        }
         if let Some(name) = self.name.clone() {
             self.send_with_leftovers(env, &name);
             self.report_peer_credit(env);

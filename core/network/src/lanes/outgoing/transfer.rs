@@ -16,6 +16,8 @@ use packhorse_queue::{Departed, Departure, LaneCursor, Reclaim};
 /// Limits of one batch, so that lanes take turns.
 const BATCH_MESSAGES: u64 = 2048;
 const BATCH_BYTES: u64 = 512 << 10;
+/// A nearly full window still admits this much, which spares the store many tiny batches.
+const MIN_BATCH_BYTES: u64 = 16 << 10;
 /// Unconfirmed bytes of one lane.
 const IN_FLIGHT_BYTES: u64 = 12 << 20;
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -68,7 +70,8 @@ impl Outgoing {
         let Some(outlet) = env.shared.outlets.get_mut(session) else {
             return 0;
         };
-        if !outlet.admits(env.id) {
+        let admitted_bytes = outlet.admit(env.id, env.cx.now.mono_ms());
+        if admitted_bytes == 0 {
             return 0;
         }
 
@@ -77,7 +80,7 @@ impl Outgoing {
             epoch: self.source.epoch(),
             first_number: self.source.next_number(),
             max_count: count.min(BATCH_MESSAGES),
-            max_bytes: BATCH_BYTES,
+            max_bytes: admitted_bytes.clamp(MIN_BATCH_BYTES, BATCH_BYTES),
         };
         let batch = env
             .queues
@@ -308,14 +311,16 @@ impl Outgoing {
         });
     }
 
-    /// Streams the current large message until the window is full or a file read is pending.
-    fn send_chunks(&mut self, env: &mut Env<'_>) {
+    /// Streams the current large message until a window is full or a file read is pending.
+    pub(in crate::lanes) fn send_chunks(&mut self, env: &mut Env<'_>) {
         while let Some(download) = &mut self.download
             && download.reading.is_none()
             && download.sent
                 < download
                     .length
                     .min(download.written.saturating_add(STREAM_WINDOW_BYTES))
+            && let Some(outlet) = self.session.and_then(|id| env.shared.outlets.get_mut(id))
+            && outlet.admit_chunks(env.id, env.cx.now.mono_ms()) > 0
         {
             let length = CHUNK_BYTES.min(download.length - download.sent);
             match &mut download.from {
