@@ -137,7 +137,7 @@ impl Cluster {
             }
             ClusterMail::WhenReplicated(due) if cx.shard() != REGISTRY => cx.when_replicated(due),
             ClusterMail::WhenReplicated(due) => self.legacy.await_replication(cx, due),
-            ClusterMail::Log(event) => self.driver.on_event(cx, &self.progress, event),
+            ClusterMail::Log(event) => self.driver.on_event(cx, peers, &self.progress, event),
             ClusterMail::Suspended => cx.withdraw_requests(),
             ClusterMail::Wake => {}
             ClusterMail::Decided(id, decision) => cx.on_decided(id, decision),

@@ -11,6 +11,7 @@ mod calls;
 mod cluster;
 mod commands;
 mod connection;
+mod control;
 mod dials;
 mod drain;
 mod facts;
@@ -31,6 +32,7 @@ mod users;
 
 use bridges::Bridges;
 use connection::{Connection, Stage};
+use control::ControlConnections;
 use dials::{DialKey, Dials};
 use join::Join;
 use packhorse_engine::command::{CatalogConflict, Stall};
@@ -73,6 +75,7 @@ pub struct Peers {
     /// The nodes that were last reported to the cluster layer. `None` outside a cluster.
     reported: Option<KnownNodes>,
     connections: SortedMap<SessionRef, Connection>,
+    control: ControlConnections,
     known: SortedMap<BrokerId, KnownPeer>,
     /// Peers whose lanes are being forgotten. They cannot connect meanwhile.
     abandoning: SortedSet<BrokerId>,
@@ -108,11 +111,19 @@ impl Peers {
         match mail {
             PeersMail::Command(id, command) => self.on_command(cx, id, *command),
             PeersMail::NodeCalling => self.founding.has_caller = true,
+            PeersMail::Opened(opened)
+                if opened.dial.is_some_and(ControlConnections::owns_token) =>
+            {
+                self.control.on_dialed(cx, &self.connections, &opened)
+            }
             PeersMail::Opened(opened) => {
                 if opened.member.is_some() {
                     self.founding.has_caller = false;
                 }
                 self.on_opened(cx, *opened);
+            }
+            PeersMail::Control(id, frame) if self.control.contains(id) => {
+                self.control.on_frame(cx, id, frame)
             }
             PeersMail::Control(session, control) => self.on_control(cx, session, control),
             PeersMail::Up(session) => self.on_up(cx, session),
@@ -133,6 +144,12 @@ impl Peers {
                 {
                     *shards -= 1;
                 }
+            }
+            PeersMail::Closed { session, dial, why }
+                if self.control.contains(session)
+                    || dial.is_some_and(ControlConnections::owns_token) =>
+            {
+                self.control.on_closed(cx, session, dial, *why)
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
 
@@ -170,6 +187,10 @@ impl Peers {
         let PeersMail::Control(session, Control::Cluster(frame)) = mail else {
             return false;
         };
+        if self.control.contains(*session) {
+            return matches!(**frame, ClusterFrame::Log(_));
+        }
+
         let is_frequent = matches!(
             **frame,
             ClusterFrame::Log(_)
@@ -195,14 +216,28 @@ impl Peers {
         if self.stopping {
             return None;
         }
+        if ControlConnections::owns_token(token) {
+            return self.control.plan(token);
+        }
+
         let (_, dial) = self.dials.by_token(token)?;
         Some(dial.plan.clone())
+    }
+
+    /// Returns the connection that carries the log's messages to the peer of a session.
+    pub fn log_path(&self, session: SessionRef) -> SessionRef {
+        self.control.path(session)
     }
 
     /// Records that the dial with this token has failed.
     pub fn on_connect_failed(&mut self, cx: &mut Context, token: u64, error: &str) {
         self.wake();
-        self.dials.fail(cx, token, Stall::new("unreachable", error));
+        let why = Stall::new("unreachable", error);
+        if ControlConnections::owns_token(token) {
+            self.control.on_dial_failed(cx, token, why);
+        } else {
+            self.dials.fail(cx, token, why);
+        }
     }
 
     /// Returns the conflicts that keep this broker out of its cluster, or another out of this one's.
@@ -260,6 +295,8 @@ impl Peers {
         }
         self.compare_bridges(cx);
         let next_dial = self.start_due_dials(cx);
+        let may_dial = !self.stopping;
+        let control_deadline = self.control.update(cx, &self.connections, may_dial);
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
 
@@ -267,6 +304,7 @@ impl Peers {
             .values()
             .filter_map(|connection| connection.deadline_ms)
             .chain(next_dial)
+            .chain(control_deadline)
             .chain(join_deadline)
             .chain(life_cycle_deadline)
             .chain(awaited_deadline)
@@ -517,7 +555,7 @@ impl Peers {
     pub fn table_sizes(&self) -> [(&'static str, usize); 1] {
         [(
             "peer connections",
-            self.connections.len() + self.abandoning.len(),
+            self.connections.len() + self.control.len() + self.abandoning.len(),
         )]
     }
 }

@@ -9,6 +9,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{ClusterMail, REGISTRY, Service, ServiceEvent};
 use packhorse_lane::wire::ClusterFrame;
 use packhorse_model::{BrokerId, ShardId, SortedSet};
+use packhorse_network::peers::Peers;
 
 /// Maximum changed definitions that are passed to their services per turn, so that a large catalog
 /// does not delay other work.
@@ -27,11 +28,21 @@ pub(super) struct LogDriver {
 }
 
 impl LogDriver {
-    pub(super) fn on_event(&mut self, cx: &mut Context, peers: &PeerProgress, event: LogEvent) {
+    pub(super) fn on_event(
+        &mut self,
+        cx: &mut Context,
+        peers: &Peers,
+        progress: &PeerProgress,
+        event: LogEvent,
+    ) {
         match &event {
             LogEvent::Send { to, bytes } => {
-                if let Some(session) = peers.session(*to) {
-                    send(cx, session, ClusterFrame::Log(bytes.clone()));
+                if let Some(session) = progress.session(*to) {
+                    send(
+                        cx,
+                        peers.log_path(session),
+                        ClusterFrame::Log(bytes.clone()),
+                    );
                 }
             }
             LogEvent::Entries(entries) => self.received_total += entries.len() as u64,

@@ -32,6 +32,9 @@ wire_enum! {
         /// Between nodes of a cluster, from version 7 on: which log the sender has, or a step of
         /// its admission. `docs/formats/node-life-cycle.md` describes the payload.
         11 => Joining(payload: Bytes),
+        /// Between nodes of a cluster, from version 9 on, in place of `Hello`: this connection
+        /// carries the log's messages for the session with the same dialer and [`Hello::serial`].
+        12 => Attach { incarnation: u64, serial: u64 },
     }
 }
 

@@ -85,9 +85,20 @@ impl fmt::Display for Dial {
 pub(super) struct Dials {
     dials: SortedMap<DialKey, Dial>,
     last_token: u64,
+    /// Failures are logged only for debugging.
+    is_quiet: bool,
 }
 
 impl Dials {
+    /// Returns dials whose tokens follow `last_token`, and whose failures an operator need not see.
+    pub(super) fn quiet(last_token: u64) -> Dials {
+        Dials {
+            dials: SortedMap::new(),
+            last_token,
+            is_quiet: true,
+        }
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&DialKey, &Dial)> {
         self.dials.iter()
     }
@@ -160,6 +171,7 @@ impl Dials {
 
     /// Ends an attempt or connection, and schedules the next. A repeated failure is logged once.
     pub(super) fn fail(&mut self, cx: &mut Context, token: u64, why: Stall) {
+        let is_quiet = self.is_quiet;
         let Some(dial) = self.by_token_mut(token) else {
             return;
         };
@@ -182,7 +194,9 @@ impl Dials {
             .replace(why.clone())
             .is_some_and(|last| last == why);
         if !is_repeated && !dial.is_own_seed() {
-            let level = if why.code == "closing" {
+            let level = if is_quiet {
+                Level::Debug
+            } else if why.code == "closing" {
                 Level::Info
             } else {
                 Level::Warn

@@ -20,7 +20,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::options::{Bridge, BridgeProtocol};
 use packhorse_lane::wire::{
-    CATALOG_VERSION, Control, Frame, Hello, LOG_VERSION, Terms, VERSION, Wire,
+    CATALOG_VERSION, ClusterFrame, Control, Frame, Hello, LOG_VERSION, Terms, VERSION, Wire,
 };
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
@@ -221,7 +221,24 @@ impl Peers {
                 connection.bridges = hashes;
                 Ok(())
             }
+            Control::Attach {
+                incarnation,
+                serial,
+            } if is_node
+                && connection.stage == Stage::AwaitingHello
+                && connection.opened.dial.is_none() =>
+            {
+                let Connection { opened, .. } =
+                    self.connections.remove(&session).expect("found above");
+                self.control
+                    .accept(cx, &self.connections, &opened, incarnation, serial);
+                Ok(())
+            }
             Control::Cluster(frame) if is_node && connection.is_accepted() => {
+                if matches!(*frame, ClusterFrame::Log(_)) && self.control.on_log_message(connection)
+                {
+                    self.wake();
+                }
                 cx.outbox.post(ClusterMail::Frame(session, *frame).into());
                 Ok(())
             }
