@@ -22,7 +22,7 @@ use packhorse_catalog::log::LogRequest;
 use packhorse_engine::command::{ClientCommand, Command, Counters, Reply, ShardReport};
 use packhorse_engine::config::Config;
 use packhorse_engine::delivery_marker::DeliveryMarker;
-use packhorse_engine::io::{Effect, Endpoint, Input, Lost, Security};
+use packhorse_engine::io::{Effect, Endpoint, Input, Lost, Protocol, Security};
 use packhorse_engine::mail::{Body, CommandStep, ConnectionsMail, FrontendMail, REGISTRY};
 use packhorse_engine::options::Options;
 use packhorse_engine::shared::SharedDefinitions;
@@ -217,6 +217,13 @@ impl<S: Store> Shard<S> {
             Input::Accepted { connection, .. } | Input::Established { connection, .. }
                 if self.phase != Phase::Running =>
             {
+                out.push(Effect::Close { connection })
+            }
+            Input::Established {
+                connection,
+                security,
+                ..
+            } if security.is_for_nodes && security.protocol != Protocol::Amqp10 => {
                 out.push(Effect::Close { connection })
             }
             Input::Accepted {

@@ -62,6 +62,8 @@ pub struct Security {
     pub websocket: bool,
     /// The protocol that the peer must speak.
     pub protocol: Protocol,
+    /// The connection exceeds the limit for clients, so the peer must be a node of the cluster.
+    pub is_for_nodes: bool,
 }
 
 impl Security {

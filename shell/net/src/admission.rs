@@ -24,6 +24,8 @@ pub struct Admission {
     /// The mailboxes of all shards, in their order.
     pub(crate) mailboxes: Arc<[Arc<Mailbox>]>,
     open: Arc<AtomicUsize>,
+    /// The number of open connections in the slots for nodes.
+    open_for_nodes: Arc<AtomicUsize>,
     last_id: Arc<AtomicU64>,
     /// The number of incoming connections that are not known to have logged in.
     unauthenticated: Arc<AtomicUsize>,
@@ -34,6 +36,7 @@ impl Admission {
         Admission {
             mailboxes,
             open: Arc::default(),
+            open_for_nodes: Arc::default(),
             last_id: Arc::default(),
             unauthenticated: Arc::default(),
         }
@@ -68,23 +71,32 @@ impl Dealer {
         self.is_full() && self.shared.unauthenticated.load(Ordering::Relaxed) > 0
     }
 
-    /// Reserves a connection slot. The error names the limit that is reached.
-    pub(crate) fn slot(&self) -> Result<Slot, String> {
-        let max = self.max_connections;
-        match Counted::new(&self.shared.open, max) {
-            Some(open) => Ok(Slot {
-                _open: open,
-                unauthenticated: None,
-            }),
-            None => Err(format!(
-                "amqp.max_connections = {max} are open (the open file limit, ulimit -n, caps this setting)"
-            )),
-        }
+    /// Reserves a connection slot: an ordinary one, or else one for nodes. The error names the limit
+    /// that is reached.
+    pub(crate) fn slot(&self, host: &impl Host) -> Result<Slot, String> {
+        let ordinary = Counted::new(&self.shared.open, self.max_connections);
+        let is_for_nodes = ordinary.is_none();
+        let open = ordinary
+            .or_else(|| Counted::new(&self.shared.open_for_nodes, host.node_connections()))
+            .ok_or_else(|| self.describe_limit())?;
+
+        Ok(Slot {
+            _open: open,
+            is_for_nodes,
+            unauthenticated: None,
+        })
+    }
+
+    fn describe_limit(&self) -> String {
+        format!(
+            "amqp.max_connections = {} are open (the open file limit, ulimit -n, caps this setting)",
+            self.max_connections
+        )
     }
 
     /// Takes a slot for an incoming connection, or logs its refusal.
     pub(crate) fn admit(&mut self, peer: SocketAddr, host: &impl Host) -> Option<Slot> {
-        let mut slot = match self.slot() {
+        let mut slot = match self.slot(host) {
             Ok(slot) => slot,
             Err(limit) => {
                 self.log.warn(host, |count| {
@@ -94,7 +106,14 @@ impl Dealer {
             }
         };
 
-        if host.requires_login() {
+        if slot.is_for_nodes {
+            let limit = self.describe_limit();
+            self.log.warn(host, |count| {
+                format!(
+                    "closed {count} new connections unless they came from a node, the last from {peer}: {limit}"
+                )
+            });
+        } else if host.requires_login() {
             slot.unauthenticated = Counted::new(&self.shared.unauthenticated, usize::MAX);
         }
         Some(slot)
@@ -105,7 +124,11 @@ impl Dealer {
     }
 
     /// Gives the connection an id, and posts it to the next shard in round-robin order.
-    pub(crate) fn deal(&mut self, socket: Socket, security: Option<Security>) {
+    pub(crate) fn deal(&mut self, socket: Socket, mut security: Option<Security>) {
+        if socket.slot.is_for_nodes {
+            security.get_or_insert_default().is_for_nodes = true;
+        }
+
         let accepted = Accepted {
             connection: self.next_id(),
             socket,

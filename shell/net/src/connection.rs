@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Counts toward the connection limit of the process until it is dropped.
 pub(crate) struct Slot {
     pub(crate) _open: Counted,
+    /// The slot is one of those for the nodes of the cluster.
+    pub(crate) is_for_nodes: bool,
     /// Set until a connection that needs a login is known to have one.
     pub(crate) unauthenticated: Option<Counted>,
 }

@@ -69,6 +69,11 @@ pub trait Host: Send + Sync + 'static {
         false
     }
 
+    /// Returns how many connections the nodes of a cluster may have beyond the limit for clients.
+    fn node_connections(&self) -> usize {
+        0
+    }
+
     /// Returns whether peers may be served. If not, listeners and connections are closed. Checked
     /// before any output.
     fn may_serve(&self) -> bool {

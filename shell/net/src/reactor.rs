@@ -602,7 +602,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                     tls,
                 } => {
                     let mailbox = Arc::clone(&self.mailboxes[usize::from(self.shard.0)]);
-                    dial::start(token, address, tls, self.dealer.slot(), mailbox);
+                    let slot = self.dealer.slot(&*self.host);
+                    dial::start(token, address, tls, slot, mailbox);
                 }
                 Effect::AdminReply { id, reply } => self.host.reply(id, *reply),
                 Effect::Mail { to, mail } => {

@@ -6,6 +6,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Descriptors for the HTTP and handshake event loops, and for brief use: a refused connection, the
 /// ready file, a reload.
 const OVERHEAD: u64 = 10;
+/// Connections beyond `amqp.max_connections` for the other nodes of a cluster. Each needs two.
+pub(crate) const NODE_CONNECTIONS: usize = 64;
 
 /// Maximum concurrent connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +47,11 @@ pub(crate) fn connection_limits(
     let open = packhorse_os::open_descriptors().unwrap_or(estimate) as u64;
     // Each shard may get an io_uring instance.
     let rings = u64::from(config.broker.shards);
-    let limits = divide(wanted, limit, open + rings + OVERHEAD + store_budget(limit));
+    let mut reserved = open + rings + OVERHEAD + store_budget(limit);
+    if !config.effective.text("cluster.name").is_empty() {
+        reserved += NODE_CONNECTIONS as u64;
+    }
+    let limits = divide(wanted, limit, reserved);
 
     for (protocol, wanted, allowed) in [
         ("amqp", wanted.amqp, limits.amqp),

@@ -106,6 +106,14 @@ impl Host for Process {
         !self.accounts.access().is_open()
     }
 
+    fn node_connections(&self) -> usize {
+        if self.network.is_clustered() {
+            crate::descriptors::NODE_CONNECTIONS
+        } else {
+            0
+        }
+    }
+
     fn may_serve(&self) -> bool {
         self.holder
             .as_ref()

@@ -106,6 +106,7 @@ impl AnyFrontend {
     fn detect(&self, bytes: &[u8]) -> Option<Detected> {
         match self {
             AnyFrontend::OpenWire(_) if begins_core_handshake(bytes) => Some(Detected::Core),
+            AnyFrontend::Amqp10(connection) if connection.is_for_nodes() => None,
             // One byte cannot tell "AMQP" from "ARTEMIS".
             AnyFrontend::Amqp10(connection) if bytes.len() > 1 && !connection.is_dialed() => {
                 if begins_core_handshake(bytes) {

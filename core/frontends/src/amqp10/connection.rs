@@ -28,6 +28,9 @@ use packhorse_session::session::{
 /// Timeouts of a connection that this broker dials.
 const DIAL_HANDSHAKE_MS: u32 = 10_000;
 const DIAL_IDLE_MS: u32 = 15_000;
+/// Few connections are reserved for nodes, so a silent peer must soon give up its own.
+const NODE_HEADER_MS: u32 = 2_000;
+const NODE_SASL_MS: u32 = 5_000;
 
 /// Size from which a frame that spans reads passes its buffer on to its message. The shard would
 /// copy a smaller body anyway.
@@ -42,6 +45,8 @@ pub(super) struct Listener {
     pub(super) failover_tls: Option<bool>,
     /// Set if the peer's first bytes belong to another protocol than AMQP 1.0.
     pub(super) foreign: Option<Greeting>,
+    /// See [`Security::is_for_nodes`].
+    pub(super) is_for_nodes: bool,
 }
 
 /// A connection in AMQP 1.0.
@@ -87,7 +92,7 @@ impl Connection {
         let mechanisms = session.sasl_mechanisms(broker);
         let config = env.config;
         let limits = limits(env.config);
-        let server = ServerConfig {
+        let mut server = ServerConfig {
             limits,
             container_id: config.broker_name.as_str().into(),
             idle_timeout_ms: config.idle_timeout_ms,
@@ -98,6 +103,12 @@ impl Connection {
             seed: secret,
             ..ServerConfig::default()
         };
+
+        if security.is_for_nodes {
+            server.allow_bare = false;
+            server.header_ms = NODE_HEADER_MS;
+            server.sasl_ms = NODE_SASL_MS;
+        }
 
         let mut engine = engine::Connection::server(server, env.mono_ms);
         engine.sasl_mechanisms(&super::login::offer(
@@ -147,6 +158,7 @@ impl Connection {
                 address: endpoint.local,
                 failover_tls,
                 foreign: None,
+                is_for_nodes: security.is_for_nodes,
             },
             remote: None,
             engine,
@@ -170,6 +182,17 @@ impl Connection {
     /// Returns whether this broker has opened the connection.
     pub fn is_dialed(&self) -> bool {
         self.remote.is_some()
+    }
+
+    /// See [`Security::is_for_nodes`].
+    pub fn is_for_nodes(&self) -> bool {
+        self.listener.is_for_nodes
+    }
+
+    /// Closes a client's connection that has taken the place of a node's. It gets no answer, as at
+    /// the limit of a single broker, because clients do not retry a failed login.
+    pub(super) fn refuse_client(&mut self, broker: &mut Broker<'_>) {
+        self.shut_down(broker, Closing::Lost("amqp.max_connections are open"));
     }
 
     /// Returns why the socket should not be read now, if there is a reason.
@@ -343,11 +366,14 @@ impl Frontend for Connection {
 
     /// Keeps a foreign protocol for the log. The engine still answers with its own header, as the
     /// standard requires.
-    fn on_greeting(&mut self, _: &mut Broker<'_>, greeting: Option<Greeting>) {
+    fn on_greeting(&mut self, broker: &mut Broker<'_>, greeting: Option<Greeting>) {
         if let Some(greeting) = greeting
             && greeting != Greeting::Served(Protocol::Amqp10)
         {
             self.listener.foreign = Some(greeting);
+            if self.listener.is_for_nodes {
+                self.refuse_client(broker);
+            }
         }
     }
 

@@ -35,6 +35,10 @@ impl Connection {
         name: &str,
         response: Option<&[u8]>,
     ) {
+        if self.listener.is_for_nodes && name != NodeLogin::MECHANISM {
+            return self.refuse_client(broker);
+        }
+
         let step = match Mechanism::by_name(name) {
             Some(mechanism) => self
                 .session

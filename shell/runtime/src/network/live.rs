@@ -57,6 +57,10 @@ impl Network {
         self.state.lock().expect("a panic ends the process")
     }
 
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.state().configured.cluster.is_some()
+    }
+
     /// Sets the id of the backup that the data directory began as, before the shards start.
     pub(crate) fn set_backup(&self, id: Option<String>) {
         self.state().backup = id;
@@ -117,10 +121,6 @@ impl Network {
     /// Notes a drain that the node has begun by itself.
     pub(crate) fn note_drain(&self) {
         self.state().is_draining = true;
-    }
-
-    pub(crate) fn is_clustered(&self) -> bool {
-        self.state().configured.cluster.is_some()
     }
 
     pub(crate) fn is_draining(&self) -> bool {
