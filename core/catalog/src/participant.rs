@@ -8,6 +8,7 @@ mod fences;
 mod handle;
 mod lease;
 mod others;
+mod pace;
 mod proposer;
 mod reader;
 mod renewal;
@@ -143,6 +144,21 @@ impl Participant {
         self.others.may_be_current(node, now_ms)
     }
 
+    /// Returns when this node saw another's lease end, unless that node has a new one.
+    pub fn lease_end_ms(&self, node: BrokerId) -> Option<u64> {
+        self.others.lease_end_ms(node)
+    }
+
+    /// Multiplies this node's leases and the time for which its requests wait.
+    pub fn set_time_scale(&mut self, scale: u64) {
+        self.lease.pace.scale = scale;
+        self.requests.extra_timeout_ms = REQUEST_TIMEOUT_MS * (scale - 1);
+    }
+
+    fn outage_ms(&self) -> u64 {
+        OUTAGE_MS * self.lease.pace.scale
+    }
+
     /// Returns the position that another node has reported to be in force.
     pub fn reported_position(&self, node: BrokerId) -> u64 {
         self.others.reported(node)
@@ -151,7 +167,7 @@ impl Participant {
     /// Returns whether commands have had to wait for longer than an election takes.
     pub fn is_outage(&self, now_ms: u64) -> bool {
         self.unavailable_since_ms
-            .is_some_and(|since_ms| since_ms + OUTAGE_MS <= now_ms)
+            .is_some_and(|since_ms| since_ms + self.outage_ms() <= now_ms)
     }
 
     /// Returns whether every current node has the changes up to `position` in force.
@@ -401,7 +417,7 @@ impl Participant {
         }
 
         self.fences.on_reports(reports);
-        self.lease.on_in_force(catalog.version_in_force());
+        self.lease.on_in_force(catalog.version_in_force(), now_ms);
         if self.mode != Mode::Log || self.is_available(now_ms) {
             self.unavailable_since_ms = None;
         } else {
@@ -550,7 +566,7 @@ impl Participant {
             ),
             self.requests.next_deadline(now_ms),
             self.unavailable_since_ms
-                .map(|since_ms| since_ms + OUTAGE_MS),
+                .map(|since_ms| since_ms + self.outage_ms()),
             Some(self.currency().current_until_ms),
         ];
         own.into_iter()

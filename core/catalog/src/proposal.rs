@@ -26,11 +26,24 @@ impl Lease {
     pub const CURRENT_MS: u64 = 2_400;
     /// Longer than [`Lease::CURRENT_MS`], because losing a claim closes a client's connection.
     pub const CLAIMS_MS: u64 = 7_000;
-    /// The lease of a node among three or more.
+    /// The lease of a fast node among three or more.
     pub const DEFAULT: Lease = Lease::Limited {
         current_ms: Lease::CURRENT_MS,
         claims_ms: Lease::CLAIMS_MS,
     };
+
+    /// Returns this lease, unless both are limited and `other` is current for longer.
+    pub(crate) fn or_longer(self, other: Lease) -> Lease {
+        match (self, other) {
+            (
+                Lease::Limited {
+                    current_ms: own, ..
+                },
+                Lease::Limited { current_ms, .. },
+            ) if own < current_ms => other,
+            _ => self,
+        }
+    }
 }
 
 wire_struct! {

@@ -234,8 +234,8 @@ impl State {
 
     /// Returns the first state of a new log: this one, changed by `command`.
     ///
-    /// Each member starts with `lease`, which must cover the time for which it may still take
-    /// itself to be current. `log_id` must be random, and not 0.
+    /// Each member starts with `lease`, or with a longer limited one that it has. That must cover
+    /// the time for which it may still take itself to be current. `log_id` must be random, and not 0.
     #[must_use]
     pub fn refounded(&self, log_id: LogId, command: &Command, lease: Lease) -> State {
         let mut state = self.clone();
@@ -249,7 +249,7 @@ impl State {
 
         for member in Vec::from_iter(state.members().map(|(member, _)| member)) {
             let node = state.nodes.entry(member).or_default();
-            node.lease = lease;
+            node.lease = lease.or_longer(node.lease);
             node.applied = 0;
         }
         state

@@ -53,15 +53,17 @@ impl RaftLog {
 
     /// Creates a log in `dir`, or in memory. The callbacks run on the log's threads, and must not
     /// block. After `on_failure` the log does nothing more; the error has the kind `InvalidData` if
-    /// the files have another format.
+    /// the files have another format. `time_scale` multiplies the timeouts of elections and calls.
     pub fn new(
         dir: Option<PathBuf>,
+        time_scale: u32,
         on_event: impl Fn(LogEvent) + Send + Sync + 'static,
         on_failure: impl Fn(io::Error) + Send + Sync + 'static,
     ) -> RaftLog {
         let host = Host {
             on_event: Box::new(on_event),
             on_failure: Box::new(on_failure),
+            time_scale,
             has_ended: AtomicBool::new(false),
         };
         RaftLog {
@@ -122,6 +124,7 @@ impl Drop for RaftLog {
 struct Host {
     on_event: Box<dyn Fn(LogEvent) + Send + Sync>,
     on_failure: Box<dyn Fn(io::Error) + Send + Sync>,
+    time_scale: u32,
     /// Whether the log has been stopped or has failed.
     has_ended: AtomicBool,
 }

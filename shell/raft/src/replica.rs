@@ -31,12 +31,12 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Entries between two compactions.
 const SNAPSHOT_ENTRIES: u64 = if cfg!(test) { 30 } else { 2000 };
 
-fn config() -> Config {
+fn config(time_scale: u32) -> Config {
     let config = Config {
         heartbeat_interval: 250,
         // A follower waits for the maximum and then for a random timeout: 0.9 to 1.2 s in all.
-        election_timeout_min: 300,
-        election_timeout_max: 600,
+        election_timeout_min: 300 * u64::from(time_scale),
+        election_timeout_max: 600 * u64::from(time_scale),
         enable_pre_vote: Some(true),
         backoff: Some("100ms 100ms 100ms".into()),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
@@ -99,7 +99,7 @@ impl<'a> Replica<'a> {
         let network = Network::new(Arc::clone(&transport));
         let raft = Raft::build(
             identity.replica,
-            Arc::new(config()),
+            Arc::new(config(local.host.time_scale)),
             network,
             local.storage.clone(),
             machine.clone(),
@@ -298,7 +298,8 @@ impl<'a> Replica<'a> {
             }
         };
         // No caller waits longer, and requests must not pile up behind a full disk.
-        tokio::spawn(tokio::time::timeout(INSTALL_TIMEOUT, serve));
+        let timeout = INSTALL_TIMEOUT * self.local.host.time_scale;
+        tokio::spawn(tokio::time::timeout(timeout, serve));
     }
 
     fn set_peers(&mut self, peers: Vec<BrokerId>) {
@@ -443,10 +444,11 @@ impl<'a> Replica<'a> {
         // A leader without a majority keeps sending heartbeats, so those alone prove nothing.
         let is_reachable = |broker: &BrokerId| *broker == own || self.local.peers.contains(broker);
         let reachable = voters.iter().copied().filter(is_reachable).count();
+        let leaderless_timeout = LEADERLESS_TIMEOUT * self.local.host.time_scale;
         let has_majority = reachable * 2 > membership.voter_ids().count()
             && self
                 .led_at
-                .is_some_and(|time| time.elapsed() < LEADERLESS_TIMEOUT);
+                .is_some_and(|time| time.elapsed() < leaderless_timeout);
 
         // The broker repeats its proposal at each new status, so a leader must take it by then.
         let mut leader = None;

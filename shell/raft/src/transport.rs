@@ -80,9 +80,9 @@ impl Transport {
     pub(crate) fn expire(&self) {
         let mut tables = lock(&self.tables);
         tables.calls.retain(|_, call| !call.response.is_closed());
-        tables
-            .incomplete
-            .retain(|_, request| request.extended_at.elapsed() < INCOMPLETE_TIMEOUT);
+        tables.incomplete.retain(|_, request| {
+            request.extended_at.elapsed() < INCOMPLETE_TIMEOUT * self.host.time_scale
+        });
     }
 
     /// Sends a small request that needs no response.
@@ -144,7 +144,10 @@ impl Transport {
             Some(number),
             Body::Part(part),
         );
-        tokio::time::timeout(timeout, answered).await.ok()?.ok()
+        tokio::time::timeout(timeout * self.host.time_scale, answered)
+            .await
+            .ok()?
+            .ok()
     }
 
     pub(crate) fn respond(&self, Caller { replica, call }: Caller, response: Response) {

@@ -35,7 +35,12 @@ pub(crate) fn raft(dir: Option<PathBuf>, services: &Services) -> RaftLog {
         // The receiver is gone only when the process is exiting.
         let _ = lifecycle.send(Event::Exit(reason));
     };
-    RaftLog::new(dir, events(services), on_failure)
+    RaftLog::new(
+        dir,
+        services.network.time_scale(),
+        events(services),
+        on_failure,
+    )
 }
 
 /// Creates the log of a backend that has no place for one.

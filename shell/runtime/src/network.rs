@@ -126,6 +126,8 @@ pub(crate) fn cluster(
 
     cluster.redistribute = effective.flag("cluster.redistribute");
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
+    cluster.time_scale = effective.number("cluster.time_scale");
+    cluster.silent_node_grace_ms = effective.number("cluster.silent_node_grace_ms");
     cluster.core_failover = effective.flag("cluster.core_failover");
     Ok(Some(cluster))
 }

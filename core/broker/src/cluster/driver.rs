@@ -80,6 +80,8 @@ impl LogDriver {
             self.peers = nodes;
         }
 
+        cx.log.set_time_scale(cx.time_scale());
+
         let now_ms = cx.now.mono_ms();
         let reports = peers.reports(cx.catalog.state().log_id());
         cx.log

@@ -16,9 +16,7 @@ use super::final_counts::{MAX_COUNTS, digest};
 use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
-use packhorse_catalog::{
-    Command, Condition, Decision, Disposal, Key, Kind, Lease, Mode, REQUEST_TIMEOUT_MS,
-};
+use packhorse_catalog::{Command, Condition, Decision, Disposal, Key, Kind, Lease, Mode};
 use packhorse_engine::command::{By, Reply, TopicReply};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -178,7 +176,7 @@ impl Coordinator<'_> {
             deletion,
             key,
             name: queue.name.clone(),
-            deadline_ms: self.cx.now.mono_ms() + REQUEST_TIMEOUT_MS,
+            deadline_ms: self.cx.now.mono_ms() + self.cx.request_timeout_ms(),
             generation: 0,
             round: Round::Count,
             unanswered: 0,

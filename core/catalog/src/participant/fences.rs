@@ -1,16 +1,26 @@
 //! Finds the nodes that need a [fence](crate::fence), from local durations alone.
 //!
 //! A node begins a proposal only after its previous one has committed, and lets no request in it
-//! time out for [`OVERDUE_MS`]. If the previous one follows a proposal of this node in the log, that
+//! time out for [`overdue_after_ms`]. If the previous one follows a proposal of this node in the log, that
 //! time cannot have started before this node sent its own.
 
+use super::pace::MAX_MEASURED_MS;
 use crate::{Lease, State, fence};
 use packhorse_model::{BrokerId, SortedMap};
 
-/// For how long after a node can have begun a proposal its clients are known to be waiting.
-const TRUST_MS: u64 = 2_400;
-/// The same time for the proposer. The difference allows for clocks of unequal speed.
-pub(super) const OVERDUE_MS: u64 = 2_500;
+/// Returns for how long after a node can have begun a proposal its clients are known to be waiting.
+/// `lease` is that of its previous proposal, and is longer on a slow node.
+fn trust_ms(lease: Lease) -> u64 {
+    match lease {
+        Lease::Limited { current_ms, .. } => current_ms.clamp(Lease::CURRENT_MS, MAX_MEASURED_MS),
+        Lease::None | Lease::Unlimited => Lease::CURRENT_MS,
+    }
+}
+
+/// Returns the same time for the proposer. The difference allows for clocks of unequal speed.
+pub(super) fn overdue_after_ms(lease: Lease) -> u64 {
+    trust_ms(lease) * 25 / 24
+}
 
 /// An applied proposal of this node.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +35,7 @@ struct Watch {
     sequence: u64,
     /// The node's next proposal has begun after this one was sent.
     follows: Option<OwnProposal>,
+    trust_ms: u64,
     is_connected: bool,
     /// The number of the last own proposal that may have been sent before the node was disconnected.
     /// If the node has crashed, its clients stopped waiting then.
@@ -34,7 +45,7 @@ struct Watch {
 impl Watch {
     fn is_trusted(&self, now_ms: u64) -> bool {
         self.follows.is_some_and(|own| {
-            now_ms < own.sent_ms + TRUST_MS && self.last_before_loss < own.number
+            now_ms < own.sent_ms + self.trust_ms && self.last_before_loss < own.number
         })
     }
 }
@@ -53,6 +64,7 @@ impl Fences {
             if watch.sequence != node.sequence {
                 watch.sequence = node.sequence;
                 watch.follows = self.last_own;
+                watch.trust_ms = trust_ms(node.lease);
             }
         }
     }

@@ -2,6 +2,7 @@
 //! can have seen it.
 
 use super::doubt::Doubt;
+use super::pace::Pace;
 use crate::Lease;
 use std::collections::VecDeque;
 
@@ -52,6 +53,7 @@ impl Currency {
 #[derive(Debug)]
 struct Renewal {
     version: u64,
+    sent_ms: u64,
     until_ms: u64,
 }
 
@@ -60,6 +62,7 @@ pub(super) struct OwnLease {
     currency: Currency,
     renewals: VecDeque<Renewal>,
     pub(super) doubt: Doubt,
+    pub(super) pace: Pace,
 }
 
 impl OwnLease {
@@ -83,17 +86,19 @@ impl OwnLease {
             .retain(|renewal| renewal.version < version && renewal.until_ms > sent_ms);
         self.renewals.push_back(Renewal {
             version,
+            sent_ms,
             until_ms: granted.current_until_ms,
         });
     }
 
-    pub(super) fn on_in_force(&mut self, version: u64) {
+    pub(super) fn on_in_force(&mut self, version: u64, now_ms: u64) {
         self.doubt.on_in_force(version);
         while let Some(renewal) = self
             .renewals
             .pop_front_if(|renewal| renewal.version <= version)
         {
             self.currency.current_until_ms = renewal.until_ms;
+            self.pace.on_renewal(now_ms.saturating_sub(renewal.sent_ms));
         }
     }
 
@@ -121,11 +126,11 @@ mod tests {
         lease.renew(Lease::DEFAULT, 1_000, 5);
         lease.renew(Lease::DEFAULT, 1_500, 6);
 
-        lease.on_in_force(4);
+        lease.on_in_force(4, 1_600);
         assert_eq!(lease.currency().current_until_ms, 0);
         assert_eq!(lease.currency().claims_until_ms, 8_500);
 
-        lease.on_in_force(5);
+        lease.on_in_force(5, 1_600);
         assert_eq!(lease.currency().current_until_ms, 3_400);
     }
 
@@ -134,7 +139,7 @@ mod tests {
         let mut lease = OwnLease::default();
         lease.renew(Lease::Unlimited, 0, 1);
         lease.limit(Lease::DEFAULT, 100);
-        lease.on_in_force(1);
+        lease.on_in_force(1, 100);
 
         assert_eq!(lease.currency, Currency::of(Lease::DEFAULT, 100));
     }

@@ -29,6 +29,8 @@ struct Other {
     terms: VecDeque<Term>,
     /// When the node's claims can be expired.
     expiry_ms: Option<u64>,
+    /// When the node was seen to have lost its lease.
+    lease_end_ms: Option<u64>,
     /// The position of the node's removal. Once it has that in force, it relies on no lease.
     removal: Option<u64>,
 }
@@ -101,6 +103,7 @@ impl OtherLeases {
 
             other.expiry_ms = None;
             other.removal = None;
+            other.lease_end_ms = (node.lease == Lease::None).then_some(now_ms);
             if node.lease != Lease::None {
                 other.renew(node, state.last_change(), now_ms);
             } else if state.is_member(id) || other.lease == Lease::Unlimited {
@@ -129,6 +132,10 @@ impl OtherLeases {
     pub(super) fn may_be_current(&self, node: BrokerId, now_ms: u64) -> bool {
         let last_term = self.nodes.get(&node).and_then(|other| other.terms.back());
         last_term.is_some_and(|term| now_ms < term.ends_ms)
+    }
+
+    pub(super) fn lease_end_ms(&self, node: BrokerId) -> Option<u64> {
+        self.nodes.get(&node)?.lease_end_ms
     }
 
     pub(super) fn has_unlimited(&self) -> bool {

@@ -3,7 +3,7 @@
 //! One proposal is in flight, and is repeated until the log's state shows it.
 
 use super::RequestId;
-use super::fences::OVERDUE_MS;
+use super::fences::overdue_after_ms;
 use crate::{Command, Holder, Key, Kind, Lease, Outcome, Proposal, State};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
@@ -66,6 +66,8 @@ struct InFlight {
     proposal: Proposal,
     origins: Vec<Origin>,
     repeat_ms: u64,
+    /// When its requests may time out.
+    overdue_ms: u64,
     /// Once the proposal is overdue: the records that its requests would change.
     doubts: Option<SortedSet<Key>>,
 }
@@ -124,6 +126,7 @@ impl Proposer {
             proposal,
             origins: draft.origins,
             repeat_ms: now_ms,
+            overdue_ms: now_ms + overdue_after_ms(state.lease(own.node)),
             doubts: None,
         });
     }
@@ -171,15 +174,14 @@ impl Proposer {
 
     /// Returns when the requests in flight may time out.
     pub(super) fn overdue_ms(&self) -> Option<u64> {
-        self.in_flight.as_ref()?;
-        Some(self.sent_ms + OVERDUE_MS)
+        Some(self.in_flight.as_ref()?.overdue_ms)
     }
 
     /// Finds out what an overdue proposal would do to `state`.
     pub(super) fn note_doubts(&mut self, state: &State, now_ms: u64) {
         if let Some(in_flight) = &mut self.in_flight
             && in_flight.doubts.is_none()
-            && self.sent_ms + OVERDUE_MS <= now_ms
+            && in_flight.overdue_ms <= now_ms
         {
             let commands = in_flight.proposal.commands.iter().zip(&in_flight.origins);
             let requests = commands

@@ -39,14 +39,15 @@ impl RenewalPolicy<'_> {
         };
         let tolerated_ms = self.status.tolerated_outage_ms + interval_ms;
 
+        let pace = &self.lease.pace;
         let current_ms = if is_sole_member {
-            Lease::CURRENT_MS.max(tolerated_ms)
+            pace.current_ms().max(tolerated_ms)
         } else {
-            Lease::CURRENT_MS
+            pace.current_ms()
         };
         Lease::Limited {
             current_ms,
-            claims_ms: Lease::CLAIMS_MS.max(tolerated_ms),
+            claims_ms: pace.claims_ms().max(tolerated_ms),
         }
     }
 

@@ -124,6 +124,8 @@ pub(super) struct Requests {
     /// The timeout is fixed, so the deadlines ascend with the ids.
     deadlines: SortedMap<RequestId, u64>,
     decisions: Vec<(RequestId, Decision)>,
+    /// What the operator's time scale adds to [`REQUEST_TIMEOUT_MS`].
+    pub(super) extra_timeout_ms: u64,
 }
 
 impl Requests {
@@ -135,8 +137,8 @@ impl Requests {
     pub(super) fn next_id(&mut self, start_ms: Option<u64>) -> RequestId {
         self.last_id += 1;
         if let Some(start_ms) = start_ms {
-            self.deadlines
-                .insert(self.last_id, start_ms + REQUEST_TIMEOUT_MS);
+            let deadline_ms = start_ms + REQUEST_TIMEOUT_MS + self.extra_timeout_ms;
+            self.deadlines.insert(self.last_id, deadline_ms);
         }
         self.last_id
     }

@@ -66,6 +66,17 @@ impl Context {
         self.currency.mode
     }
 
+    /// Returns the operator's factor for the cluster's timeouts.
+    pub fn time_scale(&self) -> u64 {
+        let cluster = self.network.cluster.as_ref();
+        cluster.map_or(1, |cluster| cluster.time_scale)
+    }
+
+    /// Returns how long a client's request waits for the cluster.
+    pub fn request_timeout_ms(&self) -> u64 {
+        REQUEST_TIMEOUT_MS * self.time_scale()
+    }
+
     /// Returns whether every acknowledged change is in force on this node.
     #[inline]
     pub fn is_current(&self) -> bool {
@@ -201,9 +212,8 @@ impl Context {
         if is_current {
             self.currency.timeout_ms = None;
         } else {
-            self.currency
-                .timeout_ms
-                .get_or_insert(now_ms + REQUEST_TIMEOUT_MS);
+            let timeout_ms = now_ms + self.request_timeout_ms();
+            self.currency.timeout_ms.get_or_insert(timeout_ms);
         }
         if !self.may_await_currency() {
             for due in self.currency.waiters.drain(..) {

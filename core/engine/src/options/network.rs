@@ -279,6 +279,10 @@ pub struct Cluster {
     pub founding_delay_ms: u64,
     /// Whether Artemis Core clients learn the addresses of the other nodes, to fail over.
     pub core_failover: bool,
+    /// The factor for the times after which a node counts as failed, and requests time out.
+    pub time_scale: u64,
+    /// How long the queues stay that may have consumers on a silent node.
+    pub silent_node_grace_ms: u64,
 }
 
 impl Cluster {
@@ -295,6 +299,8 @@ impl Cluster {
             redistribution_delay_ms: 100,
             founding_delay_ms: 1_200,
             core_failover: true,
+            time_scale: 1,
+            silent_node_grace_ms: 60_000,
         }
     }
 
@@ -310,6 +316,7 @@ impl Cluster {
         for seed in &self.seeds {
             check_address("cluster.join", seed)?;
         }
+        check_range("cluster.time_scale", self.time_scale, 1..=10)?;
         check_range(
             "cluster.redistribution_delay_ms",
             self.redistribution_delay_ms,

@@ -227,16 +227,20 @@ impl Tunnel {
     /// Fails if the peer has been silent for too long. Otherwise returns when to check again.
     fn check_silence(&self, broker: &Broker<'_>, node: Option<BrokerId>) -> Result<u64, Stall> {
         let silent_ms = broker.env().mono_ms.saturating_sub(self.heard_ms);
-        if node.is_some() && silent_ms < LAPSED_SILENCE_MS {
-            return Ok(self.heard_ms + LAPSED_SILENCE_MS);
+        let scale = match (node, &broker.env().network.cluster) {
+            (Some(_), Some(cluster)) => cluster.time_scale,
+            _ => 1,
+        };
+        if node.is_some() && silent_ms < LAPSED_SILENCE_MS * scale {
+            return Ok(self.heard_ms + LAPSED_SILENCE_MS * scale);
         }
 
         let needs_relay =
             self.has_sent_ready && node.is_some_and(|node| broker.may_need_relay_to(node));
-        if needs_relay || silent_ms >= SILENCE_MS {
+        if needs_relay || silent_ms >= SILENCE_MS * scale {
             let seconds = silent_ms / 1000;
             return Err(lost(format!("the peer has been silent for {seconds} s")));
         }
-        Ok(self.heard_ms + SILENCE_MS)
+        Ok(self.heard_ms + SILENCE_MS * scale)
     }
 }

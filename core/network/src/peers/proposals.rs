@@ -2,7 +2,7 @@
 
 use super::founding::Abandoning;
 use super::{DialKey, Peers, placement};
-use packhorse_catalog::{Command, Decision, Mode, REQUEST_TIMEOUT_MS, Unavailable};
+use packhorse_catalog::{Command, Decision, Mode, Unavailable};
 use packhorse_engine::command::{NetworkCommand, NetworkReply, Refusal, Reply};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
@@ -62,7 +62,7 @@ impl Proposals {
         id: u64,
         reply: NetworkReply,
     ) {
-        let deadline_ms = cx.now.mono_ms() + REQUEST_TIMEOUT_MS;
+        let deadline_ms = cx.now.mono_ms() + cx.request_timeout_ms();
         self.register_removal(
             cx,
             name.into(),

@@ -41,6 +41,7 @@ impl Logs for RealLogs {
         let (sender, events) = channel();
         let log = RaftLog::new(
             self.dir(node),
+            1,
             move |event| sender.send(event).unwrap(),
             |error| panic!("{error}"),
         );

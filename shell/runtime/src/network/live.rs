@@ -61,6 +61,12 @@ impl Network {
         self.state().configured.cluster.is_some()
     }
 
+    pub(crate) fn time_scale(&self) -> u32 {
+        let state = self.state();
+        let cluster = state.configured.cluster.as_ref();
+        cluster.map_or(1, |cluster| cluster.time_scale as u32)
+    }
+
     /// Sets the id of the backup that the data directory began as, before the shards start.
     pub(crate) fn set_backup(&self, id: Option<String>) {
         self.state().backup = id;
@@ -142,7 +148,8 @@ impl Reloadable for Arc<Network> {
             setting,
             "cluster.advertise" | "cluster.secret" | "cluster.secret_file"
         );
-        let is_fixed = is_identity && self.state().options().shares_database;
+        let is_fixed = setting == "cluster.time_scale"
+            || (is_identity && self.state().options().shares_database);
         (setting.starts_with("cluster.") || setting.starts_with("lanes.")) && !is_fixed
     }
 }

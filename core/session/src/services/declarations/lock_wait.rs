@@ -7,7 +7,7 @@ use super::request::Request;
 use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use crate::links::Broker;
-use packhorse_catalog::{Condition, Disposal, Lease, Mode, REQUEST_TIMEOUT_MS};
+use packhorse_catalog::{Condition, Disposal, Lease, Mode};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::QueueAction;
 use packhorse_engine::topology::check_current;
@@ -20,8 +20,10 @@ pub(super) struct LockWait {
 
 impl LockWait {
     /// Returns whether the time is up. The first call starts it.
-    fn has_timed_out(&mut self, now_ms: u64) -> bool {
-        now_ms >= *self.deadline_ms.get_or_insert(now_ms + REQUEST_TIMEOUT_MS)
+    fn has_timed_out(&mut self, broker: &Broker<'_>) -> bool {
+        let now_ms = broker.mono_ms();
+        let timeout_ms = broker.cx.request_timeout_ms();
+        now_ms >= *self.deadline_ms.get_or_insert(now_ms + timeout_ms)
     }
 
     /// Returns the first step for a queue that is exclusive to another connection. That connection
@@ -60,7 +62,7 @@ impl LockWait {
             ));
         }
 
-        if self.has_timed_out(broker.mono_ms()) {
+        if self.has_timed_out(broker) {
             let why = "is exclusive to a connection that is closed or unreachable; try again later";
             return Err(request.error(ErrorKind::NotJoined, why));
         }
@@ -75,7 +77,7 @@ impl LockWait {
         broker: &Broker<'_>,
     ) -> Result<Step, Error> {
         let now_ms = broker.mono_ms();
-        if self.has_timed_out(now_ms) || broker.cx.log.is_outage(now_ms) {
+        if self.has_timed_out(broker) || broker.cx.log.is_outage(now_ms) {
             let why = "may have an exclusive consumer on an unreachable node; try again later";
             return Err(request.error(ErrorKind::NotJoined, why));
         }
