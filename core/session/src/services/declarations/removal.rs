@@ -7,7 +7,7 @@ use super::step::{Purpose, Step, Wait, call, propose};
 use super::{editor, find, is_clustered, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
-use packhorse_catalog::{Condition, Disposal, Lease, Unavailable};
+use packhorse_catalog::{Condition, Disposal, Kind, Lease, Unavailable};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{DefinitionsMail, Eviction, QueueAction, QueueCounts};
 use packhorse_engine::topology::check_current;
@@ -142,7 +142,14 @@ impl QueueRemoval {
             return refuse("in use by a prepared transaction");
         }
 
-        if matches!(request.action, QueueAction::Collect) && !self.is_abandoned {
+        let awaited = silent_users(request, broker, &round.silent);
+        if awaited.iter().any(|node| is_within_grace(broker, *node)) {
+            return Err(may_be_in_use(request));
+        }
+
+        let has_lost_consumer =
+            matches!(request.action, QueueAction::Collect) && !self.is_abandoned;
+        if has_lost_consumer || !awaited.is_empty() {
             self.delete_queue(request, broker, &round.silent, Disposal::DeadLetter)
         } else if force {
             self.delete_queue(request, broker, &round.silent, Disposal::Discard)
@@ -217,11 +224,53 @@ impl QueueRemoval {
         // A node that has not answered may have consumers, until the cluster gives up on it.
         for &node in silent {
             if broker.cx.catalog.state().lease(node) != Lease::None {
-                let why = "may be in use on a node that is unreachable";
-                return Err(request.error(ErrorKind::NotJoined, why));
+                return Err(may_be_in_use(request));
             }
             command = command.require(Condition::NoLease(node));
         }
         Ok(propose(Purpose::Delete, command))
     }
+}
+
+fn may_be_in_use(request: &Request) -> Error {
+    let why = "may be in use on a node that is unreachable";
+    request.error(ErrorKind::NotJoined, why)
+}
+
+/// Returns the `silent` nodes whose consumers may keep a queue from being deleted automatically.
+fn silent_users(request: &Request, broker: &Broker<'_>, silent: &[BrokerId]) -> Vec<BrokerId> {
+    let name = request.name.as_str();
+    let is_automatic = matches!(request.action, QueueAction::Collect | QueueAction::Expire);
+    // An exclusive queue has its consumers on one node.
+    if !is_automatic || request.is_own(broker) || local_owner(broker, name).is_some() {
+        return Vec::new();
+    }
+
+    let state = broker.cx.catalog.state();
+    let generation = state
+        .get(Kind::Queue, name)
+        .map_or(0, |queue| queue.generation);
+    let may_have_consumers = |node: &BrokerId| {
+        state.node(*node).is_some_and(|node| {
+            let knows_queue = node.lease != Lease::None || generation <= node.lease_end_revision;
+            knows_queue && !node.is_stopped
+        })
+    };
+    silent.iter().copied().filter(may_have_consumers).collect()
+}
+
+/// Returns whether a node has been silent for less than `cluster.silent_node_grace_ms`.
+fn is_within_grace(broker: &Broker<'_>, node: BrokerId) -> bool {
+    let Some(cluster) = &broker.cx.network.cluster else {
+        return false;
+    };
+    let Some(lease_end_ms) = broker.cx.log.lease_end_ms(node) else {
+        return broker.cx.catalog.state().lease(node) != Lease::None;
+    };
+
+    // The node had been silent for this long when its lease ended.
+    let remaining_ms = cluster
+        .silent_node_grace_ms
+        .saturating_sub(Lease::CLAIMS_MS);
+    broker.mono_ms() < lease_end_ms + remaining_ms
 }

@@ -29,7 +29,7 @@ fn a_queue_ends_with_the_node_of_its_last_consumer() {
             mesh.pass(6_000);
 
             end(mesh, C);
-            mesh.pass(14_000);
+            mesh.pass(62_000);
             run(mesh, A, PUBLISH, "returned:x");
             run(
                 mesh,
@@ -134,12 +134,33 @@ fn a_backlog_becomes_dead_letters_after_the_node_of_its_last_consumer() {
                 mesh.pass(6_000);
 
                 end(mesh, C);
-                mesh.pass(20_000);
+                mesh.pass(62_000);
                 restart(mesh, C);
                 heal(mesh);
 
                 run(mesh, A, "count DLQ; count q", "2/0 404");
             });
         }
+    }
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_queue_and_its_consumer_outlast_most_of_a_minute_of_silence() {
+    for option in ["+auto-delete", "x-expires=2000"] {
+        cluster(|mesh| {
+            let mut consumer = Client::connect(mesh, C);
+            consumer.expect(mesh, &format!("queue q {option}; qos 1; consume q"), "");
+            run(mesh, A, "send - q x y z", "");
+            assert_eq!(consumer.read(mesh), "x");
+
+            isolate(mesh, C);
+            mesh.pass(55_000);
+            heal(mesh);
+
+            consumer.expect(mesh, "ack 1", "y");
+            run(mesh, A, "count q", "1/1");
+            assert_eq!(mesh.depths("DLQ"), [0, 0, 0]);
+        });
     }
 }

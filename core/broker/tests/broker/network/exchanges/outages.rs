@@ -2,8 +2,16 @@
 
 use super::{A, B, C, Client, cluster, heal, isolate, run};
 use crate::forwarding::rule;
-use crate::world::Msg;
+use crate::world::{Mesh, Msg};
 use packhorse_broker::{RefusalKind, Reply};
+
+fn end_grace_with_leases(mesh: &mut Mesh) {
+    for node in [A, B, C] {
+        let cluster = mesh.options[node].network.cluster.as_mut().unwrap();
+        cluster.silent_node_grace_ms = 0;
+        mesh.configure(node);
+    }
+}
 
 #[test]
 fn the_majority_changes_routes_and_confirms_unroutable_messages() {
@@ -43,6 +51,7 @@ fn a_purge_succeeds_without_the_messages_of_an_unreachable_node() {
 #[test]
 fn unused_queues_are_deleted_while_a_node_is_down() {
     cluster(|mesh| {
+        end_grace_with_leases(mesh);
         let mut client = Client::connect(mesh, A);
         client.expect(
             mesh,
@@ -72,6 +81,7 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
 #[test]
 fn a_queue_that_only_a_lost_node_has_used_gets_its_full_time_to_expire() {
     cluster(|mesh| {
+        end_grace_with_leases(mesh);
         run(mesh, C, "queue q x-expires=12000; send - q x", "");
         mesh.pass(10_000);
         run(mesh, C, "count q", "1/0");
@@ -224,7 +234,7 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 #[ignore = "needs an optimized build"]
 fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
     for (option, depths, first) in [
-        ("x-expires=2000", [0, 0, 3], "x"),
+        ("x-expires=2000", [1, 1, 3], "x"),
         ("+auto-delete", [1, 1, 3], "x"),
     ] {
         cluster(|mesh| {
@@ -240,7 +250,7 @@ fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
             mesh.pass(3_000);
             run(mesh, C, "confirms; send - q late", "ack:1");
 
-            mesh.pass(10_000);
+            mesh.pass(60_000);
             run(mesh, A, "count q", "404");
             heal(mesh);
             assert_eq!(mesh.depths("DLQ"), depths);
