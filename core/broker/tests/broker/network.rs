@@ -5,6 +5,7 @@ mod bridges;
 mod catalog;
 mod cluster;
 mod configured_bridges;
+mod control;
 mod deletion;
 mod exchanges;
 mod fairness;

@@ -14,6 +14,7 @@ fn open(dir: &Path) -> Storage {
     let host = Host {
         on_event: Box::new(drop),
         on_failure: Box::new(|error| panic!("{error}")),
+        time_scale: 1,
         has_ended: false.into(),
     };
     Storage::open(dir, &Arc::new(host)).unwrap()

@@ -1,140 +1,14 @@
 //! Only an operator founds a cluster without a listed node, or continues one without its majority.
 
 use crate::cluster_view::has;
-use crate::common::{Broker, get, packhorse, serve};
-use packhorse_test_support::{ReservedPort, pause, until};
+use crate::common::Broker;
+use crate::three_nodes::{A, B, C, Site, admin, await_ready, is_ready, run_as};
+use packhorse_test_support::{pause, until};
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::thread;
 use std::time::Duration;
-use tempfile::TempDir;
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
 /// Longer than an election, and than every wait of a founder.
 const OBSERVATION: Duration = Duration::from_secs(10);
-
-/// Three journal nodes, each of which lists all in `cluster.join`.
-struct Site {
-    dir: TempDir,
-    ports: [ReservedPort; 3],
-    /// A library that delays the flushes of the nodes that start from now on.
-    slow_flush: Option<PathBuf>,
-}
-
-impl Site {
-    fn new() -> Site {
-        Site {
-            dir: tempfile::tempdir().unwrap(),
-            ports: NAMES.map(|_| ReservedPort::any()),
-            slow_flush: None,
-        }
-    }
-
-    fn home(&self, node: usize) -> PathBuf {
-        self.dir.path().join(NAMES[node])
-    }
-
-    fn data(&self, node: usize) -> PathBuf {
-        self.home(node).join("data")
-    }
-
-    fn start(&self, node: usize) -> Broker {
-        let home = self.home(node);
-        fs::create_dir_all(&home).unwrap();
-
-        let address = self.ports[node].address().to_string();
-        let mut command = serve(&home, &["--listen", &address, "--advertise", &address]);
-        command
-            .args(["--node", NAMES[node], "--cluster", "shop", "--shards", "1"])
-            .arg("--set=cluster.secret=a secret of the cluster")
-            .args([
-                "--set=auth.admin_password=secret",
-                "--set=auth.failure_delay_ms=0",
-            ]);
-        for port in &self.ports {
-            command.arg(format!("--join={}", port.address()));
-        }
-        if let Some(library) = &self.slow_flush {
-            command
-                .env("LD_PRELOAD", library)
-                .arg("--set=data.io=threads");
-        }
-
-        let ready_file = home.join("ready.json");
-        command.arg("--ready-file").arg(&ready_file);
-        Broker::spawn(&mut command, &ready_file)
-    }
-
-    fn start_all(&self) -> [Broker; 3] {
-        thread::scope(|scope| {
-            let starts = [A, B, C].map(|node| scope.spawn(move || self.start(node)));
-            starts.map(|start| start.join().unwrap())
-        })
-    }
-
-    fn form(&self) -> [Broker; 3] {
-        let nodes = self.start_all();
-        for node in &nodes {
-            await_ready(node);
-            until("the voters", || {
-                admin(node, "cluster status").contains("voters: a, b, c")
-            });
-        }
-        nodes
-    }
-
-    /// Runs a command on a node that accepts no earlier administrator.
-    fn rescue(&self, node: usize, broker: &Broker, line: &str) -> Output {
-        let password = self.dir.path().join("password");
-        fs::write(&password, "secret").unwrap();
-        packhorse()
-            .args([
-                "user",
-                "add",
-                "rescue",
-                "--role=admin",
-                "--password-stdin",
-                "--data",
-            ])
-            .arg(self.data(node))
-            .stdin(fs::File::open(password).unwrap())
-            .output()
-            .unwrap();
-
-        until("the rescue user", || {
-            run_as(broker, "rescue", "user list").status.success()
-        });
-        run_as(broker, "rescue", line)
-    }
-}
-
-fn run_as(broker: &Broker, user: &str, line: &str) -> Output {
-    broker
-        .command(&Vec::from_iter(line.split(' ')))
-        .env("PACKHORSE_USER", user)
-        .env("PACKHORSE_PASSWORD", "secret")
-        .output()
-        .unwrap()
-}
-
-#[track_caller]
-fn admin(broker: &Broker, line: &str) -> String {
-    let output = run_as(broker, "admin", line);
-    assert!(output.status.success(), "{line}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
-fn is_ready(broker: &Broker) -> bool {
-    get(&format!("http://{}", broker.http()), "/readyz")["status"] == "ready"
-}
-
-fn await_ready(broker: &Broker) {
-    until("readiness", || is_ready(broker));
-}
 
 fn await_alarm(broker: &Broker, text: &str) {
     until(text, || {
@@ -236,46 +110,4 @@ fn logs_that_have_all_lost_their_end_bring_back_no_removed_user() {
         await_ready(node);
         assert!(!admin(node, "user list").contains("ann"));
     }
-}
-
-/// Returns a library that adds `delay` to each flush.
-fn compile_slow_flush(dir: &Path, delay: Duration) -> PathBuf {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/slow-flush/preload.c");
-    let library = dir.join("slow-flush.so");
-    let status = Command::new("cc")
-        .arg(format!("-DDELAY_US={}", delay.as_micros()))
-        .args(["-O2", "-shared", "-fPIC", source, "-ldl", "-o"])
-        .arg(&library)
-        .status();
-    assert!(status.unwrap().success());
-    library
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-fn a_leader_is_elected_although_each_flush_takes_400_ms() {
-    let mut site = Site::new();
-    drop(site.form());
-    site.slow_flush = Some(compile_slow_flush(
-        site.dir.path(),
-        Duration::from_millis(400),
-    ));
-
-    let mut nodes = Vec::from(site.start_all());
-    let mut leader = None;
-    until("a leader", || {
-        let status = run_as(&nodes[A], "admin", "cluster status").stdout;
-        let status = String::from_utf8_lossy(&status);
-        leader = NAMES
-            .iter()
-            .position(|name| status.contains(&format!("leader: {name}\n")));
-        leader.is_some()
-    });
-
-    nodes.remove(leader.unwrap()).kill();
-    until("a change", || {
-        run_as(&nodes[0], "admin", "policy set p --match # ttl=1h")
-            .status
-            .success()
-    });
 }

@@ -63,4 +63,13 @@ impl World {
         }
         has_requests || has_events
     }
+
+    /// Sends a message to another node's log, as Raft does and the model does not.
+    pub(crate) fn send_to_log(&mut self, node: usize, text: &'static str) {
+        let event = packhorse_catalog::log::LogEvent::Send {
+            to: packhorse_model::BrokerId([node as u8 + 1; 16]),
+            bytes: text.into(),
+        };
+        self.feeds[0].push_back(Feed::Mail(Some(Mail::log(event))));
+    }
 }

@@ -24,6 +24,8 @@ pub(crate) struct Mesh {
     pub(crate) separated: Vec<[usize; 2]>,
     /// Nodes whose output to other nodes does not arrive for now.
     pub(crate) muted: Vec<usize>,
+    /// The number of connections, from the oldest, that carry nothing for now.
+    pub(crate) frozen_wires: usize,
     /// Nodes that cannot reach the log, although their sessions work.
     pub(crate) without_log: Vec<usize>,
     /// The version that each `Hello` is changed to.
@@ -93,6 +95,7 @@ pub(crate) fn mesh(
         separated: vec![],
         lane_version: None,
         muted: vec![],
+        frozen_wires: 0,
         without_log: vec![],
         traffic: vec![],
     };
@@ -167,7 +170,7 @@ impl Mesh {
                 self.connect(node, token, &to);
             }
         }
-        for [one, other] in self.wires.clone() {
+        for [one, other] in self.wires.clone().into_iter().skip(self.frozen_wires) {
             busy |= self.carry(one, other) | self.carry(other, one);
         }
         busy
@@ -252,6 +255,11 @@ impl Mesh {
         }
         self.run();
         wakeups
+    }
+
+    /// Returns the number of connections between nodes, including the closed ones.
+    pub(crate) fn wire_count(&self) -> usize {
+        self.wires.len()
     }
 
     /// Breaks a node's connections to other nodes. Bytes on the way are lost.
