@@ -14,6 +14,7 @@ mod search;
 mod serve;
 mod shutdown;
 mod sightings;
+mod view;
 mod wire;
 mod witness;
 
@@ -33,12 +34,12 @@ use packhorse_engine::mail::{
 };
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
-use packhorse_txn::state::Verb;
 use packhorse_txn::{Input, Page, ReplyTo, Scan, SessionInput};
 use search::{Phase, Search, Step};
 use sightings::{STARTS_PER_ANNOUNCEMENT, Sightings, hash};
 use std::collections::VecDeque;
-use wire::{Request, Response, Standing};
+use view::View;
+use wire::{Request, Response};
 
 /// The connection id in the reply address of a request that runs here for another node. No real
 /// connection has this id.
@@ -165,11 +166,12 @@ impl<'a> ClusterXa<'a> {
     /// request behind the branch's current search.
     fn submit(&mut self, request: XaRequest) {
         let ClusterXa { branches, state } = self;
+        let view = View::of(branches.cx);
         let mut page = Page::default();
         let phase = match &request.query {
             XaQuery::WorkDropped(xid) => return self.report_dropped_work(xid.clone(), request),
             XaQuery::Branch { xid, verb, .. }
-                if branches.can_decide_alone(xid, *verb, request.mode)
+                if view.can_decide_alone(branches.standing(xid), request.mode, *verb)
                     && !state.lines.contains_key(xid) =>
             {
                 return self.finish(request, Step::RunHere);
@@ -213,7 +215,7 @@ impl<'a> ClusterXa<'a> {
         if let XaQuery::Branch { xid, .. } = &search.request.query {
             self.state.lines.entry(xid.clone()).or_default().token = token;
         }
-        search.enter(self.branches.cx, phase);
+        search.enter(&View::of(self.branches.cx), phase);
         if search.is_storing {
             let mail = XaMail::StartStored(token);
             self.branches.cx.send_when_durable(REGISTRY, mail.into());
@@ -259,8 +261,9 @@ impl<'a> ClusterXa<'a> {
             return;
         };
         search.is_witness = catch_up.check_witness(cx);
-        search.consult_log(cx);
-        let step = search.next_step(cx, unresponsive);
+        let view = View::of(cx);
+        search.consult_log(cx, &view);
+        let step = search.next_step(&view, unresponsive);
         if let Step::Log = step {
             match search.xid().and_then(|xid| sightings.log_command(cx, xid)) {
                 Some(command) => {
@@ -272,7 +275,9 @@ impl<'a> ClusterXa<'a> {
             return;
         }
         if let Step::Wait = step {
-            search.answer_report_early(cx, unresponsive);
+            if let Some(answer) = search.answer_report_early(&view, unresponsive) {
+                cx.outbox.answer_txn(answer);
+            }
             return;
         }
 
@@ -284,7 +289,7 @@ impl<'a> ClusterXa<'a> {
             return self.enter(search, phase);
         }
         if let Step::FailBranch { owner } = step {
-            if owner != cx.storage.broker_id() {
+            if owner != view.own {
                 search.restart_to_fail_branch();
                 return self.enter(search, Phase::Survey);
             }
@@ -384,7 +389,7 @@ impl<'a> ClusterXa<'a> {
                 let has_more = matches!(response, Some(Response::Page { more: true, .. }));
                 let response = response.unwrap_or(Response::Failed);
                 if let Some(search) = self.state.searches.get_mut(&token) {
-                    search.on_response(self.branches.cx, from, response);
+                    search.on_response(&View::of(self.branches.cx), from, response);
                 } else if let Response::Duplicates(hashes) = response {
                     self.branches.fail_duplicates(hashes);
                 }
@@ -438,14 +443,6 @@ impl<'a> ClusterXa<'a> {
 }
 
 impl Branches<'_> {
-    /// Returns whether this node has the branch, and may run the verb without asking the others.
-    fn can_decide_alone(&self, xid: &Xid, verb: Verb, mode: XaMode) -> bool {
-        match self.standing(xid) {
-            Standing::Open => !is_checked_vote(self.cx, mode, verb),
-            standing => standing > Standing::Open,
-        }
-    }
-
     /// Runs a request as a broker outside a cluster would.
     fn run_here(&mut self, request: XaRequest) {
         let XaRequest {

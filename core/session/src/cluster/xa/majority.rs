@@ -17,15 +17,37 @@
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
 
+use super::view::View;
+use super::wire::Standing;
 use packhorse_catalog::{Kind, hex};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::XaMode;
 use packhorse_model::BrokerId;
 use packhorse_txn::state::Verb;
 
-/// Returns whether the rules apply.
-pub(super) fn is_required(cx: &Context, mode: XaMode) -> bool {
-    mode != XaMode::Explicit && !cx.members.others.is_empty()
+impl View {
+    /// Returns whether the rules apply.
+    pub(super) fn requires_majority(&self, mode: XaMode) -> bool {
+        mode != XaMode::Explicit && !self.members.others.is_empty()
+    }
+
+    /// Returns whether `witnesses` nodes, which may include this one, are enough.
+    pub(super) fn is_majority(&self, witnesses: usize) -> bool {
+        2 * witnesses > self.cluster_size || self.works_alone
+    }
+
+    /// Returns whether a verb is a vote that a majority must allow.
+    pub(super) fn is_checked_vote(&self, mode: XaMode, verb: Verb) -> bool {
+        matches!(verb, Verb::Prepare | Verb::CommitOnePhase) && self.requires_majority(mode)
+    }
+
+    /// Returns whether this node has the branch, and may run the verb without asking the others.
+    pub(super) fn can_decide_alone(&self, standing: Standing, mode: XaMode, verb: Verb) -> bool {
+        match standing {
+            Standing::Open => !self.is_checked_vote(mode, verb),
+            standing => standing > Standing::Open,
+        }
+    }
 }
 
 /// Returns the other nodes that count towards the size of the cluster. A replaced node stays a
@@ -52,11 +74,6 @@ fn is_replaced(cx: &Context, node: BrokerId, name: &str) -> bool {
         .any(|(namesake, _)| entered(namesake) > entered(node))
 }
 
-/// Returns whether `witnesses` nodes, which may include this one, are enough.
-pub(super) fn is_reached(cx: &Context, witnesses: usize) -> bool {
-    2 * witnesses > counted_others(cx).count() + 1 || works_alone(cx)
-}
-
 /// Returns whether this node is one of two, and the other has stopped or its lease has run out.
 pub(super) fn works_alone(cx: &Context) -> bool {
     let others = &cx.members.others;
@@ -66,5 +83,5 @@ pub(super) fn works_alone(cx: &Context) -> bool {
 
 /// Returns whether a verb is a vote that a majority must allow.
 pub(crate) fn is_checked_vote(cx: &Context, mode: XaMode, verb: Verb) -> bool {
-    matches!(verb, Verb::Prepare | Verb::CommitOnePhase) && is_required(cx, mode)
+    View::of(cx).is_checked_vote(mode, verb)
 }

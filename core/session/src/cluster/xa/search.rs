@@ -1,9 +1,8 @@
 //! One request on its way through the other nodes: whom it asks, and what follows from their
 //! answers.
 
-use super::majority;
-use super::shutdown::{has_no_prepared_branch, may_count_as_stopped};
 use super::sightings::{logged_nodes, needs_flush};
+use super::view::View;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
 use crate::links::txn_access::not_owner;
 use packhorse_access::Role;
@@ -127,31 +126,31 @@ impl Search {
         matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
-    fn is_checked_vote(&self, cx: &Context) -> bool {
+    fn is_checked_vote(&self, view: &View) -> bool {
         matches!(self.request.query, XaQuery::Branch { verb, .. }
-            if majority::is_checked_vote(cx, self.request.mode, verb))
+            if view.is_checked_vote(self.request.mode, verb))
     }
 
     fn witnesses(&self) -> usize {
         usize::from(self.is_witness) + self.answered.len()
     }
 
-    fn lacks_majority(&self, cx: &Context) -> bool {
-        majority::is_required(cx, self.request.mode) && !majority::is_reached(cx, self.witnesses())
+    fn lacks_majority(&self, view: &View) -> bool {
+        view.requires_majority(self.request.mode) && !view.is_majority(self.witnesses())
     }
 
     /// Returns whether the log must stand in for the other one of two nodes.
-    fn needs_log(&self, cx: &Context) -> bool {
-        majority::is_required(cx, self.request.mode)
+    fn needs_log(&self, view: &View) -> bool {
+        view.requires_majority(self.request.mode)
             && self.phase == Phase::Survey
             && self.answered.is_empty()
-            && cx.mode() == Mode::Log
-            && majority::works_alone(cx)
+            && view.mode == Mode::Log
+            && view.works_alone
     }
 
     /// Notes whether the absent one of two nodes has begun the branch while it was alone.
-    pub(super) fn consult_log(&mut self, cx: &Context) {
-        if self.needs_log(cx)
+    pub(super) fn consult_log(&mut self, cx: &Context, view: &View) {
+        if self.needs_log(view)
             && let Some(xid) = self.xid()
         {
             let nodes = logged_nodes(cx, xid);
@@ -160,8 +159,8 @@ impl Search {
     }
 
     /// Returns whether a node that has not answered may own the branch, or have dropped its work.
-    fn is_inconclusive(&self, cx: &Context) -> bool {
-        self.lacks_majority(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
+    fn is_inconclusive(&self, view: &View) -> bool {
+        self.lacks_majority(view) || self.missing(view).any(|node| self.begun_at.contains(&node))
     }
 
     /// Prepares for a second survey, which makes the owner fail the branch.
@@ -174,22 +173,23 @@ impl Search {
     /// can no longer pass the check before its vote, so the client need not wait.
     pub(super) fn answer_report_early(
         &mut self,
-        cx: &mut Context,
+        view: &View,
         unresponsive: &SortedSet<BrokerId>,
-    ) {
+    ) -> Option<TxnAnswer> {
         if self.reports_dropped_work()
             && !self.is_answered_early
-            && majority::is_required(cx, self.request.mode)
-            && majority::is_reached(cx, self.witnesses())
-            && self.missing(cx).all(|node| unresponsive.contains(&node))
+            && view.requires_majority(self.request.mode)
+            && view.is_majority(self.witnesses())
+            && self.missing(view).all(|node| unresponsive.contains(&node))
         {
             // The connection ignores the second answer, which follows when the report ends.
             self.is_answered_early = true;
-            cx.outbox.answer_txn(TxnAnswer::Reply {
+            return Some(TxnAnswer::Reply {
                 to: self.request.to,
                 reply: Reply::Code(Code::Ok),
             });
         }
+        None
     }
 
     /// Records what a node knows of the branch, and which nodes it has seen begin the branch.
@@ -200,30 +200,30 @@ impl Search {
         self.begun_at.extend(begun_at);
     }
 
-    pub(super) fn enter(&mut self, cx: &Context, phase: Phase) {
+    pub(super) fn enter(&mut self, view: &View, phase: Phase) {
         // A report of dropped work is retried for as long as the branch timeout. After that, an
         // unreachable owner has rolled the branch back by itself.
-        let wait_ms = match cx.config.transactions.branch_timeout_ms {
+        let wait_ms = match view.branch_timeout_ms {
             _ if !self.reports_dropped_work() => WAIT_MS,
             0 => u64::MAX,
             timeout_ms => timeout_ms,
         };
 
         self.phase = phase;
-        self.deadline_ms = cx.now.mono_ms().saturating_add(wait_ms);
+        self.deadline_ms = view.mono_ms.saturating_add(wait_ms);
         self.awaited = SortedSet::new();
         self.answered = SortedSet::new();
     }
 
     /// Returns the nodes that this phase concerns and that have not answered.
-    fn missing(&self, cx: &Context) -> impl Iterator<Item = BrokerId> {
-        cx.members
+    pub(super) fn missing(&self, view: &View) -> impl Iterator<Item = BrokerId> {
+        view.members
             .others
             .keys()
             .copied()
             .filter(|node| !self.answered.contains(node))
             .filter(|node| match self.phase {
-                Phase::Survey => !(self.is_scan() && has_no_prepared_branch(cx, *node)),
+                Phase::Survey => !(self.is_scan() && view.stopped_unprepared.contains(node)),
                 Phase::Run(owner) => *node == owner,
                 Phase::Erase => self.found.iter().any(|(_, found)| found == node),
             })
@@ -231,43 +231,50 @@ impl Search {
 
     /// Calls the nodes that have neither answered nor a call in progress.
     pub(super) fn ask(&mut self, cx: &mut Context, token: u64) {
-        let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
+        let view = &View::of(cx);
+        let left_ms = self.deadline_ms.saturating_sub(view.mono_ms);
         if left_ms == 0 && !self.reports_dropped_work() {
             return;
         }
 
-        let unasked = self.missing(cx).filter(|node| !self.awaited.contains(node));
+        let unasked = self
+            .missing(view)
+            .filter(|node| !self.awaited.contains(node));
         for node in Vec::from_iter(unasked) {
             let timeout_ms = match self.phase {
                 Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
                 Phase::Survey => left_ms,
                 _ => RUN_TIMEOUT_MS,
             };
+            let user = &self.request.user;
+            let is_admin = cx.access.role(user) == Some(Role::Admin);
+            let question = self.question(view, node, is_admin);
+
             self.awaited.insert(node);
             cx.call(
                 node,
                 Service::Transactions,
                 token,
                 timeout_ms,
-                self.question(cx, node).encode(),
+                question.encode(),
             );
         }
     }
 
     /// Builds the request that the current phase sends to a node.
-    fn question(&self, cx: &Context, node: BrokerId) -> Request {
+    pub(super) fn question(&self, view: &View, node: BrokerId, is_admin: bool) -> Request {
         let XaRequest {
             user, mode, query, ..
         } = &self.request;
         let client = Client {
             user: user.for_other_node(),
-            is_admin: cx.access.role(user) == Some(Role::Admin),
+            is_admin,
             replays: *mode == XaMode::Replaying,
         };
 
         // Older nodes store no starts.
         let begin = |client, xid: WireXid| {
-            if *mode == XaMode::Explicit || cx.mode() == Mode::Upgrading {
+            if *mode == XaMode::Explicit || view.mode == Mode::Upgrading {
                 Request::Locate {
                     client,
                     xid,
@@ -335,7 +342,7 @@ impl Search {
 
     /// Records a node's response. The arms that return early leave the node unanswered, so that it
     /// is asked again.
-    pub(super) fn on_response(&mut self, cx: &Context, from: BrokerId, response: Response) {
+    pub(super) fn on_response(&mut self, view: &View, from: BrokerId, response: Response) {
         self.awaited.remove(&from);
         match (response, self.phase, &self.request.query) {
             // The node cannot fail the branch before it has begun it.
@@ -377,7 +384,7 @@ impl Search {
                     && (xids.len() < max as usize || Some(&last) < xids.last())
                 {
                     self.cursors.insert(from, last);
-                    self.deadline_ms = cx.now.mono_ms() + WAIT_MS;
+                    self.deadline_ms = view.mono_ms + WAIT_MS;
                     return;
                 }
                 self.page.more |= more;
@@ -394,16 +401,16 @@ impl Search {
     }
 
     /// Returns whether a missing answer may still come, from a call in progress or from a retry.
-    fn may_wait(&self, cx: &Context) -> bool {
+    fn may_wait(&self, view: &View) -> bool {
         if !self.awaited.is_empty() {
             return true;
         }
 
         // Starts and checked votes are always retried. Other requests are not if the connection can
         // fall back on a shared database.
-        let retries = self.begins() || self.is_checked_vote(cx) || !cx.network.shares_database;
+        let retries = self.begins() || self.is_checked_vote(view) || !view.shares_database;
         let is_paging = !self.cursors.is_empty();
-        (retries || is_paging) && cx.now.mono_ms() < self.deadline_ms
+        (retries || is_paging) && view.mono_ms < self.deadline_ms
     }
 
     fn code(&self, code: Code) -> Step {
@@ -416,14 +423,14 @@ impl Search {
     /// Decides what follows from the responses so far.
     ///
     /// A start does not wait for the `unresponsive` nodes, unless one of them has begun the branch.
-    pub(super) fn next_step(&self, cx: &Context, unresponsive: &SortedSet<BrokerId>) -> Step {
+    pub(super) fn next_step(&self, view: &View, unresponsive: &SortedSet<BrokerId>) -> Step {
         if self.is_storing {
             return Step::Wait;
         }
 
         let to = self.request.to;
-        let has_all = self.missing(cx).next().is_none();
-        let is_complete = has_all && (cx.members.is_complete || self.phase != Phase::Survey);
+        let has_all = self.missing(view).next().is_none();
+        let is_complete = has_all && (view.members.is_complete || self.phase != Phase::Survey);
         let best = self.found.iter().next_back().copied();
         let awaits_responsive = self.awaited.difference(unresponsive).next().is_some();
 
@@ -433,7 +440,7 @@ impl Search {
                 if !awaits_responsive && confirms(outcome, *verb, self.request.mode));
 
         match (self.phase, &self.request.query, best) {
-            (_, XaQuery::WorkDropped(_), _) => self.next_report_step(cx, awaits_responsive),
+            (_, XaQuery::WorkDropped(_), _) => self.next_report_step(view, awaits_responsive),
             (_, XaQuery::Branch { xid, .. }, Some((Standing::Foreign, _))) => {
                 Step::Answer(TxnAnswer::Denied {
                     to,
@@ -462,8 +469,8 @@ impl Search {
                 },
                 _,
             ) => {
-                if self.is_inconclusive(cx) || may_count_as_stopped(cx) {
-                    if self.may_wait(cx) {
+                if self.is_inconclusive(view) || view.may_count_as_stopped {
+                    if self.may_wait(view) {
                         Step::Wait
                     } else {
                         self.code(Code::ResourceFailure)
@@ -471,26 +478,26 @@ impl Search {
                 } else if awaits_responsive {
                     Step::Wait
                 } else {
-                    self.start(cx, best.map(|(standing, _)| standing))
+                    self.start(view, best.map(|(standing, _)| standing))
                 }
             }
             (Phase::Survey, ..)
-                if self.is_checked_vote(cx)
+                if self.is_checked_vote(view)
                     && let Some(owner) = self.open_at() =>
             {
-                self.next_vote_step(cx, owner)
+                self.next_vote_step(view, owner)
             }
             (Phase::Survey, _, Some((Standing::Open | Standing::Closed, owner))) => {
                 Step::Enter(Phase::Run(owner))
             }
-            _ if !is_complete && !is_settled && self.may_wait(cx) => Step::Wait,
+            _ if !is_complete && !is_settled && self.may_wait(view) => Step::Wait,
             (Phase::Erase, ..) if has_all => Step::RunHere,
             (Phase::Erase, ..) => self.code(Code::ResourceFailure),
             (_, XaQuery::Status(_), _) => {
                 Step::Answer(decode_answer(to, true, self.answer.as_deref()))
             }
             (Phase::Run(_), ..) => Step::Answer(decode_answer(to, false, self.answer.as_deref())),
-            (_, XaQuery::Recover { .. }, _) if is_complete || cx.network.shares_database => {
+            (_, XaQuery::Recover { .. }, _) if is_complete || view.shares_database => {
                 Step::Answer(TxnAnswer::Reply {
                     to,
                     reply: Reply::Xids(Box::new(self.page.clone())),
@@ -500,7 +507,7 @@ impl Search {
             (_, XaQuery::Branch { start: None, .. }, Some((_, node)))
                 if is_complete || is_settled =>
             {
-                if node == cx.storage.broker_id() {
+                if node == view.own {
                     Step::RunHere
                 } else {
                     Step::Enter(Phase::Run(node))
@@ -522,19 +529,19 @@ impl Search {
 
     /// Decides whether an open branch may prepare or commit. In doubt it rolls back, which gives
     /// the transaction manager a definite outcome.
-    fn next_vote_step(&self, cx: &Context, owner: BrokerId) -> Step {
+    fn next_vote_step(&self, view: &View, owner: BrokerId) -> Step {
         let is_known_elsewhere = self.found.len() > 1;
         if self.is_doomed || self.is_lost || is_known_elsewhere {
             return Step::FailBranch { owner };
         }
 
-        if self.is_inconclusive(cx) {
-            if self.may_wait(cx) {
+        if self.is_inconclusive(view) {
+            if self.may_wait(view) {
                 Step::Wait
             } else {
                 Step::FailBranch { owner }
             }
-        } else if owner == cx.storage.broker_id() {
+        } else if owner == view.own {
             Step::RunHere
         } else {
             Step::Enter(Phase::Run(owner))
@@ -543,7 +550,7 @@ impl Search {
 
     /// Decides the next step of a report of dropped work. The report ends when it has reached the
     /// branch's owner, or when no node can be the owner.
-    fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
+    fn next_report_step(&self, view: &View, awaits_responsive: bool) -> Step {
         let is_owner_found = self
             .found
             .iter()
@@ -553,12 +560,12 @@ impl Search {
         }
 
         // No deadline applies here, because the other nodes could begin the branch at any time.
-        if self.lacks_majority(cx) {
+        if self.lacks_majority(view) {
             return Step::Wait;
         }
 
-        let is_owner_missing = self.missing(cx).any(|node| self.begun_at.contains(&node));
-        if is_owner_missing && cx.now.mono_ms() >= self.deadline_ms {
+        let is_owner_missing = self.missing(view).any(|node| self.begun_at.contains(&node));
+        if is_owner_missing && view.mono_ms >= self.deadline_ms {
             self.code(Code::ResourceFailure)
         } else if is_owner_missing || awaits_responsive {
             Step::Wait
@@ -571,11 +578,8 @@ impl Search {
 
     /// Decides whether a branch that no node has may start. `outcome` is how an earlier branch with
     /// the same xid ended, if a node remembers that.
-    fn start(&self, cx: &Context, outcome: Option<Standing>) -> Step {
-        let is_begun_elsewhere = self
-            .begun_at
-            .iter()
-            .any(|node| *node != cx.storage.broker_id());
+    fn start(&self, view: &View, outcome: Option<Standing>) -> Step {
+        let is_begun_elsewhere = self.begun_at.iter().any(|node| *node != view.own);
         let is_lost = match self.request.mode {
             XaMode::Explicit => false,
             XaMode::Implicit | XaMode::Failover => self.is_lost,
@@ -591,7 +595,7 @@ impl Search {
             }
             (_, None) if is_lost => self.code(Cause::Lost.code()),
             _ if self.is_logged == Some(false) => self.code(Code::ResourceFailure),
-            _ if self.is_logged.is_none() && self.needs_log(cx) => Step::Log,
+            _ if self.is_logged.is_none() && self.needs_log(view) => Step::Log,
             (_, Some(_)) => Step::Enter(Phase::Erase),
             (_, None) => Step::RunHere,
         }
