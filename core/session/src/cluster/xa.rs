@@ -9,6 +9,7 @@
 mod catch_up;
 mod dropped_work;
 mod finishing;
+mod knowledge;
 mod majority;
 mod search;
 mod serve;
@@ -192,9 +193,7 @@ impl<'a> ClusterXa<'a> {
             XaQuery::Status(token) => Phase::Run(token.broker),
         };
 
-        let is_doomed =
-            matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
-        let mut search = Search::new(request, page, is_doomed);
+        let mut search = Search::new(request, page);
         self.witness_own(&mut search);
 
         self.state.starts_since_announcement += usize::from(search.begins());

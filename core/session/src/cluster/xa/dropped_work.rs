@@ -27,8 +27,7 @@ impl ClusterXa<'_> {
             return self.fail(request);
         }
 
-        let is_doomed = true;
-        let mut search = Search::new(request, Page::default(), is_doomed);
+        let mut search = Search::new(request, Page::default());
         self.witness_own(&mut search);
         *self.state.doomed.entry(xid).or_default() += 1;
         self.enter(search, Phase::Survey);

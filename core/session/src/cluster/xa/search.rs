@@ -64,7 +64,7 @@ pub(super) struct Search {
     cursors: SortedMap<BrokerId, Xid>,
     answer: Option<String>,
     /// Work of the branch was dropped, so the survey makes its owner fail it.
-    is_doomed: bool,
+    pub(super) is_doomed: bool,
     /// The report of dropped work has been answered, and continues only to reach the owner.
     is_answered_early: bool,
     /// An earlier start of the branch is known, and the work that followed it may be gone.
@@ -79,7 +79,7 @@ pub(super) struct Search {
 
 impl Search {
     /// Creates a search. For a recovery scan, `page` holds this node's own xids.
-    pub(super) fn new(request: XaRequest, page: Page, is_doomed: bool) -> Search {
+    pub(super) fn new(request: XaRequest, page: Page) -> Search {
         Search {
             request,
             phase: Phase::Survey,
@@ -91,7 +91,7 @@ impl Search {
             page,
             cursors: SortedMap::new(),
             answer: None,
-            is_doomed,
+            is_doomed: false,
             is_answered_early: false,
             is_lost: false,
             is_witness: false,

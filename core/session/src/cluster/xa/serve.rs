@@ -1,8 +1,8 @@
 //! Answers the requests of other nodes from this node's branches and client sessions.
 
+use super::knowledge::Intent;
 use super::sightings::{MAX_ANNOUNCED, hash};
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid};
-use super::witness::Intent;
 use super::{CALLING_NODES, ClusterXa, MAX_REQUESTS};
 use crate::links::Branches;
 use packhorse_access::Role;
@@ -97,47 +97,6 @@ impl ClusterXa<'_> {
 
         self.branches.cx.respond(caller, response.encode());
         Some(())
-    }
-
-    /// Returns the standing of a branch here. `begins` means that the caller wants to start it.
-    pub(super) fn standing_for(
-        &mut self,
-        caller: Caller,
-        client: &Client,
-        xid: &Xid,
-        begins: bool,
-    ) -> Standing {
-        let ClusterXa { branches, state } = self;
-        let standing = branches.standing(xid);
-        if standing >= Standing::Open {
-            let may_act = branches
-                .principal_of(client)
-                .is_some_and(|user| client.is_admin || !branches.is_foreign(&user, xid));
-            if !may_act {
-                return Standing::Foreign;
-            }
-
-            // The client has failed over to the caller, which will discard the replayed work. The
-            // branch here may be incomplete, so it must not commit.
-            if begins && client.replays && standing == Standing::Open {
-                branches.fail_branch(xid);
-                return Standing::Closed;
-            }
-        } else if begins {
-            // If two nodes want to begin the same branch at once, the one with the lower id wins.
-            let rival = state
-                .lines
-                .get(xid)
-                .and_then(|line| state.searches.get_mut(&line.token));
-            match rival.filter(|search| search.begins()) {
-                Some(_) if branches.cx.storage.broker_id() < caller.node => {
-                    return Standing::Beginning;
-                }
-                Some(search) => search.note(caller.node, Standing::Beginning, Vec::new()),
-                None => {}
-            }
-        }
-        standing
     }
 
     /// Registers a caller, and returns the reply address that leads back to it. Returns `None` if
@@ -256,6 +215,19 @@ impl Branches<'_> {
         }
     }
 
+    /// Returns the standing of a branch for another node's client, which may have no right to it.
+    pub(super) fn standing_for(&self, client: &Client, xid: &Xid) -> Standing {
+        let standing = self.standing(xid);
+        if standing < Standing::Open {
+            return standing;
+        }
+
+        let may_act = self
+            .principal_of(client)
+            .is_some_and(|user| client.is_admin || !self.is_foreign(&user, xid));
+        if may_act { standing } else { Standing::Foreign }
+    }
+
     /// Returns the xids of the local branches that this node announces to the others.
     pub(super) fn announced(&self) -> Vec<Xid> {
         let branches = self
@@ -287,7 +259,7 @@ impl Branches<'_> {
         duplicates.iter().map(hash).collect()
     }
 
-    fn fail_branch(&mut self, xid: &Xid) {
+    pub(super) fn fail_branch(&mut self, xid: &Xid) {
         if let Some(branch) = self.transactions.home().branch(xid, self.cx.broker_ms()) {
             self.transactions.submit(
                 self.cx,

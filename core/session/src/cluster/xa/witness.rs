@@ -1,22 +1,14 @@
 //! Records the starts of branches: those of this node's clients, and those that other nodes report.
 
+use super::knowledge::{Inquiry, Intent, Knowledge};
 use super::search::Search;
-use super::sightings::{Starter, hash, needs_flush};
+use super::sightings::{Starter, hash};
+use super::view::View;
 use super::wire::{Client, Response, Standing};
 use super::{ClusterXa, MAX_REQUESTS};
-use packhorse_catalog::Mode;
-use packhorse_engine::mail::{Caller, REGISTRY, XaMail, XaMode};
+use packhorse_engine::mail::{Caller, REGISTRY, XaMail};
 use packhorse_lane::wire::Wire;
 use packhorse_model::Xid;
-
-/// Why another node asks for a branch.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Intent {
-    Find,
-    Begin,
-    /// As `Begin`, and the start must be stored.
-    BeginImplicit,
-}
 
 impl From<Caller> for Starter {
     fn from(caller: Caller) -> Starter {
@@ -28,30 +20,27 @@ impl From<Caller> for Starter {
 }
 
 impl ClusterXa<'_> {
+    fn knowledge(&self, xid: &Xid, standing: Standing) -> Knowledge {
+        Knowledge {
+            standing,
+            begun_at: self.state.sightings.nodes(xid),
+            lost_at: self.state.sightings.lost_at(self.branches.cx, xid),
+            is_doomed: self.state.doomed.contains_key(xid),
+        }
+    }
+
     /// Tells a new search what this node knows of its branch, and stores an OpenWire start.
     pub(super) fn witness_own(&mut self, search: &mut Search) {
         let Some(xid) = search.xid().cloned() else {
             return;
         };
-        let standing = self.branches.standing(&xid);
-        let mode = search.request.mode;
-        let begins = search.begins() || search.reports_dropped_work();
+        let knowledge = self.knowledge(&xid, self.branches.standing(&xid));
 
         let cx = &mut *self.branches.cx;
-        let sightings = &mut self.state.sightings;
-        let own = Starter::own(cx);
-        let begun_at = sightings.nodes(&xid);
-        let lost_at = sightings.lost_at(cx, &xid);
-        let is_lost_here = standing == Standing::Unknown && lost_at.contains(&own.node);
-        let is_replayed_here = mode == XaMode::Replaying && begun_at.contains(&own.node);
-
-        search.is_lost = is_lost_here || (begins && (is_replayed_here || !lost_at.is_empty()));
-        search.note(own.node, standing, begun_at);
-
-        // The sighting of a lost branch stays, so that each further join is refused too.
-        if begins && mode != XaMode::Explicit && !is_lost_here {
-            sightings.store(cx, own, &[hash(&xid)]);
-            search.is_storing = needs_flush(mode, &xid);
+        let stores_start = knowledge.inform(&View::of(cx), search);
+        if stores_start {
+            let own = Starter::own(cx);
+            self.state.sightings.store(cx, own, &[hash(&xid)]);
         }
     }
 
@@ -89,41 +78,33 @@ impl ClusterXa<'_> {
         xid: &Xid,
         intent: Intent,
     ) -> Response {
-        let begins = intent != Intent::Find;
-        let standing = self.standing_for(caller, client, xid, begins);
+        let knowledge = self.knowledge(xid, self.branches.standing_for(client, xid));
+        let inquiry = Inquiry {
+            caller: caller.node,
+            intent,
+            replays: client.replays,
+        };
 
-        // An answer would let the caller commit the branch, although its owner has yet to learn of
-        // the work that was dropped here.
-        if !begins && standing == Standing::Unknown && self.state.doomed.contains_key(xid) {
-            return Response::Failed;
+        let ClusterXa { branches, state } = self;
+        let is_witness = state.catch_up.check_witness(branches.cx);
+        let own_search = state
+            .lines
+            .get(xid)
+            .and_then(|line| state.searches.get_mut(&line.token));
+        let verdict = knowledge.answer(&View::of(branches.cx), &inquiry, own_search, is_witness);
+
+        if verdict.fails_branch {
+            branches.fail_branch(xid);
         }
-
-        let cx = &mut *self.branches.cx;
-        let sightings = &mut self.state.sightings;
-        let lost_at = sightings.lost_at(cx, xid);
-        if standing < Standing::Beginning && !lost_at.contains(&caller.node) {
-            match intent {
-                Intent::Find => {}
-                Intent::Begin => sightings.insert(cx, caller.into(), hash(xid)),
-                Intent::BeginImplicit => sightings.store(cx, caller.into(), &[hash(xid)]),
+        if verdict.records_start {
+            let sightings = &mut state.sightings;
+            if intent == Intent::BeginImplicit {
+                sightings.store(branches.cx, caller.into(), &[hash(xid)]);
+            } else {
+                sightings.insert(branches.cx, caller.into(), hash(xid));
             }
         }
-
-        // Before a vote, each node speaks only for itself: an earlier run may have dropped work.
-        // Older nodes cannot read that response.
-        let is_lost = if begins {
-            !lost_at.is_empty()
-        } else {
-            lost_at.contains(&cx.storage.broker_id()) && cx.mode() != Mode::Upgrading
-        };
-        let begun_at = sightings.nodes(xid);
-        if is_lost && standing == Standing::Unknown {
-            Response::Lost { begun_at }
-        } else if standing == Standing::Unknown && !self.state.catch_up.check_witness(cx) {
-            Response::Failed
-        } else {
-            Response::Located { standing, begun_at }
-        }
+        verdict.response
     }
 
     /// Renews this node's own sightings of these branches, unless it has never needed any.
