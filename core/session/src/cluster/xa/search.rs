@@ -170,7 +170,8 @@ impl Search {
     }
 
     /// Answers a report of dropped work that has reached a majority, but not the owner. The branch
-    /// can no longer pass the check before its vote, so the client need not wait.
+    /// can no longer pass the check before its vote, so the client need not wait. This node's own
+    /// sighting must be durable by then, or a restart would hide the dropped work.
     pub(super) fn answer_report_early(
         &mut self,
         view: &View,
@@ -178,6 +179,7 @@ impl Search {
     ) -> Option<TxnAnswer> {
         if self.reports_dropped_work()
             && !self.is_answered_early
+            && !self.is_storing
             && view.requires_majority(self.request.mode)
             && view.is_majority(self.witnesses())
             && self.missing(view).all(|node| unresponsive.contains(&node))
