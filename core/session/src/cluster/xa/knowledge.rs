@@ -76,9 +76,10 @@ impl Knowledge {
         let begins = inquiry.intent != Intent::Find;
         let mut standing = self.standing;
 
-        // The client has failed over to the caller, which will discard the replayed work. The
-        // branch here may be incomplete, so it must not commit.
-        let fails_branch = begins && inquiry.replays && standing == Standing::Open;
+        // The branch here may be incomplete, and so must not commit, if the caller discards work of
+        // it, or if this node has begun it while still reporting dropped work.
+        let has_dropped_work = (begins && inquiry.replays) || self.is_doomed;
+        let fails_branch = has_dropped_work && standing == Standing::Open;
         if fails_branch {
             standing = Standing::Closed;
         }
