@@ -347,15 +347,16 @@ impl Search {
     pub(super) fn on_response(&mut self, view: &View, from: BrokerId, response: Response) {
         self.awaited.remove(&from);
         match (response, self.phase, &self.request.query) {
-            // The node cannot fail the branch before it has begun it.
+            // The node cannot fail the branch before it has begun it. Nor may a vote run there: the
+            // branch could be open by then, and nobody would have checked it.
             (
                 Response::Located {
                     standing: Standing::Beginning,
                     ..
                 },
                 _,
-                XaQuery::WorkDropped(_),
-            ) => {
+                _,
+            ) if !self.begins() => {
                 self.begun_at.insert(from);
                 return;
             }
