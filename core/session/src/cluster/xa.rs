@@ -30,12 +30,12 @@ use packhorse_catalog::Decision;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::decode_answer;
 use packhorse_engine::mail::{
-    Caller, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, XaMail, XaMode, XaQuery,
-    XaRequest,
+    Caller, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, TxnAnswer, XaMail, XaMode,
+    XaQuery, XaRequest,
 };
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
-use packhorse_txn::{Input, Page, ReplyTo, Scan, SessionInput};
+use packhorse_txn::{Cause, Input, Page, Reply, ReplyTo, Scan, SessionInput};
 use search::{Phase, Search, Step};
 use sightings::{STARTS_PER_ANNOUNCEMENT, Sightings, hash};
 use std::collections::VecDeque;
@@ -287,14 +287,16 @@ impl<'a> ClusterXa<'a> {
         if let Step::Enter(phase) = step {
             return self.enter(search, phase);
         }
-        if let Step::FailBranch { owner } = step {
-            if owner != view.own {
-                search.restart_to_fail_branch();
-                return self.enter(search, Phase::Survey);
-            }
-            if let XaQuery::Branch { xid, .. } = &search.request.query {
-                self.branches.fail_for(&search.request.user, xid.clone());
-            }
+        if let Step::FailBranch { owner } = step
+            && owner != view.own
+        {
+            search.restart_to_fail_branch();
+            return self.enter(search, Phase::Survey);
+        }
+        if let Step::FailBranch { .. } | Step::RefuseLost = step
+            && let Some(xid) = search.xid()
+        {
+            self.branches.fail_for(&search.request.user, xid.clone());
         }
 
         if let XaQuery::WorkDropped(xid) = &search.request.query {
@@ -320,6 +322,10 @@ impl<'a> ClusterXa<'a> {
         self.state.scans.remove(&request.to);
         match step {
             Step::Answer(answer) => self.branches.cx.outbox.answer_txn(answer),
+            Step::RefuseLost => self.branches.cx.outbox.answer_txn(TxnAnswer::Reply {
+                to: request.to,
+                reply: Reply::Code(Cause::Lost.code()),
+            }),
             _ if is_canceled || self.state.refuses(&request.query) => self.fail(request),
             _ => self.branches.run_here(request),
         }

@@ -55,6 +55,7 @@ impl Knowledge {
 
         search.is_doomed = self.is_doomed || search.reports_dropped_work();
         search.is_lost = is_lost_here || (begins && (is_replayed_here || !self.lost_at.is_empty()));
+        search.is_lost_here = is_lost_here;
         search.note(view.own, self.standing, self.begun_at);
 
         // The sighting of a lost branch stays, so that each further join is refused too.

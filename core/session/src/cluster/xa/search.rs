@@ -43,6 +43,10 @@ pub(super) enum Step {
     FailBranch {
         owner: BrokerId,
     },
+    /// Refuses the start of a lost branch, and remembers the branch as rolled back. The client's
+    /// work is dropped without a report, and a later majority may lack the node that knows of the
+    /// loss.
+    RefuseLost,
     Answer(TxnAnswer),
 }
 
@@ -69,6 +73,8 @@ pub(super) struct Search {
     is_answered_early: bool,
     /// An earlier start of the branch is known, and the work that followed it may be gone.
     pub(super) is_lost: bool,
+    /// That start was in an earlier run of this node.
+    pub(super) is_lost_here: bool,
     /// This node counts towards the majority.
     pub(super) is_witness: bool,
     /// The start is on its way into this node's store or into the log.
@@ -94,6 +100,7 @@ impl Search {
             is_doomed: false,
             is_answered_early: false,
             is_lost: false,
+            is_lost_here: false,
             is_witness: false,
             is_storing: false,
             is_logged: None,
@@ -596,7 +603,9 @@ impl Search {
             (XaMode::Implicit | XaMode::Failover, Some(Standing::RolledBack(Some(code)))) => {
                 self.code(rollback_code(code))
             }
-            (_, None) if is_lost => self.code(Cause::Lost.code()),
+            // The stored sighting of this node's earlier run also refuses all later starts.
+            (_, None) if is_lost && self.is_lost_here => self.code(Cause::Lost.code()),
+            (_, None) if is_lost => Step::RefuseLost,
             _ if self.is_logged == Some(false) => self.code(Code::ResourceFailure),
             _ if self.is_logged.is_none() && self.needs_log(view) => Step::Log,
             (_, Some(_)) => Step::Enter(Phase::Erase),

@@ -182,6 +182,29 @@ fn a_node_that_has_dropped_work_prevents_the_commit_after_its_restart() {
 }
 
 #[test]
+fn a_node_that_has_refused_a_lost_branch_does_not_begin_it_with_another_majority() {
+    clusters(3, |mesh| {
+        // Only node 0 knows of the first start.
+        let mut first = connect_at(mesh, 0, IDS[0]);
+        isolate(mesh, 0);
+        send_in_branch(mesh, 0, &mut first, "x", 1);
+        mesh.pass(1_000);
+        mesh.crash(0);
+        heal(mesh);
+
+        let mut second = connect_at(mesh, 1, IDS[1]);
+        isolate(mesh, 2);
+        assert_eq!(work(mesh, 1, &mut second, "x", 2), ROLLED_BACK);
+        heal(mesh);
+
+        isolate(mesh, 0);
+        work(mesh, 1, &mut second, "x", 3);
+        assert_eq!(commit(mesh, 1, &mut second), ROLLED_BACK);
+        assert_eq!(mesh.depths("out"), [0, 0, 0]);
+    });
+}
+
+#[test]
 fn a_shutdown_closes_a_connection_only_after_its_commit() {
     each(|world| {
         let mut idle = Jms::connect(world, "idle");
