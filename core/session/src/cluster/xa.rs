@@ -11,6 +11,8 @@ mod dropped_work;
 mod finishing;
 mod knowledge;
 mod majority;
+#[cfg(test)]
+mod model;
 mod search;
 mod serve;
 mod shutdown;

@@ -16,6 +16,8 @@
 //!
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
+//!
+//! `model.rs` checks these rules for three nodes.
 
 use super::view::View;
 use super::wire::Standing;

@@ -1,6 +1,9 @@
 //! One request on its way through the other nodes: whom it asks, and what follows from their
 //! answers.
 
+#[cfg(test)]
+mod model_state;
+
 use super::sightings::{logged_nodes, needs_flush};
 use super::view::View;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
@@ -22,7 +25,7 @@ const START_TIMEOUT_MS: u64 = 1_000;
 /// The time limit for a request that waits for the other node's store.
 const RUN_TIMEOUT_MS: u64 = 10_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     /// Asks all nodes what they know of the branch or, in a recovery scan, for their xids.
     Survey,

@@ -81,7 +81,7 @@ wire_enum! {
 
 wire_enum! {
     /// What a node knows of a branch. If nodes answer differently, the variant listed last wins.
-    #[derive(Copy, PartialOrd, Ord)]
+    #[derive(Copy, PartialOrd, Ord, Hash)]
     pub(super) enum Standing {
         1 => Unknown,
         2 => Committed,
