@@ -91,10 +91,14 @@ impl BacklogView<'_> {
     }
 
     /// Returns how many messages this node's consumers would take, regardless of content.
-    fn local_demand(&self) -> u64 {
+    pub(crate) fn local_demand(&self) -> u64 {
         if self.paused {
             return 0;
         }
+        if !self.entries.matching().has_matcher() {
+            return self.entries.consumers().max_demand();
+        }
+
         self.entries
             .consumers()
             .demand(|id, _| self.entries.matching().takes_any_message(id))

@@ -1594,6 +1594,19 @@ impl Queue {
         self.entries.consumer_demand()
     }
 
+    /// Returns the consumers' credit, including what their links have yet to pass on, for example
+    /// because a client is not reading.
+    #[inline]
+    pub fn max_demand(&self) -> u64 {
+        self.entries.consumers().max_demand()
+    }
+
+    /// Returns the part of [`Queue::max_demand`] that any message can use. Visits every consumer if
+    /// one has a selector or is exclusive.
+    pub fn local_demand(&self) -> u64 {
+        self.backlog_view().local_demand()
+    }
+
     /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {

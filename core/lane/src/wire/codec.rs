@@ -215,7 +215,7 @@ impl<'a, T: Wire<'a>> Wire<'a> for Box<T> {
 
 /// Fields that an older version neither writes nor reads. They must come last in their input, and
 /// are omitted if they have their default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trailing<T>(pub T);
 
 impl<'a, T: Wire<'a> + Default + PartialEq> Wire<'a> for Trailing<T> {

@@ -1,6 +1,6 @@
 //! The frames of one lane.
 
-use super::Transfer;
+use super::{Trailing, Transfer};
 use crate::{wire_enum, wire_struct};
 use alloc::vec::Vec;
 
@@ -138,5 +138,8 @@ wire_struct! {
         pub max_message_bytes: u64,
         /// Why the limit does not rise.
         pub shortage: Option<Shortage>,
+        /// The first number that the target's consumers do not wait for, or 0 if they wait for
+        /// none. It exceeds `limit` while they have credit that the lane cannot use yet.
+        pub awaited_limit: Trailing<u64>,
     }
 }

@@ -124,6 +124,7 @@ fn frames(route: &[u8]) -> Vec<Frame<'_>> {
             limit: 5,
             max_message_bytes: 9,
             shortage: Some(Shortage::Full),
+            awaited_limit: Trailing(0),
         })),
         to_target(ToTarget::Transfer(transfer(route))),
         to_target(ToTarget::Chunk {
@@ -317,6 +318,17 @@ fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
         Frame::read(&mut &[255; 4][..]),
         Err(Malformed("frame length"))
     );
+}
+
+#[test]
+fn the_awaited_limit_follows_the_fields_that_version_8_reads() {
+    let credit = Credit {
+        awaited_limit: Trailing(7),
+        ..Credit::default()
+    };
+    let encoded = [Credit::default().encode(), 7u64.encode()].concat();
+    assert_eq!(credit.encode(), encoded);
+    assert_eq!(Credit::decode(&encoded), Ok(credit));
 }
 
 #[test]

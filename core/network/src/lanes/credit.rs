@@ -6,6 +6,7 @@ use super::incoming::Incoming;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
 use super::restrictions::{Flow, Intake};
+use super::sending::removes_backlog;
 use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
@@ -144,6 +145,16 @@ impl QueueLanes {
         let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
         let pressure = env.cx.storage.pressure();
 
+        // A consumer that cannot receive for now gets no messages from other nodes, where other
+        // consumers may take them. But those nodes must not drop what it has credit for.
+        let awaited = if removes_backlog(queue) {
+            queue
+                .local_demand()
+                .saturating_sub(queue.ready() + unflushed)
+        } else {
+            0
+        };
+
         // There may be less credit than lanes. Lanes that still hold credit come first, so that
         // they keep it, and then those that have waited longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
@@ -217,7 +228,8 @@ impl QueueLanes {
                 self.incoming[at].revoke_credit(env);
             }
 
-            self.incoming[at].grant(env, count, max_message_bytes, shortage);
+            let awaited = if pairing.is_node() { awaited } else { 0 };
+            self.incoming[at].grant(env, count, awaited, max_message_bytes, shortage);
         }
     }
 

@@ -11,7 +11,7 @@ use packhorse_engine::mail::{Payload, Session, SessionRef};
 use packhorse_engine::queues::capacity_for_peers;
 use packhorse_lane::wire::{
     Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource,
-    Transfer, Wire,
+    Trailing, Transfer, Wire,
 };
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
 use packhorse_model::{
@@ -86,8 +86,7 @@ fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
     if queue.policy().limit_ready_only && !via.remote.evacuates {
         // Such a limit ignores the messages that consumers hold or have credit for.
         let stats = queue.stats();
-        let (_, credit) = queue.consumer_demand();
-        messages = (stats.ready + stats.staged).saturating_sub(credit);
+        messages = (stats.ready + stats.staged).saturating_sub(queue.max_demand());
     }
 
     let limits = &queue.settings().limits;
@@ -666,20 +665,28 @@ impl Incoming {
         }
     }
 
-    /// Lets the source send `count` messages beyond those that have arrived.
+    /// Lets the source send `count` messages beyond those that have arrived, and tells it how many
+    /// are `awaited` by the consumers here.
     pub(super) fn grant(
         &mut self,
         env: &mut Env<'_>,
         count: u64,
+        awaited: u64,
         max_message_bytes: u64,
         shortage: Option<Shortage>,
     ) {
         let limit = self.target.floor().saturating_add(count);
+        let awaited_limit = if awaited > 0 {
+            self.target.floor().saturating_add(awaited)
+        } else {
+            0
+        };
         let credit = Credit {
             epoch: self.target.epoch(),
             limit,
             max_message_bytes,
             shortage,
+            awaited_limit: Trailing(awaited_limit),
         };
         self.granted = self.granted.max(limit);
         if self.credit != credit {

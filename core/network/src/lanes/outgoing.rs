@@ -156,6 +156,15 @@ impl Outgoing {
         credit.min(window.saturating_sub(self.moving()))
     }
 
+    /// Returns how many more messages the target's consumers wait for, even if the lane has no
+    /// credit for them yet. A node of an older version reports none.
+    pub(super) fn awaited(&self) -> u64 {
+        let limit = self
+            .current_credit()
+            .map_or(0, |credit| credit.awaited_limit.0);
+        limit.saturating_sub(self.source.next_number())
+    }
+
     pub(super) fn shortage(&self) -> Option<Shortage> {
         self.current_credit()?.shortage
     }

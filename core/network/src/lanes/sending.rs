@@ -10,7 +10,7 @@ use super::selection::{Local, Rules};
 use super::{Env, deleted};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
-use packhorse_queue::Backlog;
+use packhorse_queue::{Backlog, Queue};
 
 /// How long an on-demand bridge leaves messages to local consumers.
 const BRIDGE_DELAY_MS: u64 = 100;
@@ -61,15 +61,10 @@ impl QueueLanes {
     pub(super) fn report_peer_credit(&self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
-        let policy = queue.policy();
-        let keeps_last_values = policy.last_value_key.is_some();
-        let removes_backlog = policy.queue_type.is_some()
-            || policy.limit_ready_only
-            || policy.ttl_ms + policy.max_ttl_ms > 0
-            || keeps_last_values;
+        let keeps_last_values = queue.policy().last_value_key.is_some();
 
         let mut credit = 0;
-        if removes_backlog && !self.activity.demand.stopped {
+        if removes_backlog(queue) && !self.activity.demand.stopped {
             credit = (0..self.pairings.len())
                 .map(|at| self.credit_of_node(env, at))
                 .sum::<u64>();
@@ -90,8 +85,7 @@ impl QueueLanes {
         }
     }
 
-    /// Returns how many messages a node would take. It is at least 1 if more credit will follow,
-    /// and at most 1 if that depends on what is in the messages.
+    /// Returns how many messages a node would take, now or once its consumers can receive again.
     fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
         let pairing = &self.pairings[at];
         let is_reachable = pairing.session.is_cluster()
@@ -104,11 +98,23 @@ impl QueueLanes {
             return 0;
         }
 
-        // The ready messages were offered, and none may go to this node.
-        if pairing.backlog == 0 && self.surplus(env, pairing) > 0 {
-            return 0;
-        }
+        let awaited = match self.lane_of(pairing) {
+            Some(lane) if is_served_promptly(env, pairing) => self.outgoing[lane].awaited(),
+            _ => 0,
+        };
 
+        // The ready messages were offered, and none may go to this node. With selectors, that also
+        // happens while a consumer cannot receive, because its selector then has no credit.
+        if pairing.backlog == 0 && self.surplus(env, pairing) > 0 {
+            let has_selectors = !pairing.remote.selectors.is_empty();
+            return if has_selectors { awaited } else { 0 };
+        }
+        awaited.max(self.estimate_credit(env, pairing))
+    }
+
+    /// Estimates from a node's lane and advert how many messages it would take now. That is at
+    /// least 1 if more credit will follow, and at most 1 if it depends on what is in the messages.
+    fn estimate_credit(&self, env: &Env<'_>, pairing: &Pairing) -> u64 {
         let lane_credit = match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
             Some(lane) if lane.shortage().is_some() => 0,
             // An idle home has withdrawn its credit, and grants it again for the first message.
@@ -500,16 +506,29 @@ fn leaves_at_shutdown(env: &Env<'_>, pairing: &Pairing) -> bool {
         && env.queue().is_some_and(|queue| !queue.is_paused())
 }
 
+/// Returns whether a limit, a time to live or a newer value may remove the messages of a queue that
+/// no consumer waits for.
+pub(super) fn removes_backlog(queue: &Queue) -> bool {
+    let policy = queue.policy();
+    policy.queue_type.is_some()
+        || policy.limit_ready_only
+        || policy.ttl_ms + policy.max_ttl_ms > 0
+        || policy.last_value_key.is_some()
+}
+
+/// Returns whether a node's consumers get messages soon enough to count as waiting for them.
+fn is_served_promptly(env: &Env<'_>, pairing: &Pairing) -> bool {
+    let cluster = env.cx.network.cluster.as_ref();
+    pairing.restrictions.flow == Flow::Direct
+        || cluster.is_some_and(|cluster| cluster.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS)
+}
+
 /// Returns at most how many messages a node is waiting for, by its advert.
 fn awaited_by(env: &Env<'_>, pairing: &Pairing) -> u64 {
     if pairing.pushes() {
         return u64::MAX;
     }
-
-    let cluster = env.cx.network.cluster.as_ref();
-    let is_prompt = pairing.restrictions.flow == Flow::Direct
-        || cluster.is_some_and(|cluster| cluster.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
-    if !is_prompt || !pairing.has_demand() {
+    if !is_served_promptly(env, pairing) || !pairing.has_demand() {
         return 0;
     }
 

@@ -5,6 +5,7 @@ mod direct_replies;
 mod exclusive;
 mod exclusive_consumers;
 mod late;
+mod limits;
 mod outages;
 mod outdated_policies;
 mod parameters;

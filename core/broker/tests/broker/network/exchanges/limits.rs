@@ -1,0 +1,84 @@
+//! Limits and times to live spare the messages that a consumer on another node waits for.
+
+use super::{A, B, Client, clusters, run};
+use crate::world::Mesh;
+
+impl Client {
+    /// Stops reading the connection, as a client does while its application is busy.
+    fn stop_reading(&self, mesh: &mut Mesh) {
+        mesh[self.node].pipes[self.rabbit.pipe].room = 0;
+    }
+
+    fn resume_reading(&self, mesh: &mut Mesh) {
+        mesh[self.node].pipes[self.rabbit.pipe].room = usize::MAX;
+        mesh.pass(1_000);
+    }
+
+    /// Returns how many messages have arrived since the last call.
+    fn count(&mut self, mesh: &mut Mesh) -> usize {
+        self.read(mesh).split_whitespace().count()
+    }
+}
+
+fn consumer(mesh: &mut Mesh, node: usize, prefetch: u16) -> Client {
+    let mut client = Client::connect(mesh, node);
+    client.expect(mesh, &format!("qos {prefetch}; consume q"), "");
+    client
+}
+
+/// Sends messages of `bytes` from node A, 10 ms apart.
+fn publish(mesh: &mut Mesh, count: usize, bytes: usize) {
+    let producer = Client::connect(mesh, A);
+    for _ in 0..count {
+        producer.write(mesh, &format!("send - q {bytes}"));
+        mesh.pass(10);
+    }
+}
+
+#[test]
+fn a_busy_consumer_on_another_node_gets_all_that_it_has_credit_for() {
+    for arguments in [
+        "x-message-ttl=2000",
+        "x-max-length=5",
+        "x-max-length=5 x-message-ttl=2000",
+        "x-max-length=5 x-overflow=reject-publish",
+        "x-max-length=5 x-single-active-consumer=true",
+    ] {
+        clusters(|mesh| {
+            run(mesh, A, &format!("queue q {arguments}"), "");
+            let mut busy = consumer(mesh, B, 30);
+            busy.stop_reading(mesh);
+            publish(mesh, 30, 200_000);
+            mesh.pass(4_000);
+
+            busy.resume_reading(mesh);
+            assert_eq!(busy.count(mesh), 30, "{arguments}");
+        });
+    }
+}
+
+#[test]
+fn messages_expire_beyond_the_credit_of_a_busy_consumer_and_once_it_has_left() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-message-ttl=2000", "");
+        let busy = consumer(mesh, B, 20);
+        busy.stop_reading(mesh);
+        publish(mesh, 30, 200_000);
+        mesh.pass(4_000);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 20);
+
+        busy.hang_up(mesh);
+        mesh.pass(500);
+        assert_eq!(mesh.depths("q"), [0, 0, 0]);
+    });
+}
+
+#[test]
+fn large_messages_reach_a_consumer_on_another_node_despite_a_short_limit() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-max-length=2", "");
+        let mut reader = consumer(mesh, B, 100);
+        run(mesh, A, &format!("send - q {}", "2097152 ".repeat(10)), "");
+        assert_eq!(reader.count(mesh), 10);
+    });
+}
