@@ -1276,6 +1276,12 @@ impl Queue {
         self.entries.base.capacity.on_full()
     }
 
+    /// Returns whether the queue has a limit at which it drops its oldest entries.
+    #[inline]
+    pub fn drops_oldest(&self) -> bool {
+        self.entries.base.capacity.drops()
+    }
+
     /// Returns the limit whose *ceiling*, which is twice the limit, the queue would exceed with one
     /// more message of `length` bytes.
     #[inline]

@@ -13,6 +13,7 @@ mod retries;
 
 pub(crate) use retries::Target;
 
+use crate::consumers::MAX_BLOCKED_CREDIT;
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
@@ -420,6 +421,12 @@ impl Relocations {
     /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited`
     /// entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
+        // One broker would have delivered the entries that consumers on other nodes wait for.
+        let awaited_by_peers = u64::from(entries.peer_credit()).min(MAX_BLOCKED_CREDIT);
+        if entries.counts().of(State::Available) <= awaited_by_peers {
+            return false;
+        }
+
         // A copy that may yet be abandoned must not push a message out.
         let undecided = entries.undecided_copies();
         let leaving = Usage {

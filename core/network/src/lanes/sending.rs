@@ -62,6 +62,7 @@ impl QueueLanes {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
         let keeps_last_values = queue.policy().last_value_key.is_some();
+        let has_excess = queue.drops_oldest() && queue.is_over_limit();
 
         let mut credit = 0;
         if removes_backlog(queue) && !self.activity.demand.stopped {
@@ -75,7 +76,8 @@ impl QueueLanes {
         // messages that no node waits for any more, or to release last values once one waits.
         let has_ended = before > 0 && credit == 0;
         let has_begun = before == 0 && credit > 0;
-        let must_trim = has_ended && (env.ready() > 0 || keeps_last_values);
+        let must_trim = (has_ended && (env.ready() > 0 || keeps_last_values))
+            || (credit < before && has_excess);
         if must_trim || (has_begun && keeps_last_values) {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
@@ -512,6 +514,7 @@ pub(super) fn removes_backlog(queue: &Queue) -> bool {
     let policy = queue.policy();
     policy.queue_type.is_some()
         || policy.limit_ready_only
+        || queue.drops_oldest()
         || policy.ttl_ms + policy.max_ttl_ms > 0
         || policy.last_value_key.is_some()
 }

@@ -1,6 +1,7 @@
 //! Limits and times to live spare the messages that a consumer on another node waits for.
 
 use super::{A, B, Client, clusters, run};
+use crate::address_settings::declaration;
 use crate::world::Mesh;
 
 impl Client {
@@ -81,4 +82,25 @@ fn large_messages_reach_a_consumer_on_another_node_despite_a_short_limit() {
         run(mesh, A, &format!("send - q {}", "2097152 ".repeat(10)), "");
         assert_eq!(reader.count(mesh), 10);
     });
+}
+
+#[test]
+fn a_limit_on_all_messages_spares_those_that_another_node_waits_for() {
+    for (prefetch, expected) in [(10, 10), (4, 4)] {
+        clusters(|mesh| {
+            mesh.execute(A, declaration("q", "max_messages=2 full=drop-oldest"));
+            let mut worker = consumer(mesh, B, prefetch);
+            let burst = format!("transacted; send - q {}; commit", "job ".repeat(10));
+            run(mesh, A, &burst, "");
+            assert_eq!(mesh.depths("q").iter().sum::<u64>(), expected);
+
+            let mut received = 0;
+            while let count @ 1.. = worker.count(mesh) {
+                received += count as u64;
+                worker.write(mesh, &format!("ack {received} +multiple"));
+                mesh.pass(500);
+            }
+            assert_eq!(received, expected);
+        });
+    }
 }
