@@ -1613,6 +1613,12 @@ impl Queue {
         self.backlog_view().local_demand()
     }
 
+    /// Returns whether a ready entry in memory can expire.
+    #[inline]
+    pub fn has_expiring(&self) -> bool {
+        self.entries.timers().has_expiring()
+    }
+
     /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {

@@ -121,6 +121,11 @@ impl Timers {
         self.delayed.len() + self.expiring.len()
     }
 
+    /// Returns whether a ready entry in memory can expire.
+    pub(crate) fn has_expiring(&self) -> bool {
+        !self.expiring.is_empty() || self.has_deferred()
+    }
+
     pub(crate) fn has_delayed(&self) -> bool {
         !self.delayed.is_empty()
     }

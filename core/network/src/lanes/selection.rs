@@ -35,6 +35,8 @@ pub(super) struct Rules {
     pub(super) local: Local,
     /// The peer's consumers have come after the last local one left.
     pub(super) has_successor: bool,
+    /// The peer is a node, and messages may expire or be dropped while they wait here.
+    pub(super) is_urgent: bool,
     pub(super) send_policy: SendPolicy,
     pub(super) options: LaneOptions,
 }
@@ -86,7 +88,7 @@ impl Rules {
         let delay_ms = self.options.return_delay_ms;
         let is_delay_raised = delay_ms > LaneOptions::default().return_delay_ms;
         let is_bouncing = excess.is_some();
-        if self.has_successor && !is_bouncing && !is_delay_raised {
+        if (self.has_successor || self.is_urgent) && !is_bouncing && !is_delay_raised {
             return Some(0);
         }
 

@@ -561,6 +561,8 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         remote.demand.len().saturating_sub(1) as u8
     };
 
+    let may_lose_messages = |queue: &Queue| queue.has_expiring() || queue.drops_oldest();
+
     Rules {
         own: env.broker(),
         peer: session.peer(),
@@ -576,6 +578,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         send_policy: pairing.restrictions.send_policy,
         takes_delayed: takes_delayed(env, pairing),
         has_successor: has_successor(activity, pairing),
+        is_urgent: pairing.is_node() && env.queue().is_some_and(may_lose_messages),
         local: if pairing.is_node() {
             activity.local
         } else {

@@ -1,6 +1,6 @@
 //! Limits and times to live spare the messages that a consumer on another node waits for.
 
-use super::{A, B, Client, clusters, run};
+use super::{A, B, C, Client, clusters, run};
 use crate::address_settings::declaration;
 use crate::world::Mesh;
 
@@ -101,6 +101,30 @@ fn a_limit_on_all_messages_spares_those_that_another_node_waits_for() {
                 mesh.pass(500);
             }
             assert_eq!(received, expected);
+        });
+    }
+}
+
+#[test]
+fn messages_that_a_hung_worker_cannot_take_reach_an_idle_one_in_time() {
+    for (arguments, properties) in [
+        ("x-message-ttl=900", ""),
+        ("", "expiration=900"),
+        ("x-max-length=1", ""),
+    ] {
+        clusters(|mesh| {
+            run(mesh, A, &format!("queue q {arguments}"), "");
+            let mut hung = consumer(mesh, B, 10);
+            let mut idle = consumer(mesh, C, 250);
+
+            let burst = format!("send - q {} {properties}", "job ".repeat(50));
+            for producer in [A, B, C].map(|node| Client::connect(mesh, node)) {
+                producer.write(mesh, &burst);
+            }
+            mesh.pass(3_000);
+
+            let counts = (hung.count(mesh), idle.count(mesh));
+            assert_eq!(counts, (10, 140), "{arguments}{properties}");
         });
     }
 }
