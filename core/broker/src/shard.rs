@@ -39,8 +39,9 @@ use xa_clients::XaClients;
 const ROUNDS: usize = 64;
 /// How long a graceful shutdown waits for peers to answer the close.
 const CLOSE_TIMEOUT_US: u64 = 2_000_000;
-/// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node leaves the log before it closes lanes.
-const CLUSTER_CLOSE_TIMEOUT_US: u64 = 4_500_000;
+/// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node hands over messages and leaves the log
+/// before it closes lanes.
+const CLUSTER_CLOSE_TIMEOUT_US: u64 = 6_500_000;
 /// Items recovered per step.
 const RECOVER_PAGE: usize = 4096;
 

@@ -42,6 +42,7 @@ mod reports;
 mod restrictions;
 mod selection;
 mod sending;
+mod shutdown;
 mod stranded;
 mod topics;
 mod transit;
@@ -50,6 +51,7 @@ mod untracked;
 
 pub use homes::node_name;
 pub use reports::outgoing_lane_id;
+pub(crate) use shutdown::HAND_OVER_MS;
 
 use agenda::Agenda;
 use forwarders::Forwarders;
@@ -98,6 +100,7 @@ struct Shared {
     forwarders: Forwarders,
     holds: holds::Holds,
     homes: homes::Homes,
+    shutdown: shutdown::Shutdown,
     /// Rises when sessions or permissions change, which makes each queue renew its pairings.
     generation: u64,
     draining: bool,
@@ -259,7 +262,7 @@ impl Lanes {
             LanesMail::Homes(mail) => self.on_homes_mail(host, *mail),
             LanesMail::Stopping => {
                 self.drop_holds();
-                self.release_homes(cx);
+                self.begin_shutdown(cx, queues);
             }
             LanesMail::MarksStored(since_ms) => {
                 queues.unchecked_ids().on_marks_stored(cx, since_ms)

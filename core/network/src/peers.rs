@@ -155,7 +155,7 @@ impl Peers {
 
             // This mail only has to wake the peers.
             PeersMail::InForce => {}
-            PeersMail::HomesReleased => self.hand_over.on_homes_released(),
+            PeersMail::HandedOver => self.hand_over.on_shard_finished(),
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => {
                 self.conflicts.insert(peer);

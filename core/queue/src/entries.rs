@@ -208,6 +208,8 @@ pub struct Entries {
     feeds_quorum_queue: bool,
     /// How many messages consumers on other nodes have asked for.
     peer_credit: u32,
+    /// A non-persistent entry has become ready since the queue was last empty.
+    pub(crate) may_have_non_persistent: bool,
     pub(crate) capacity: Capacity,
     levels: Lazy<Levels>,
     /// One bit for each level that exists.
@@ -246,6 +248,7 @@ impl Entries {
             fans_out: false,
             feeds_quorum_queue: false,
             peer_credit: 0,
+            may_have_non_persistent: false,
             capacity: Capacity::default(),
             levels: Lazy::default(),
             level_bits: 0,

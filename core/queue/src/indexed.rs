@@ -319,6 +319,7 @@ impl IndexedEntries {
             sequence,
             ref packed,
         } = *slot;
+        self.base.may_have_non_persistent |= !packed.persistent();
         self.base.track_top_priority(packed.level(), sequence);
         self.matching.on_ready(
             &self.base,

@@ -1619,6 +1619,12 @@ impl Queue {
         self.entries.timers().has_expiring()
     }
 
+    /// Returns whether a non-persistent entry has become ready since the queue was last empty.
+    #[inline]
+    pub fn may_have_non_persistent(&self) -> bool {
+        self.entries.base.may_have_non_persistent
+    }
+
     /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {

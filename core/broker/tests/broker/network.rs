@@ -24,6 +24,7 @@ mod replay;
 mod replies;
 mod revocation;
 mod services;
+mod shutdown;
 mod stranded;
 mod times;
 mod topics;

@@ -223,7 +223,7 @@ pub enum LanesMail {
     /// The rights that a queue's lanes need may have changed.
     Reauthorize(QueueId),
     Draining(bool),
-    /// The broker is shutting down. Answered by [`PeersMail::HomesReleased`].
+    /// The broker is shutting down. Answered by [`PeersMail::HandedOver`].
     Stopping,
     Homes(Box<HomesMail>),
     /// Registry only: a shard has stored which of its queues are exempt from a home's duplicate
@@ -363,8 +363,8 @@ pub enum PeersMail {
     InForce,
     /// One shard has closed the session's lanes.
     Quiet(SessionRef),
-    /// At a shutdown, one shard has given up the homes that can move.
-    HomesReleased,
+    /// At a shutdown, one shard has passed on the homes and messages that can move.
+    HandedOver,
     /// A connection to another broker has closed. `dial` is the token of the connection attempt, if
     /// this broker dialed.
     Closed {

@@ -8,17 +8,11 @@ use super::{Host, Lanes};
 use packhorse_catalog::{Command, Disposal, Key, Kind, Mode, Operation};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Body, HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, PeersMail, REGISTRY, Service,
-    ServiceEvent, hex,
+    HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, REGISTRY, ServiceEvent, hex,
 };
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, QueueId, QueueName, ShardId, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, QueueId, QueueName, ShardId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
-
-/// How long a graceful shutdown waits for homes to move.
-const STOP_TIMEOUT_MS: u64 = 1_000;
-/// The token of that timer. Any other token is a queue id.
-const STOP_TIMER: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Homes {
@@ -28,9 +22,6 @@ pub(super) struct Homes {
     has_log: bool,
     /// Registry only.
     releases: SortedMap<QueueName, Release>,
-    is_stopping: bool,
-    /// The queues that the shutdown waits for.
-    leaving: SortedSet<QueueId>,
 }
 
 /// A stored note that this node has proposed to yield or lease a home. The log may accept that
@@ -49,24 +40,6 @@ impl Homes {
     /// Returns whether a change of a home would now be decided promptly.
     pub(super) fn can_change(&self, cx: &Context) -> bool {
         self.has_log && cx.is_current()
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.is_stopping
-    }
-
-    /// Notes that a shutdown need not wait for this queue.
-    pub(super) fn on_settled(&mut self, cx: &mut Context, queue: QueueId) {
-        if self.leaving.remove(&queue) && self.leaving.is_empty() {
-            self.finish_stop(cx);
-        }
-    }
-
-    fn finish_stop(&mut self, cx: &mut Context) {
-        self.leaving = SortedSet::new();
-        cx.set_timer(Service::Homes, STOP_TIMER, None);
-        cx.outbox
-            .send(REGISTRY, Body::Peers(PeersMail::HomesReleased));
     }
 
     /// Settles the releases of earlier runs. Fixing the home succeeds only if the release has not.
@@ -189,8 +162,6 @@ impl Lanes {
 
             ServiceEvent::MembersChanged(_) => self.review(),
             ServiceEvent::CurrencyChanged | ServiceEvent::ClaimsLost => self.visit_ordered_queues(),
-            ServiceEvent::Timer(STOP_TIMER) if homes.leaving.is_empty() => {}
-            ServiceEvent::Timer(STOP_TIMER) => homes.finish_stop(cx),
             ServiceEvent::Timer(queue) => self.shared.agenda.push(QueueId(queue)),
 
             // A node of an older release asks for a home, and repeats that until it is upgraded.
@@ -210,32 +181,6 @@ impl Lanes {
                 self.visit_ordered_queues();
             }
         }
-    }
-
-    /// Begins to give up homes and borrowed messages, at a graceful shutdown.
-    pub(super) fn release_homes(&mut self, cx: &mut Context) {
-        let homes = &mut self.shared.homes;
-        homes.is_stopping = true;
-        for (id, queue_lanes) in self.by_queue.iter() {
-            if queue_lanes
-                .ordering
-                .as_ref()
-                .is_some_and(|ordering| ordering.is_home() || ordering.delays_shutdown())
-            {
-                homes.leaving.insert(*id);
-            }
-        }
-
-        if homes.leaving.is_empty() {
-            homes.finish_stop(cx);
-        } else {
-            cx.set_timer(
-                Service::Homes,
-                STOP_TIMER,
-                Some(cx.now.mono_ms() + STOP_TIMEOUT_MS),
-            );
-        }
-        self.visit_ordered_queues();
     }
 
     fn visit_ordered_queues(&mut self) {

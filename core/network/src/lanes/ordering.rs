@@ -146,7 +146,7 @@ impl Visit<'_, '_> {
         report.wants_home = self.env.needs_home(queue);
 
         // A leaving node applies neither for the home nor for the exclusive consumer's messages.
-        if !self.env.shared.draining && !self.env.shared.homes.is_stopping() {
+        if !self.env.shared.draining && !self.env.shared.shutdown.has_begun() {
             report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
             if let Some(consumer) = queue.exclusive_consumer() {
                 let priority = queue
@@ -427,7 +427,7 @@ impl OrderState {
         };
 
         let homes = &visit.env.shared.homes;
-        if homes.is_stopping()
+        if visit.env.shared.shutdown.has_begun()
             || !homes.can_change(visit.env.cx)
             || !visit.env.has_reached(self.next_request_ms)
         {
@@ -593,7 +593,7 @@ impl QueueLanes {
             let ends_all_loans = true;
             ordering.loans.update(&mut visit, ends_all_loans);
             ordering.update_confirms(&mut visit);
-            return env.shared.homes.on_settled(env.cx, env.id);
+            return;
         }
 
         if is_clustered {
@@ -610,9 +610,6 @@ impl QueueLanes {
         if *installed.unwrap_or(&Gate::default()) != gate {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
-        }
-        if !ordering.delays_shutdown() {
-            env.shared.homes.on_settled(env.cx, env.id);
         }
         self.ordering = Some(ordering);
     }

@@ -64,8 +64,10 @@ pub(super) struct Pairing {
     /// Ready messages that may go to this peer. Apart from zero, this is an estimate.
     pub(super) backlog: u64,
     /// The peer is a node that takes messages without demand: as their home or lender, or because
-    /// of a drain.
+    /// of a drain or a shutdown.
     pub(super) evacuates: bool,
+    /// The reason for `evacuates` is a shutdown, which leaves the persistent messages here.
+    pub(super) keeps_persistent: bool,
     pub(super) plain: Option<Box<PlainLinks>>,
     /// Only for a temporary name: how far to look it up through this peer.
     pub(super) lookup_hops: Option<u8>,
@@ -132,6 +134,7 @@ impl Pairing {
             selectors_ms: 0,
             backlog: 0,
             evacuates: false,
+            keeps_persistent: false,
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
             audience: env
@@ -255,10 +258,7 @@ impl Pairing {
 
     /// Returns why the local queue takes nothing over this session.
     pub(super) fn refusal(&self, env: &Env<'_>) -> Option<LaneRefusal> {
-        // A node that shuts down borrows nothing more, and is no successor for a home.
-        let is_leaving = env.shared.homes.is_stopping()
-            && self.restrictions.is_homed
-            && !self.restrictions.report.is_home;
+        let is_leaving = env.shared.shutdown.has_begun() && !self.receives_at_shutdown(env);
 
         if !self.session.terms.receives
             || env.shared.outlets.is_ending(self.session.id)
@@ -272,6 +272,17 @@ impl Pairing {
         } else {
             None
         }
+    }
+
+    /// Returns whether a node that shuts down still takes this peer's messages. It borrows nothing
+    /// more, is no successor for a home, and takes nothing that it would have to hand over again.
+    fn receives_at_shutdown(&self, env: &Env<'_>) -> bool {
+        if self.restrictions.is_homed {
+            return self.restrictions.report.is_home;
+        }
+        self.restrictions.intake == Intake::Returned
+            || self.is_temporary()
+            || env.id.kind() == QueueKind::Forwarder
     }
 
     /// Returns whether a polling consumer should wait for this peer.

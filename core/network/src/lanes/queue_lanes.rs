@@ -263,6 +263,8 @@ impl QueueLanes {
             env.queues.watch(env.id, is_watched, holds_drains);
         }
 
+        self.continue_shutdown(env);
+
         // A deletion makes the peer forget its end of the lanes, which a backup may yet need.
         if env.id.kind() == QueueKind::Forwarder && !env.is_held() {
             env.delete_unused_forwarder(!self.incoming.is_empty());

@@ -5,7 +5,7 @@ use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::queue_lanes::{Activity, QueueLanes, push_exact};
-use super::restrictions::Flow;
+use super::restrictions::{Flow, Lending};
 use super::selection::{Local, Rules};
 use super::{Env, deleted};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
@@ -17,6 +17,14 @@ const BRIDGE_DELAY_MS: u64 = 100;
 /// With a longer redistribution delay, the consumers on other nodes do not count as waiting for a
 /// message.
 const MAX_AWAITED_DELAY_MS: u64 = 1_000;
+
+/// Why a node cannot take messages that are pushed to it. Later variants are less likely to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    Full,
+    MissingQueue,
+    Refusal,
+}
 
 impl QueueLanes {
     /// Closes the outgoing lanes that are not needed, and shares the ready messages among the
@@ -134,24 +142,18 @@ impl QueueLanes {
         lane_credit.min(awaited_by(env, pairing))
     }
 
-    /// Marks the pairings over which messages are pushed to a node. A draining node chooses a
-    /// single node for each queue, which keeps the messages in order.
+    /// Marks the pairings over which messages are pushed to a node. A node that drains or shuts
+    /// down chooses a single node for each queue, which keeps the messages in order.
     fn choose_evacuation(&mut self, env: &Env<'_>, name: &QueueName) {
+        // A forwarder has only one destination, and always pushes to it.
+        let hands_over = env.hands_over_messages() && env.id.kind() != QueueKind::Forwarder;
+
         // The lowest rank wins: a node that can take the messages, then one with consumers, then
-        // the one that is already chosen.
+        // the one that is already chosen. Unlike a drain, a shutdown cannot wait for a stalled node.
         let rank = |pairing: &&Pairing| {
-            let shortage = self
-                .lane_of(pairing)
-                .and_then(|at| self.outgoing[at].shortage());
-            let is_full = matches!(shortage, Some(Shortage::Full | Shortage::Disk));
-            let refuses = pairing.remote_exists
-                && (pairing.remote.refusal.is_some() || !pairing.is_same_generation());
-            let is_missing = !pairing.remote_exists
-                && (!env.cx.config.auto_create || env.id.kind() == QueueKind::Subscription);
             (
-                refuses,
-                is_missing,
-                is_full,
+                self.obstacle(env, pairing),
+                hands_over && self.is_stalled(env, pairing),
                 !pairing.has_demand(),
                 !pairing.evacuates,
                 pairing.session.peer(),
@@ -165,18 +167,44 @@ impl QueueLanes {
         // A replay would fill one node after the other up to the queue's limit, and consumers would
         // get those parts interleaved. The drain waits for the replay anyway.
         let is_job_target = || env.cx.job_targets.values().any(|id| *id == env.id);
-        let evacuates = env.shared.draining && !is_retained() && !is_job_target();
+        let drains = env.shared.draining && !is_retained() && !is_job_target();
         let nodes = self.pairings.iter().filter(|pairing| {
-            evacuates
+            (drains || hands_over)
                 && pairing.session.is_cluster()
                 && pairing.restrictions.flow == Flow::Usual
                 && !pairing.restrictions.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
         for pairing in &mut self.pairings {
-            pairing.evacuates =
-                chosen == Some(pairing.session.id) || pairing.restrictions.flow == Flow::Pushed;
+            let is_chosen = chosen == Some(pairing.session.id);
+            pairing.evacuates = is_chosen || pairing.restrictions.flow == Flow::Pushed;
+            pairing.keeps_persistent = is_chosen && !drains;
+            if is_chosen {
+                // A lent message would have to come back to this node.
+                pairing.restrictions.send_policy.lending = Lending::Nothing;
+            }
         }
+    }
+
+    pub(super) fn obstacle(&self, env: &Env<'_>, pairing: &Pairing) -> Option<Obstacle> {
+        if pairing.remote_exists {
+            if pairing.remote.refusal.is_some() || !pairing.is_same_generation() {
+                return Some(Obstacle::Refusal);
+            }
+        } else if !env.cx.config.auto_create || env.id.kind() == QueueKind::Subscription {
+            return Some(Obstacle::MissingQueue);
+        }
+
+        match self.outgoing[self.lane_of(pairing)?].shortage()? {
+            Shortage::Full | Shortage::Disk => Some(Obstacle::Full),
+            Shortage::NoDemand => None,
+        }
+    }
+
+    /// Returns whether a node has refused the latest message, or is paused or cut off.
+    fn is_stalled(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
+        let lane = self.lane_of(pairing).map(|at| &self.outgoing[at]);
+        lane.is_some_and(|lane| lane.refused.is_some()) || is_silent(env, pairing)
     }
 
     /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then
@@ -390,8 +418,10 @@ impl QueueLanes {
         match backlog {
             Some(Backlog::Ready) => pairing.backlog = surplus - sent,
             Some(Backlog::Searching) => {
-                // A polling consumer waits for the result of its selector.
-                pairing.backlog = u64::from(!pairing.remote.selectors.is_empty());
+                // A polling consumer waits for the result of its selector, and a shutdown for the
+                // non-persistent messages.
+                let is_awaited = !pairing.remote.selectors.is_empty() || rules.keeps_persistent;
+                pairing.backlog = is_awaited.into();
                 env.revisit();
             }
             Some(Backlog::Empty) | None => pairing.backlog = delayed(env, pairing),
@@ -499,11 +529,15 @@ impl QueueLanes {
     }
 }
 
-/// Returns whether messages go to their lender or their next home, although a shutdown has stopped
-/// the queue.
+/// Returns whether messages go to their lender, their next home or the node that takes the
+/// non-persistent ones, although a shutdown has stopped the queue.
 fn leaves_at_shutdown(env: &Env<'_>, pairing: &Pairing) -> bool {
+    if pairing.pushes() && pairing.session.is_cluster() && env.hands_over_messages() {
+        return true;
+    }
+
     let report = pairing.restrictions.report;
-    env.shared.homes.is_stopping()
+    env.shared.shutdown.has_begun()
         && (report.returns || report.hands_over)
         && env.queue().is_some_and(|queue| !queue.is_paused())
 }
@@ -577,6 +611,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         evacuates: *evacuates || pairing.audience.is_some() || pairing.restrictions.is_homed,
         send_policy: pairing.restrictions.send_policy,
         takes_delayed: takes_delayed(env, pairing),
+        keeps_persistent: pairing.keeps_persistent,
         has_successor: has_successor(activity, pairing),
         is_urgent: pairing.is_node() && env.queue().is_some_and(may_lose_messages),
         local: if pairing.is_node() {
@@ -600,7 +635,8 @@ fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
 
 /// Returns whether the peer also gets messages whose delivery delay has not ended.
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
-    (env.shared.draining || pairing.restrictions.send_policy.includes_delayed)
+    let is_leaving = env.shared.draining || env.hands_over_messages();
+    (is_leaving || pairing.restrictions.send_policy.includes_delayed)
         && pairing.pushes()
         && pairing.is_node()
 }
@@ -617,6 +653,10 @@ fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
 /// Returns whether demand comes from a node that is paused or cut off. Its session ends only later,
 /// and what is sent until then would be held for as long as the node is away.
 fn is_silent_consumer(env: &Env<'_>, pairing: &Pairing) -> bool {
+    !pairing.pushes() && is_silent(env, pairing)
+}
+
+fn is_silent(env: &Env<'_>, pairing: &Pairing) -> bool {
     let member = env.cx.members.others.get(&pairing.session.peer());
-    !pairing.pushes() && member.is_some_and(|member| member.is_silent)
+    member.is_some_and(|member| member.is_silent)
 }

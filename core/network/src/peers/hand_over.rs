@@ -1,12 +1,12 @@
 //! Lets the other nodes go on at once when this one shuts down or is removed. It gives up its
-//! homes, and then its lease, claims and vote. Its sessions stay open until the log is closed.
+//! homes and non-persistent messages, and then its lease, claims and vote. Its sessions stay open
+//! until the log is closed.
 
+use crate::lanes::HAND_OVER_MS;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, ClusterMail, DefinitionsMail, LanesMail};
 use packhorse_model::ShardId;
 
-/// How long the shards have to give up their homes.
-const HOMES_MS: u64 = 1_000;
 /// How long the log has to record the node's holdings and its stop, and to find another leader.
 const LOG_MS: u64 = 2_000;
 
@@ -14,7 +14,7 @@ const LOG_MS: u64 = 2_000;
 pub(super) enum HandOver {
     #[default]
     NotBegun,
-    ReleasingHomes {
+    AwaitingShards {
         /// The number of shards that have yet to answer.
         shards: u16,
         deadline_ms: u64,
@@ -29,15 +29,15 @@ impl HandOver {
     pub(super) fn begin(&mut self, cx: &mut Context) {
         if matches!(self, HandOver::NotBegun) && cx.log.is_open() {
             cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Stopping));
-            *self = HandOver::ReleasingHomes {
+            *self = HandOver::AwaitingShards {
                 shards: cx.config.shards,
-                deadline_ms: cx.now.mono_ms() + HOMES_MS,
+                deadline_ms: cx.now.mono_ms() + HAND_OVER_MS,
             };
         }
     }
 
-    pub(super) fn on_homes_released(&mut self) {
-        if let HandOver::ReleasingHomes { shards, .. } = self {
+    pub(super) fn on_shard_finished(&mut self) {
+        if let HandOver::AwaitingShards { shards, .. } = self {
             *shards -= 1;
         }
     }
@@ -51,7 +51,7 @@ impl HandOver {
         let now_ms = cx.now.mono_ms();
         match *self {
             HandOver::NotBegun => None,
-            HandOver::ReleasingHomes {
+            HandOver::AwaitingShards {
                 shards,
                 deadline_ms,
             } => {

@@ -115,6 +115,7 @@ impl Entries {
         match to {
             State::Available => {
                 list.add_ready(sequence, is_restricted);
+                self.may_have_non_persistent |= !persistent;
                 if history != NONE {
                     owes_backoff =
                         core::mem::take(&mut self.histories.get_mut(history).owes_backoff);
@@ -129,6 +130,9 @@ impl Entries {
                 }
                 if history != NONE {
                     self.histories.remove(history);
+                }
+                if self.may_have_non_persistent && self.capacity.counts().live_count() == 0 {
+                    self.may_have_non_persistent = false;
                 }
             }
             _ => {}

@@ -64,6 +64,7 @@ pub struct LaneCursor {
     out_of_order: Option<Sequence>,
     /// The peer's searches by selector were restarted for this cursor.
     pub(crate) has_restarted_searches: bool,
+    skips_persistent: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -89,6 +90,15 @@ pub enum Backlog {
 }
 
 impl LaneCursor {
+    /// Returns a cursor that finds only non-persistent entries, for a peer that neither selectors
+    /// nor groups restrict.
+    pub fn non_persistent() -> LaneCursor {
+        LaneCursor {
+            skips_persistent: true,
+            ..LaneCursor::default()
+        }
+    }
+
     /// Returns the cursor of a level, which is created if necessary.
     fn level(&mut self, level: u8) -> &mut LevelCursor {
         if let Some(at) = self.levels.iter().position(|cursor| cursor.level == level) {
@@ -196,12 +206,17 @@ impl LaneCursor {
         budget: &mut u32,
         eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Result<(u8, Place), Backlog> {
+        let skips_persistent = self.skips_persistent;
+        let mut accepts = |slot: &Slot, origin: Option<Origin>| {
+            let is_skipped = skips_persistent && slot.packed.persistent();
+            !is_skipped && eligible(slot.sequence, slot.packed.length(), origin.as_ref())
+        };
+
         match entries.top_priority_entry() {
             Some(Preferred::Resident { level, place }) => {
-                let Slot { sequence, packed } = *entries.slot(level, place);
-                let origin = entries.base.origin_of(sequence);
-                if eligible(sequence, packed.length(), origin.as_ref()) {
-                    self.out_of_order = Some(sequence);
+                let slot = entries.slot(level, place);
+                if accepts(slot, entries.base.origin_of(slot.sequence)) {
+                    self.out_of_order = Some(slot.sequence);
                     return Ok((level, place));
                 }
             }
@@ -217,13 +232,7 @@ impl LaneCursor {
             };
 
             let cursor = self.level(level);
-            let is_eligible = |slot: &Slot| {
-                eligible(
-                    slot.sequence,
-                    slot.packed.length(),
-                    reader.origin(slot.sequence).as_ref(),
-                )
-            };
+            let is_eligible = |slot: &Slot| accepts(slot, reader.origin(slot.sequence));
             let mut wanted_page = None;
             let found = cursor.seek(list, budget, is_eligible, |sequence| {
                 wanted_page = Some(sequence)

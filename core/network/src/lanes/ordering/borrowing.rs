@@ -99,7 +99,7 @@ impl Borrowing {
 
             self.is_unclaimed = report.hands_over;
             if !report.hands_over {
-                let is_leaving = visit.env.shared.draining || visit.env.shared.homes.is_stopping();
+                let is_leaving = visit.env.shared.draining || visit.env.shared.shutdown.has_begun();
                 if is_unattended || report.recalls || is_leaving {
                     self.is_returning = true;
                 } else if report.has_takers && visit.env.ready() > 0 {
@@ -156,7 +156,7 @@ impl Borrowings {
             queue.is_some_and(|queue| Borrowed(queue).lenders().any(|node| node == *lender))
         });
 
-        let is_stopping = visit.env.shared.homes.is_stopping();
+        let is_stopping = visit.env.shared.shutdown.has_begun();
         for pairing in visit.nodes_mut() {
             pairing.restrictions.report.holds = self.0.contains_key(&pairing.session.peer());
             pairing.restrictions.report.takes_over =

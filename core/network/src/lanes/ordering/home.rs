@@ -122,7 +122,7 @@ impl Home {
 
     /// Returns whether this node is shutting down, and has nothing to pass on to the next home.
     fn ends_with_node(&self, visit: &mut Visit<'_, '_>, loans: &Loans) -> bool {
-        visit.env.shared.homes.is_stopping()
+        visit.env.shared.shutdown.has_begun()
             && self.holder.is_none()
             && loans.open().next().is_none()
             && visit.env.queue().is_some_and(is_empty)
@@ -290,15 +290,15 @@ impl Home {
     }
 
     /// Starts, continues or cancels a handover. The home moves if this node drains, if it shuts
-    /// down while the queue is short, or if the queue's settings name another node.
+    /// down and [`moves_at_shutdown`] holds, or if the queue's settings name another node.
     fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
         if !visit.env.shared.homes.can_change(visit.env.cx) || self.ends_with_node(visit, loans) {
             self.handover = None;
             return;
         }
 
-        let is_stopping = visit.env.shared.homes.is_stopping()
-            && (self.handover.is_some() || can_move_quickly(visit));
+        let is_stopping = visit.env.shared.shutdown.has_begun()
+            && (self.handover.is_some() || moves_at_shutdown(visit));
         let must_move = visit.env.shared.draining || is_stopping;
 
         // A setting does not take the queue from an exclusive consumer.
@@ -447,15 +447,18 @@ impl Home {
     }
 }
 
-/// Returns whether the queue is empty, or is short and has consumers on another node.
-fn can_move_quickly(visit: &Visit<'_, '_>) -> bool {
+/// Returns whether the queue is empty, is short and has consumers on another node, or would lose
+/// non-persistent messages.
+fn moves_at_shutdown(visit: &Visit<'_, '_>) -> bool {
     let Some(queue) = visit.env.queue() else {
         return false;
     };
 
     let (messages, bytes) = queue.occupancy();
-    let is_short = messages <= SHUTDOWN_MESSAGES && bytes <= SHUTDOWN_BYTES && !queue.in_doubt();
-    is_empty(queue) || (is_short && visit.nodes().any(Pairing::has_demand))
+    let is_short = messages <= SHUTDOWN_MESSAGES && bytes <= SHUTDOWN_BYTES;
+    let is_worth_moving =
+        (is_short && visit.nodes().any(Pairing::has_demand)) || visit.env.hands_over_messages();
+    is_empty(queue) || (is_worth_moving && !queue.in_doubt())
 }
 
 /// Returns whether a node or a local consumer that may get messages has credit for one.

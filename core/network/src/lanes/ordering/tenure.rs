@@ -121,7 +121,7 @@ impl Tenure {
         });
         if !env.has_reached(period.lease_at_ms)
             || !env.shared.homes.can_change(env.cx)
-            || env.shared.homes.is_stopping()
+            || env.shared.shutdown.has_begun()
         {
             return;
         }

@@ -1,0 +1,168 @@
+//! A node that shuts down gracefully hands its non-persistent messages to another.
+
+use super::fairness::clusters;
+use super::{A, B, C, fresh, limit, send};
+use crate::address_settings::declaration;
+use crate::amqp091::client::Rabbit;
+use crate::matching::grouped;
+use crate::topics::{DURABLE, publish};
+use crate::world::{Mesh, Msg};
+use std::ops::Range;
+
+fn non_persistent(numbers: Range<u64>) -> impl Iterator<Item = Msg> {
+    numbers.map(|number| Msg::new(number).durable(false))
+}
+
+/// Shuts the nodes down at the same time.
+#[track_caller]
+fn stop(mesh: &mut Mesh, nodes: &[usize], within_ms: u64) {
+    for &node in nodes {
+        mesh[node].stop();
+    }
+    mesh.pass(within_ms);
+
+    for &node in nodes {
+        let shards = usize::from(mesh[node].kind.shards);
+        assert_eq!(mesh[node].stopped.len(), shards, "node {node} has stopped");
+    }
+}
+
+#[track_caller]
+fn restart(mesh: &mut Mesh, nodes: &[usize], within_ms: u64) {
+    stop(mesh, nodes, within_ms);
+    for &node in nodes {
+        mesh.crash(node);
+    }
+    mesh.pass(5_000);
+}
+
+#[test]
+fn non_persistent_messages_survive_the_restart_of_each_node_in_order() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..50));
+        for node in [A, B, C] {
+            // A node that has not learned of the new queue yet is asked again after a second.
+            restart(mesh, &[node], 1_100);
+        }
+        assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..50));
+    });
+}
+
+#[test]
+fn persistent_messages_stay_on_their_node() {
+    clusters(|mesh| {
+        let messages = (0..40).map(|number| Msg::new(number).durable(number % 4 != 0));
+        send(mesh, A, "q", messages);
+        mesh.pass(1_000);
+
+        stop(mesh, &[A], 100);
+        assert_eq!(mesh[B].queue("q").counters.depth, 10);
+
+        mesh.crash(A);
+        mesh.pass(5_000);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 40);
+    });
+}
+
+#[test]
+fn routed_committed_large_and_dead_lettered_messages_are_handed_over() {
+    for (commands, expected) in [
+        ("confirms; send e k a b mode=none", "a b"),
+        ("transacted; send - q a b mode=1; commit", "a b"),
+        ("send - q 2097152 mode=1", "2097152"),
+        ("send - source a b expiration=1 mode=1", "a b"),
+    ] {
+        clusters(|mesh| {
+            let producer = Rabbit::connect(&mut mesh[A]);
+            for commands in [
+                "exchange e fanout; queue q; queue other; bind e q k; bind e other k",
+                "queue source x-dead-letter-exchange=e",
+                commands,
+            ] {
+                producer.write(&mut mesh[A], commands);
+                mesh.pass(500);
+            }
+            restart(mesh, &[A], 2_100);
+
+            let mut consumer = Rabbit::connect(&mut mesh[A]);
+            consumer.write(&mut mesh[A], "consume q");
+            mesh.pass(2_000);
+            assert_eq!(consumer.exchange(&mut mesh[A], ""), expected, "{commands}");
+        });
+    }
+}
+
+#[test]
+fn a_durable_subscription_keeps_its_non_persistent_messages() {
+    clusters(|mesh| {
+        DURABLE.take_at(mesh, A, "client");
+        publish(&mut mesh[A], non_persistent(0..3));
+        mesh.pass(1_000);
+
+        restart(mesh, &[A], 100);
+        assert_eq!(DURABLE.take_at(mesh, C, "client"), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn unsettled_messages_are_handed_over_as_redelivered() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..4));
+        let c = mesh[A].client("consumer");
+        mesh[A][c].receiver("q", 2);
+        mesh.pass(500);
+
+        restart(mesh, &[A], 100);
+        assert_eq!(
+            mesh.consume(A, "q", 2_000),
+            [(0, 1), (1, 1), (2, 0), (3, 0)]
+        );
+    });
+}
+
+#[test]
+fn groups_delayed_messages_and_those_of_a_home_are_handed_over() {
+    for settings in ["max_deliveries=9", "delivery_delay_ms=8000", "home=a"] {
+        clusters(|mesh| {
+            mesh.execute(A, declaration("q", settings));
+            mesh.pass(1_000);
+            let messages = (0..20).map(|number| grouped(number, "g").durable(false));
+            send(mesh, A, "q", messages);
+
+            restart(mesh, &[A], 100);
+            assert_eq!(mesh.consume(C, "q", 5_000), fresh(0..20), "{settings}");
+        });
+    }
+}
+
+#[test]
+fn a_node_that_shuts_down_too_takes_no_messages() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..5));
+        send(mesh, B, "q", non_persistent(5..10));
+        restart(mesh, &[A, B], 7_000);
+        assert_eq!(mesh.depths("q"), [0, 0, 10]);
+    });
+}
+
+#[test]
+fn a_shutdown_does_not_wait_for_full_nodes() {
+    clusters(|mesh| {
+        limit(mesh, A, "q", 5);
+        for node in [A, B, C] {
+            send(mesh, node, "q", non_persistent(0..4));
+        }
+        restart(mesh, &[A], 100);
+        assert_eq!(mesh.depths("q"), [0, 5, 5]);
+    });
+}
+
+#[test]
+fn a_shutdown_ends_although_no_node_answers() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..5));
+        mesh.muted = vec![B, C];
+        restart(mesh, &[A], 7_000);
+        mesh.muted.clear();
+    });
+}
