@@ -9,7 +9,8 @@ groups:
         annotations:
           summary: Prometheus cannot scrape the broker.
       - alert: PackhorseAlarm
-        expr: packhorse_alarm == 1
+        # quorum-not-replicated describes the deployment, and would page forever.
+        expr: packhorse_alarm{code!="quorum-not-replicated"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:

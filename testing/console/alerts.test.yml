@@ -14,6 +14,7 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'packhorse_alarm{code="disk-full"}', values: '_x10 1x50'}
+      - {series: 'packhorse_alarm{code="quorum-not-replicated"}', values: '1x60'}
     alert_rule_test:
       - {alertname: PackhorseAlarm, eval_time: 7m, exp_alerts: []}
       - alertname: PackhorseAlarm

@@ -9,6 +9,7 @@ mod driver;
 mod legacy;
 mod membership;
 mod progress;
+mod quorum_queues;
 
 use calls::Calls;
 use circuits::{Circuits, Hop};
@@ -22,6 +23,7 @@ use packhorse_engine::context::{Context, ShardCurrency};
 use packhorse_engine::mail::{
     Body, ClusterMail, Due, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
 };
+use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{ClusterFrame, Control, Frame};
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_network::peers::Peers;
@@ -348,12 +350,14 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn alarms(&self, cx: &Context) -> impl Iterator<Item = Alarm> {
+    pub(crate) fn alarms(&self, cx: &Context, topology: &Topology) -> impl Iterator<Item = Alarm> {
         let raised = self.alarms.iter().map(|(code, text)| Alarm {
             code,
             text: text.clone(),
         });
-        raised.chain(driver::alarm(cx))
+        raised
+            .chain(driver::alarm(cx))
+            .chain(quorum_queues::alarm(cx, topology))
     }
 
     pub(crate) fn table_sizes(&self, cx: &Context) -> [(&'static str, usize); 3] {

@@ -599,7 +599,7 @@ impl<S: Store> Shard<S> {
         alarms.extend(owners.names.alarms(cx.now.mono_ms()));
         alarms.extend(owners.peers.alarms(cx));
         alarms.extend(owners.lanes.alarms(cx, &owners.queues));
-        alarms.extend(owners.cluster.alarms(cx));
+        alarms.extend(owners.cluster.alarms(cx, &owners.topology));
 
         for connection in self.connections.reports() {
             report.connections += 1;

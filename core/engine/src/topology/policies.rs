@@ -291,6 +291,14 @@ impl Topology {
         declaration.map(defaults::queue_type) == Some(packhorse_model::QueueType::Quorum)
     }
 
+    /// Returns the names that are declared as quorum queues.
+    pub fn quorum_queues(&self) -> impl Iterator<Item = &str> {
+        let declarations = self.exchanges.queues().iter();
+        declarations
+            .filter(|(_, queue)| defaults::queue_type(queue) == packhorse_model::QueueType::Quorum)
+            .map(|(name, _)| name.as_str())
+    }
+
     /// Returns a queue's own settings, without the protocol's defaults that address rules or stored
     /// policies override.
     pub fn own_settings_in_force(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
