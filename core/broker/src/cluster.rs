@@ -202,6 +202,12 @@ impl Cluster {
                     cx.log.send(LogRequest::Received { from, bytes });
                 }
             }
+            ClusterFrame::Lease(frame) => {
+                if let Some(from) = self.progress.node(from) {
+                    let now_ms = cx.now.mono_ms();
+                    cx.log.on_lease_frame(&cx.catalog, from, frame, now_ms);
+                }
+            }
             ClusterFrame::Progress(progress) => self.progress.on_progress(from, progress),
 
             frame => self.legacy.on_frame(cx, from, frame),
@@ -254,12 +260,13 @@ impl Cluster {
     }
 
     #[inline]
-    pub(crate) fn tick(&mut self, cx: &mut Context) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, peers: &Peers) {
         if self
             .next_deadline(cx)
             .is_some_and(|due_us| due_us <= cx.now.mono_us)
         {
             self.update(cx);
+            driver::send_lease_frames(cx, peers, &self.progress);
         }
     }
 

@@ -367,9 +367,10 @@ impl<S: Store> Shard<S> {
             queues,
             lanes,
             cluster,
+            peers,
             ..
         } = owners;
-        cluster.tick(cx);
+        cluster.tick(cx, peers);
         lanes.update_topics(&mut Host {
             cx,
             topology,

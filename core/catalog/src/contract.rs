@@ -70,6 +70,7 @@ pub fn run(logs: &mut dyn Logs) {
     suite.one_node_founds_and_the_others_follow();
     suite.concurrent_proposals_get_one_order();
     suite.only_the_next_proposal_of_a_node_is_reported();
+    suite.a_read_shows_all_that_was_committed_before_it();
     suite.the_others_go_on_and_a_killed_node_catches_up();
     suite.the_last_node_commits_only_without_votes();
     suite.reported_entries_survive_a_kill_of_all_nodes();
@@ -91,6 +92,9 @@ struct Reader {
     has_handed_over: bool,
     /// Is repeated until `state` shows its number.
     in_flight: Option<Proposal>,
+    /// Is repeated until it is answered.
+    read: Option<u64>,
+    read_position: u64,
 }
 
 struct Suite<'a> {
@@ -175,6 +179,24 @@ impl Suite<'_> {
         assert_eq!(self.state(0).get(Kind::Queue, "ignored"), None);
     }
 
+    fn a_read_shows_all_that_was_committed_before_it(&mut self) {
+        if !self.logs.needs_majority() {
+            return;
+        }
+
+        for reader in 0..NODES {
+            let writer = (reader + 1) % NODES;
+            self.commit(writer, create(&format!("read-{reader}")));
+            let committed = self.state(writer).position();
+
+            self.nodes[reader].read = Some(reader as u64);
+            self.until("a repeated read is answered", |nodes| {
+                nodes[reader].read.is_none()
+            });
+            assert_eq!(self.nodes[reader].read_position, committed);
+        }
+    }
+
     fn the_others_go_on_and_a_killed_node_catches_up(&mut self) {
         let leader = self.leader();
         let survivor = (leader + 1) % NODES;
@@ -198,10 +220,12 @@ impl Suite<'_> {
 
         self.propose(last, create("alone"));
         if self.logs.needs_majority() {
+            self.nodes[last].read = Some(NODES as u64);
             self.until("a lost majority is reported", |nodes| {
                 !nodes[last].status.has_majority
             });
             assert_eq!(self.state(last).get(Kind::Queue, "alone"), None);
+            assert!(self.nodes[last].read.is_some(), "a read needs a majority");
         } else {
             self.await_proposals();
         }
@@ -337,11 +361,8 @@ impl Suite<'_> {
             assert!(waited_ms < TIMEOUT_MS, "timed out: {rule}");
 
             for node in self.running() {
-                if waited_ms.is_multiple_of(REPEAT_MS)
-                    && let Some(proposal) = &self.nodes[node].in_flight
-                {
-                    self.logs
-                        .request(node, LogRequest::Propose(proposal.encode().into()));
+                if waited_ms.is_multiple_of(REPEAT_MS) {
+                    self.repeat_requests(node);
                 }
                 for event in self.logs.poll(node) {
                     self.on_event(node, event);
@@ -352,11 +373,26 @@ impl Suite<'_> {
         }
     }
 
+    fn repeat_requests(&mut self, node: usize) {
+        if let Some(proposal) = &self.nodes[node].in_flight {
+            self.logs
+                .request(node, LogRequest::Propose(proposal.encode().into()));
+        }
+        if let Some(number) = self.nodes[node].read {
+            self.logs.request(node, LogRequest::Read(number));
+        }
+    }
+
     fn on_event(&mut self, node: usize, event: LogEvent) {
         let reader = &mut self.nodes[node];
         match event {
             LogEvent::Missing => reader.is_missing = true,
             LogEvent::Status(status) => reader.status = status,
+            LogEvent::Read { number, position } => {
+                if reader.read.take_if(|read| *read == number).is_some() {
+                    reader.read_position = position;
+                }
+            }
             LogEvent::HandedOver => reader.has_handed_over = true,
             LogEvent::Snapshot(bytes) => {
                 reader.state = Some(State::decode(&bytes).expect("a snapshot is valid"));

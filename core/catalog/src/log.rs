@@ -30,6 +30,9 @@ pub enum LogRequest {
     Follow(LogId),
     /// Appends an encoded [`Proposal`](crate::Proposal). It may be lost, delayed or repeated.
     Propose(Bytes),
+    /// Asks a log with voters for its end, without writing. The request may be lost. The number
+    /// returns in [`LogEvent::Read`].
+    Read(u64),
     /// The nodes that [`LogEvent::Send`] can reach from now on.
     Peers(Vec<BrokerId>),
     /// What another node's log has sent.
@@ -66,6 +69,13 @@ pub enum LogEvent {
     Snapshot(Bytes),
     /// The next accepted proposals, which are durable in the log.
     Entries(Vec<Entry>),
+    /// Answers [`LogRequest::Read`].
+    Read {
+        /// The request's number.
+        number: u64,
+        /// No entry beyond this position was committed before the request.
+        position: u64,
+    },
     /// The log's status has changed.
     Status(LogStatus),
     /// A message of at most 4 MiB for another node's log. It may be lost.

@@ -22,7 +22,7 @@ pub struct Behavior {
     pub max_delay_ms: u64,
     /// How long a log has no leader after losing one.
     pub election_ms: u64,
-    /// The share of proposals that are lost.
+    /// The share of proposals and reads that are lost.
     pub loss_percent: u64,
     /// The share of proposals that arrive twice.
     pub repeat_percent: u64,
@@ -206,6 +206,7 @@ impl ModelLog {
                 }
             }
             LogRequest::Propose(bytes) => self.propose(machine, &bytes, now_ms),
+            LogRequest::Read(number) => self.read(machine, number, now_ms),
             LogRequest::HandOver => {
                 process.has_handed_over = true;
                 process.events.push(LogEvent::HandedOver);
@@ -292,6 +293,21 @@ impl ModelLog {
                 bytes: bytes.clone(),
             });
         }
+    }
+
+    /// Answers at once, whereas the entries up to that position may be delayed.
+    fn read(&mut self, machine: usize, number: u64, now_ms: u64) {
+        self.advance(now_ms);
+        let Some(log_id) = self.reachable_log(machine) else {
+            return;
+        };
+        if self.random_below(100) < self.behavior.loss_percent {
+            return;
+        }
+
+        let position = self.logs[&log_id].state.position();
+        let process = self.processes.get_mut(&machine).expect("the log is open");
+        process.events.push(LogEvent::Read { number, position });
     }
 
     /// Moves the leadership away without an election. One of two voters also gives up its vote.

@@ -4,6 +4,7 @@
 mod acknowledgement;
 mod doubt;
 mod entrance;
+mod extension;
 mod fences;
 mod handle;
 mod lease;
@@ -23,10 +24,12 @@ use crate::log::{Applied, LogEvent, LogRequest, LogStatus};
 use crate::{Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Outcome};
 use acknowledgement::Acknowledger;
 use entrance::Entrance;
+use extension::Extender;
 use fences::Fences;
 use handle::LogHandle;
 use lease::OwnLease;
 use others::OtherLeases;
+use packhorse_lane::wire::LeaseFrame;
 use packhorse_model::BrokerId;
 use packhorse_store::Batch;
 use proposer::Proposer;
@@ -53,6 +56,7 @@ pub struct Participant {
     log_id: LogId,
     proposer: Proposer,
     lease: OwnLease,
+    extender: Extender,
     others: OtherLeases,
     requests: Requests,
     fences: Fences,
@@ -79,6 +83,7 @@ impl Participant {
             log_id: 0,
             proposer: Proposer::default(),
             lease: OwnLease::default(),
+            extender: Extender::default(),
             others: OtherLeases::default(),
             requests: Requests::default(),
             fences: Fences::default(),
@@ -219,6 +224,7 @@ impl Participant {
             }
         } else if mode == Mode::Log && old != Mode::Single {
             self.lease.renew(BETWEEN_LOGS, now_ms, 0);
+            self.lease.limit(BETWEEN_LOGS, now_ms);
         }
     }
 
@@ -391,8 +397,48 @@ impl Participant {
                 self.proposer.repeat_now();
             }
             LogEvent::Status(_) | LogEvent::Send { .. } => {}
+            LogEvent::Read { number, position } => self.extender.on_read(number, position),
             LogEvent::HandedOver => self.close(),
             event => self.log.push_event(event),
+        }
+    }
+
+    /// Takes in another node's request to extend its lease, or its answer to this node's.
+    pub fn on_lease_frame(
+        &mut self,
+        catalog: &Catalog,
+        from: BrokerId,
+        frame: LeaseFrame,
+        now_ms: u64,
+    ) {
+        self.extender.on_frame_from(from);
+        if self.mode != Mode::Log || !self.has_entered() || self.is_superseded() {
+            return;
+        }
+
+        match frame {
+            LeaseFrame::Extend(extension) => {
+                if self.others.extend(catalog.state(), from, extension, now_ms) {
+                    let granted = LeaseFrame::Granted {
+                        run: extension.run,
+                        number: extension.number,
+                        idle_after: self.proposer.idle_after(),
+                    };
+                    self.extender.send(from, granted);
+                }
+            }
+            LeaseFrame::Granted {
+                run,
+                number,
+                idle_after,
+            } => {
+                if run == self.own.run
+                    && let Some(asked_ms) = self.extender.on_granted(from, number)
+                    && let Some(sequence) = idle_after
+                {
+                    self.fences.on_idle(from, sequence, asked_ms);
+                }
+            }
         }
     }
 
@@ -416,7 +462,8 @@ impl Participant {
             }
         }
 
-        self.fences.on_reports(reports);
+        self.fences.on_reports(reports, now_ms);
+        self.extend_lease(catalog, now_ms);
         self.lease.on_in_force(catalog.version_in_force(), now_ms);
         if self.mode != Mode::Log || self.is_available(now_ms) {
             self.unavailable_since_ms = None;
@@ -436,6 +483,37 @@ impl Participant {
 
         self.update_acknowledged(catalog, batch, now_ms);
         self.decide(catalog, now_ms);
+    }
+
+    fn extend_lease(&mut self, catalog: &Catalog, now_ms: u64) {
+        let state = catalog.state();
+        let lease = state.lease(self.own.node);
+        if !self.may_extend(lease, now_ms) {
+            return self.extender.fail();
+        }
+
+        if let Some(began_ms) = self.extender.advance(state, self.own, &mut self.log) {
+            self.lease.extend(lease, began_ms, catalog.mark().version);
+            self.fences.on_log_read(began_ms);
+        }
+
+        let is_current = now_ms < self.currency().current_until_ms;
+        self.extender
+            .begin_if_due(state, self.own, is_current, now_ms);
+    }
+
+    fn may_extend(&self, lease: Lease, now_ms: u64) -> bool {
+        let status = self.status();
+        let is_in_log = self.mode == Mode::Log && self.has_entered() && !self.is_superseded();
+        let can_read = status.has_majority && !status.voters.is_empty();
+        let keeps_lease = self
+            .proposer
+            .lease_in_flight()
+            .is_none_or(|next| next == lease);
+
+        // Once the claims have run out, their expiry may be on its way. Only a proposal voids that.
+        let holds_claims = now_ms < self.currency().claims_until_ms;
+        is_in_log && can_read && keeps_lease && holds_claims
     }
 
     fn is_available(&self, now_ms: u64) -> bool {
@@ -467,6 +545,7 @@ impl Participant {
             has_entered: self.has_entered(),
             is_available: self.is_available(now_ms),
             is_stopping: self.is_stopping,
+            is_extending: self.extender.is_working(),
             has_prepared_branches: self.has_prepared_branches,
             others: &self.others,
             fences: &self.fences,
@@ -564,6 +643,7 @@ impl Participant {
                 catalog.state().lease(self.own.node),
                 self.proposer.sent_ms(),
             ),
+            Some(self.extender.due_ms()),
             self.requests.next_deadline(now_ms),
             self.unavailable_since_ms
                 .map(|since_ms| since_ms + self.outage_ms()),
@@ -579,6 +659,11 @@ impl Participant {
     /// Takes the requests for the log.
     pub fn take_requests(&mut self) -> Vec<LogRequest> {
         self.log.take_requests()
+    }
+
+    /// Takes the frames for other nodes, which may be lost.
+    pub fn take_lease_frames(&mut self) -> Vec<(BrokerId, LeaseFrame)> {
+        self.extender.take_frames()
     }
 
     /// Takes the decisions. Each request gets exactly one.

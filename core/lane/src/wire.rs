@@ -10,7 +10,9 @@ mod patterns;
 mod session;
 mod topics;
 
-pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Progress, Segment};
+pub use cluster::{
+    ClusterFrame, Definition, Envelope, Extension, LeaseFrame, Neighbor, Progress, Segment,
+};
 pub use codec::{Malformed, Trailing, Wire};
 pub use custody::CustodyReport;
 pub use lane::{
@@ -27,7 +29,7 @@ use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
 pub const VERSION: u16 = 9;
-/// The first version with [`Frame::Probe`] and [`Control::Attach`].
+/// The first version with [`Frame::Probe`], [`Control::Attach`] and [`ClusterFrame::Lease`].
 pub const PACING_VERSION: u16 = 9;
 /// The first version whose catalog follows an ordered log.
 /// Version 7 was not released, and cannot apply all entries.

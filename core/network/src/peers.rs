@@ -188,12 +188,13 @@ impl Peers {
             return false;
         };
         if self.control.contains(*session) {
-            return matches!(**frame, ClusterFrame::Log(_));
+            return frame.is_control();
         }
 
         let is_frequent = matches!(
             **frame,
             ClusterFrame::Log(_)
+                | ClusterFrame::Lease(_)
                 | ClusterFrame::Progress(_)
                 | ClusterFrame::Call(_)
                 | ClusterFrame::Response(_)

@@ -64,6 +64,10 @@ impl StateMachine {
         applied.host = Some(host);
     }
 
+    pub(crate) fn position(&self) -> u64 {
+        lock(&self.applied).state.position()
+    }
+
     pub(crate) fn members(&self) -> Vec<BrokerId> {
         lock(&self.applied)
             .state

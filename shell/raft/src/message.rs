@@ -53,6 +53,7 @@ pub(crate) enum Request {
     Vote(VoteRequest<Types>),
     Install(Install),
     Transfer(TransferLeaderRequest<Types>),
+    Read,
 }
 enum_codec!(Request {
     1 => Announce(greeting),
@@ -62,6 +63,7 @@ enum_codec!(Request {
     5 => Vote(request),
     6 => Install(install),
     7 => Transfer(request),
+    8 => Read,
 });
 
 /// Tells the leader that a replica exists.
@@ -111,6 +113,8 @@ pub(crate) enum Response {
     /// The receiver's vote, after it has refused entries or has been offered a snapshot.
     CurrentVote(Vote),
     Voted(VoteResponse<Types>),
+    /// No entry beyond this index was committed before the read.
+    ReadIndex(u64),
 }
 enum_codec!(Response {
     1 => Received,
@@ -118,6 +122,7 @@ enum_codec!(Response {
     3 => Conflict,
     4 => CurrentVote(vote),
     5 => Voted(response),
+    6 => ReadIndex(index),
 });
 
 struct_codec!(AppendEntriesRequest<Types> { vote, prev_log_id, leader_commit, entries });

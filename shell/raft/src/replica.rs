@@ -145,6 +145,7 @@ impl<'a> Replica<'a> {
             tokio::select! {
                 request = requests.recv() => match request {
                     Some(LogRequest::Propose(bytes)) => self.propose(Proposal(bytes)),
+                    Some(LogRequest::Read(number)) => self.read(number),
                     Some(LogRequest::Received { from, bytes }) => self.receive(from, bytes)?,
                     Some(LogRequest::Peers(peers)) => self.set_peers(peers),
                     Some(LogRequest::HandOver) => self.hand_over(),
@@ -217,6 +218,28 @@ impl<'a> Replica<'a> {
             let raft = self.raft.clone();
             tokio::spawn(async move { raft.client_write_ff(proposal, None).await.is_ok() });
         }
+    }
+
+    /// Reports the catalog's position once it has all that is committed now.
+    fn read(&self, number: u64) {
+        let raft = self.raft.clone();
+        let transport = Arc::clone(&self.transport);
+        let machine = self.machine.clone();
+        let host = Arc::clone(&self.local.host);
+        let read = async move {
+            let index = rpc::read_index(&raft, &transport).await?;
+            let wait = raft.wait(None);
+            wait.applied_index_at_least(Some(index), "read")
+                .await
+                .ok()?;
+
+            let position = machine.position();
+            host.emit(LogEvent::Read { number, position });
+            Some(())
+        };
+
+        let timeout = WRITE_TIMEOUT * self.local.host.time_scale;
+        tokio::spawn(tokio::time::timeout(timeout, read));
     }
 
     fn receive(&mut self, from: BrokerId, bytes: Bytes) -> io::Result<()> {

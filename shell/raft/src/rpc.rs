@@ -5,13 +5,14 @@ use crate::message::{Append, Install, Request, Response};
 use crate::transport::Transport;
 use crate::types::{EntryId, Raft, ReplicaId, Snapshot, Types, Vote};
 use bytes::Bytes;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use openraft::{RaftNetworkFactory, RaftNetworkV2, ReadPolicy};
 use packhorse_model::SortedMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -213,6 +214,27 @@ pub(crate) async fn serve(
             raft.handle_transfer_leader(request).await.ok()?.ok()?;
             Response::Received
         }
+        Request::Read => Response::ReadIndex(confirm_leadership(raft).await?),
     };
     Some(response)
+}
+
+/// Returns an index that is not before the last committed entry, if a majority follows a leader.
+pub(crate) async fn read_index(raft: &Raft, transport: &Transport) -> Option<u64> {
+    let metrics = raft.metrics().borrow_watched().clone();
+    let leader = metrics.current_leader?;
+    if leader == metrics.id {
+        return confirm_leadership(raft).await;
+    }
+
+    match transport.call(leader, Request::Read, WRITE_TIMEOUT).await? {
+        Response::ReadIndex(index) => Some(index),
+        _ => None,
+    }
+}
+
+/// Sends heartbeats, which write nothing. Returns the read index if a majority answers them.
+async fn confirm_leadership(raft: &Raft) -> Option<u64> {
+    let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+    Some(linearizer.read_log_id().index())
 }

@@ -168,6 +168,8 @@ impl Worker {
             // The node repeats a proposal during a slow commit, which would double the load.
             LogRequest::Propose(proposal) if self.appended.as_ref() == Some(&proposal) => {}
             LogRequest::Propose(proposal) => self.proposal = Some(proposal),
+            // A database has no voters, so its nodes renew their leases by proposals.
+            LogRequest::Read(_) => {}
             LogRequest::Peers(peers) => self.peers = peers,
             // A peer has appended a command, which the next step reads.
             LogRequest::Received { .. } => {}

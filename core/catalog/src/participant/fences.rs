@@ -2,7 +2,8 @@
 //!
 //! A node begins a proposal only after its previous one has committed, and lets no request in it
 //! time out for [`overdue_after_ms`]. If the previous one follows a proposal of this node in the log, that
-//! time cannot have started before this node sent its own.
+//! time cannot have started before this node sent its own. An extension of this node's lease tells
+//! as much, and so does the answer of a node that has no proposal in flight.
 
 use super::pace::MAX_MEASURED_MS;
 use crate::{Lease, State, fence};
@@ -22,38 +23,31 @@ pub(super) fn overdue_after_ms(lease: Lease) -> u64 {
     trust_ms(lease) * 25 / 24
 }
 
-/// An applied proposal of this node.
-#[derive(Clone, Copy, Debug)]
-struct OwnProposal {
-    /// Counts from 1.
-    number: u64,
-    sent_ms: u64,
-}
-
 #[derive(Debug, Default)]
 struct Watch {
     sequence: u64,
-    /// The node's next proposal has begun after this one was sent.
-    follows: Option<OwnProposal>,
+    /// The node's next proposal has not begun before this time.
+    begins_after_ms: Option<u64>,
     trust_ms: u64,
     is_connected: bool,
-    /// The number of the last own proposal that may have been sent before the node was disconnected.
-    /// If the node has crashed, its clients stopped waiting then.
-    last_before_loss: u64,
+    /// When the node was last disconnected. If it has crashed, its clients stopped waiting then.
+    lost_ms: Option<u64>,
 }
 
 impl Watch {
     fn is_trusted(&self, now_ms: u64) -> bool {
-        self.follows.is_some_and(|own| {
-            now_ms < own.sent_ms + self.trust_ms && self.last_before_loss < own.number
-        })
+        self.lost_ms < self.begins_after_ms
+            && self
+                .begins_after_ms
+                .is_some_and(|after_ms| now_ms < after_ms + self.trust_ms)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Fences {
     others: SortedMap<BrokerId, Watch>,
-    last_own: Option<OwnProposal>,
+    /// This node has applied all that was committed before this time.
+    read_ms: Option<u64>,
 }
 
 impl Fences {
@@ -63,28 +57,32 @@ impl Fences {
             let watch = self.others.entry(id).or_default();
             if watch.sequence != node.sequence {
                 watch.sequence = node.sequence;
-                watch.follows = self.last_own;
+                watch.begins_after_ms = watch.begins_after_ms.max(self.read_ms);
                 watch.trust_ms = trust_ms(node.lease);
             }
         }
     }
 
-    pub(super) fn on_own_proposal(&mut self, sent_ms: u64) {
-        let number = self.next_number();
-        self.last_own = Some(OwnProposal { number, sent_ms });
+    /// Notes that this node has applied its proposal or completed its extension of `sent_ms`.
+    pub(super) fn on_log_read(&mut self, sent_ms: u64) {
+        self.read_ms = self.read_ms.max(Some(sent_ms));
     }
 
-    fn next_number(&self) -> u64 {
-        self.last_own.map_or(1, |own| own.number + 1)
+    /// Notes that after `asked_ms`, a node had begun no proposal beyond `sequence`.
+    pub(super) fn on_idle(&mut self, node: BrokerId, sequence: u64, asked_ms: u64) {
+        if let Some(watch) = self.others.get_mut(&node)
+            && sequence <= watch.sequence
+        {
+            watch.begins_after_ms = watch.begins_after_ms.max(Some(asked_ms));
+        }
     }
 
     /// Takes in the reports of all connected nodes.
-    pub(super) fn on_reports(&mut self, reports: &[(BrokerId, u64)]) {
-        let in_flight = self.next_number();
+    pub(super) fn on_reports(&mut self, reports: &[(BrokerId, u64)], now_ms: u64) {
         for (id, watch) in self.others.iter_mut() {
             let is_connected = reports.iter().any(|(node, _)| node == id);
             if watch.is_connected && !is_connected {
-                watch.last_before_loss = in_flight;
+                watch.lost_ms = Some(now_ms);
             }
             watch.is_connected = is_connected;
         }

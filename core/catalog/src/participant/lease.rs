@@ -1,5 +1,5 @@
-//! This node's lease. It counts from when a proposal was first sent, which is before any other node
-//! can have seen it.
+//! This node's lease. It counts from when a proposal or a request for an extension was first sent,
+//! which is before any other node can have seen it.
 
 use super::doubt::Doubt;
 use super::pace::Pace;
@@ -55,6 +55,7 @@ struct Renewal {
     version: u64,
     sent_ms: u64,
     until_ms: u64,
+    is_extension: bool,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +81,7 @@ impl OwnLease {
     /// Takes in a proposal that was first sent at `sent_ms`, and applied at this version.
     pub(super) fn renew(&mut self, lease: Lease, sent_ms: u64, version: u64) {
         let granted = Currency::of(lease, sent_ms);
-        self.currency.claims_until_ms = granted.claims_until_ms;
+        self.currency.claims_until_ms = self.currency.claims_until_ms.max(granted.claims_until_ms);
 
         self.renewals
             .retain(|renewal| renewal.version < version && renewal.until_ms > sent_ms);
@@ -88,7 +89,16 @@ impl OwnLease {
             version,
             sent_ms,
             until_ms: granted.current_until_ms,
+            is_extension: false,
         });
+    }
+
+    /// Takes in an extension that was asked for at `asked_ms`, and completed at this version.
+    pub(super) fn extend(&mut self, lease: Lease, asked_ms: u64, version: u64) {
+        self.renew(lease, asked_ms, version);
+        if let Some(renewal) = self.renewals.back_mut() {
+            renewal.is_extension = true;
+        }
     }
 
     pub(super) fn on_in_force(&mut self, version: u64, now_ms: u64) {
@@ -97,8 +107,14 @@ impl OwnLease {
             .renewals
             .pop_front_if(|renewal| renewal.version <= version)
         {
-            self.currency.current_until_ms = renewal.until_ms;
-            self.pace.on_renewal(now_ms.saturating_sub(renewal.sent_ms));
+            self.currency.current_until_ms = self.currency.current_until_ms.max(renewal.until_ms);
+
+            let elapsed_ms = now_ms.saturating_sub(renewal.sent_ms);
+            if renewal.is_extension {
+                self.pace.on_extension(elapsed_ms);
+            } else {
+                self.pace.on_renewal(elapsed_ms);
+            }
         }
     }
 

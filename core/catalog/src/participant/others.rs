@@ -1,8 +1,10 @@
 //! The other nodes' leases, and the position up to which they let changes be acknowledged.
 //!
-//! Here a lease counts from when this node applied its proposal, which is after its holder sent it.
+//! Here a lease counts from when this node applied its proposal or granted its extension, which is
+//! after its holder sent it.
 
 use crate::{Lease, NodeState, Operation, State};
+use packhorse_lane::wire::Extension;
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::VecDeque;
 
@@ -116,6 +118,46 @@ impl OtherLeases {
             other.sequence = node.sequence;
             other.lease = node.lease;
             other.reported = other.reported.max(node.applied);
+        }
+    }
+
+    /// Counts a node's lease anew. Returns false if the state has another one, or if this node may
+    /// have proposed its expiry.
+    pub(super) fn extend(
+        &mut self,
+        state: &State,
+        id: BrokerId,
+        extension: Extension,
+        now_ms: u64,
+    ) -> bool {
+        let (Some(node), Some(other)) = (state.node(id), self.nodes.get_mut(&id)) else {
+            return false;
+        };
+
+        let lease = Lease::Limited {
+            current_ms: extension.current_ms,
+            claims_ms: extension.claims_ms,
+        };
+        let is_known =
+            state.log_id() == extension.log_id && node.run == extension.run && node.lease == lease;
+        let holds_claims = other.expiry_ms.is_some_and(|at_ms| now_ms < at_ms);
+        if !is_known || !holds_claims {
+            return false;
+        }
+
+        other.renew(node, state.last_change(), now_ms);
+        true
+    }
+
+    /// Counts all limited leases anew. Nobody needs the answer of a node that has no lease, so such a
+    /// node must do this before each entry.
+    pub(super) fn assume_extensions(&mut self, state: &State, now_ms: u64) {
+        for (id, other) in self.nodes.iter_mut() {
+            if let Some(node) = state.node(*id)
+                && matches!(node.lease, Lease::Limited { .. })
+            {
+                other.renew(node, state.last_change(), now_ms);
+            }
         }
     }
 

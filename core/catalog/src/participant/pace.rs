@@ -37,6 +37,21 @@ impl Pace {
         self.renewal_times.push_back(elapsed_ms);
     }
 
+    /// Notes an extension. A fast one says nothing about the disk, which a change would need.
+    pub(super) fn on_extension(&mut self, elapsed_ms: u64) {
+        if elapsed_ms > self.current_ms() / RENEWALS_PER_LEASE {
+            self.on_renewal(elapsed_ms);
+        }
+    }
+
+    /// Returns whether further renewals like the latest one would lead to a shorter lease.
+    pub(super) fn may_shorten(&self) -> bool {
+        let current_ms = self.current_ms();
+        let is_fast = |elapsed_ms: &u64| *elapsed_ms <= current_ms / 2 / RENEWALS_PER_LEASE;
+        current_ms > Lease::CURRENT_MS * self.scale
+            && self.renewal_times.back().is_some_and(is_fast)
+    }
+
     /// Returns for how long the next lease keeps the node current. It changes only by doubling,
     /// because every node stores each change of a lease.
     pub(super) fn current_ms(&self) -> u64 {

@@ -97,6 +97,15 @@ impl Proposer {
         self.is_superseded
     }
 
+    /// Returns the number of the last proposal, unless one is in flight.
+    pub(super) fn idle_after(&self) -> Option<u64> {
+        self.applied_sequence.filter(|_| self.in_flight.is_none())
+    }
+
+    pub(super) fn lease_in_flight(&self) -> Option<Lease> {
+        Some(self.in_flight.as_ref()?.proposal.lease)
+    }
+
     pub(super) fn sent_ms(&self) -> u64 {
         self.sent_ms
     }

@@ -83,6 +83,9 @@ impl Reader<'_> {
                 !catalog.has_local_changes(),
                 "only the log changes a catalog that follows it"
             );
+            if catalog.state().lease(self.own.node) == Lease::None {
+                self.others.assume_extensions(catalog.state(), now_ms);
+            }
             *self.has_news |= catalog.apply(batch, &entry.bytes);
             self.others.observe(catalog.state(), self.own.node, now_ms);
         }
@@ -117,7 +120,7 @@ impl Reader<'_> {
         if let Some(outcomes) = outcomes {
             self.entrance.on_own_proposal();
             self.requests.on_own_proposal();
-            self.fences.on_own_proposal(self.proposer.sent_ms());
+            self.fences.on_log_read(self.proposer.sent_ms());
             self.on_outcomes(catalog, outcomes);
 
             let sent_ms = self.proposer.sent_ms();

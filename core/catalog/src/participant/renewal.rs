@@ -17,6 +17,7 @@ pub(super) struct RenewalPolicy<'a> {
     pub(super) status: &'a LogStatus,
     pub(super) lease: &'a OwnLease,
     pub(super) has_entered: bool,
+    pub(super) is_extending: bool,
     /// When the latest proposal was first sent.
     pub(super) sent_ms: u64,
 }
@@ -62,11 +63,18 @@ impl RenewalPolicy<'_> {
 
         let has_other_lease =
             node.lease != wanted || (wanted == Lease::Unlimited && !self.lease.is_unlimited());
-        let is_due = renewal_ms(wanted, self.sent_ms).is_some_and(|at_ms| at_ms <= now_ms)
-            || self.lease.doubt.needs_proposal();
-        let must_report = state.unapplied_deletions(self.node) >= MAX_UNREPORTED_DELETIONS
-            && node.applied < self.catalog.position_in_force();
-        (has_other_lease || is_due || must_report) && state.is_member(self.node)
+
+        let mut unreported = 0;
+        if node.applied < self.catalog.position_in_force() {
+            unreported = state.unapplied_deletions(self.node);
+        }
+        let has_reason = !self.is_extending || unreported > 0 || self.lease.pace.may_shorten();
+        let is_due = renewal_ms(wanted, self.sent_ms).is_some_and(|at_ms| at_ms <= now_ms);
+
+        let cannot_wait = has_other_lease
+            || self.lease.doubt.needs_proposal()
+            || unreported >= MAX_UNREPORTED_DELETIONS;
+        (cannot_wait || (has_reason && is_due)) && state.is_member(self.node)
     }
 }
 

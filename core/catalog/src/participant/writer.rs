@@ -18,6 +18,8 @@ pub(super) struct Writer<'a> {
     /// The node may propose commands.
     pub(super) is_available: bool,
     pub(super) is_stopping: bool,
+    /// The lease needs no proposals to last.
+    pub(super) is_extending: bool,
     pub(super) has_prepared_branches: bool,
     pub(super) others: &'a OtherLeases,
     pub(super) fences: &'a Fences,
@@ -67,6 +69,7 @@ impl Writer<'_> {
             status: self.log.status(),
             lease: self.lease,
             has_entered: self.has_entered,
+            is_extending: self.is_extending,
             sent_ms: self.proposer.sent_ms(),
         };
 

@@ -7,6 +7,7 @@ use packhorse_catalog::model::{Behavior, ModelLog};
 use packhorse_catalog::{
     Catalog, Command, Decision, Disposal, Holder, Kind, LogPhase, Mode, Participant, RequestId,
 };
+use packhorse_lane::wire::LeaseFrame;
 use packhorse_model::SortedMap;
 use packhorse_store::{Batch, Meta, Op};
 
@@ -34,6 +35,9 @@ pub(crate) struct Node {
     pub(crate) is_disk_stalled: bool,
     pub(crate) disk: SortedMap<(u8, Bytes), Meta>,
     pub(crate) writes: usize,
+    /// The node runs a release without extensions of leases.
+    pub(crate) is_old: bool,
+    inbox: Vec<(usize, LeaseFrame)>,
     pub(crate) unflushed: Batch,
 }
 
@@ -55,6 +59,8 @@ impl Node {
             is_disk_stalled: false,
             disk,
             writes: 0,
+            is_old: false,
+            inbox: Vec::new(),
             unflushed: Batch::default(),
         }
     }
@@ -94,6 +100,8 @@ pub(crate) struct Cluster {
     pub(crate) model: ModelLog,
     pub(crate) nodes: Vec<Node>,
     pub(crate) now_ms: u64,
+    /// Two nodes that reach the log, but not each other.
+    pub(crate) broken_link: Option<(usize, usize)>,
 }
 
 impl Cluster {
@@ -106,6 +114,7 @@ impl Cluster {
             model: ModelLog::new(behavior, seed),
             nodes: Vec::new(),
             now_ms: 0,
+            broken_link: None,
         };
         for _ in 0..size {
             cluster.add_node();
@@ -198,13 +207,29 @@ impl Cluster {
         }
     }
 
+    fn are_connected(&self, one: usize, other: usize) -> bool {
+        let is_cut_off = |node| self.model.cut_off.contains(&node);
+        let is_broken = [Some((one, other)), Some((other, one))].contains(&self.broken_link);
+        !is_cut_off(one) && !is_cut_off(other) && !is_broken
+    }
+
+    fn send_lease_frames(&mut self, from: usize) {
+        for (node, frame) in self.nodes[from].log.take_lease_frames() {
+            let to = (0..self.nodes.len())
+                .find(|to| node_id(*to) == node)
+                .unwrap();
+            let has_old_end = self.nodes[from].is_old || self.nodes[to].is_old;
+            if self.are_connected(from, to) && !has_old_end {
+                self.nodes[to].inbox.push((from, frame));
+            }
+        }
+    }
+
     fn turn(&mut self, number: usize) {
         let log_id = self.nodes[number].catalog.state().log_id();
         let mut reports = Vec::new();
         for (other, Node { catalog, .. }) in self.nodes.iter().enumerate() {
-            let is_cut =
-                self.model.cut_off.contains(&number) || self.model.cut_off.contains(&other);
-            if !is_cut && catalog.state().log_id() == log_id {
+            if self.are_connected(number, other) && catalog.state().log_id() == log_id {
                 reports.push((node_id(other), catalog.position_in_force()));
             }
         }
@@ -215,6 +240,10 @@ impl Cluster {
         }
         for event in self.model.poll(number, self.now_ms) {
             node.log.on_event(event);
+        }
+        for (from, frame) in std::mem::take(&mut node.inbox) {
+            node.log
+                .on_lease_frame(&node.catalog, node_id(from), frame, self.now_ms);
         }
         node.log.update(
             &mut node.catalog,
@@ -236,5 +265,6 @@ impl Cluster {
                 "a request is decided once"
             );
         }
+        self.send_lease_frames(number);
     }
 }

@@ -5,7 +5,7 @@ use packhorse_catalog::contract::node_name;
 use packhorse_catalog::model::Behavior;
 use packhorse_catalog::{Command, Decision, Kind, RequestId, Unavailable, stable_hash};
 
-const SEEDS: u64 = 48;
+const SEEDS: u64 = 96;
 const STEPS: usize = 2_000;
 
 /// A request to create the queue `name`, which nobody else creates.
@@ -18,6 +18,8 @@ struct Creation {
 struct Run {
     cluster: Cluster,
     random: u64,
+    /// Divides the rate of events, so that faults outlast the leases of claims.
+    calm: usize,
     undecided: Vec<Creation>,
     acknowledged: Vec<String>,
     withdrawn: Vec<String>,
@@ -33,7 +35,8 @@ impl Run {
 
     fn act(&mut self) {
         let node = self.below(self.cluster.nodes.len());
-        let action = self.below(600);
+        let other = self.below(self.cluster.nodes.len());
+        let action = self.below(600 * self.calm);
         let cluster = &mut self.cluster;
         match action {
             0..2 => {
@@ -58,6 +61,7 @@ impl Run {
                 let id = cluster.nodes[node].log.propose(create, cluster.now_ms);
                 self.undecided.push(Creation { node, id, name });
             }
+            70..72 if node != other => cluster.broken_link = Some((node, other)),
             _ => {}
         }
     }
@@ -69,6 +73,7 @@ impl Run {
 
     fn heal(&mut self, node: usize) {
         self.cluster.model.cut_off.remove(&node);
+        self.cluster.broken_link.take_if(|link| link.0 == node);
         self.cluster.nodes[node].is_paused = false;
         self.cluster.nodes[node].is_disk_stalled = false;
         if !self.cluster.nodes[node].log.is_open() {
@@ -167,13 +172,14 @@ fn commands_apply_once_and_a_current_node_has_every_acknowledged_change() {
         let mut run = Run {
             cluster: Cluster::new(size, behavior, seed),
             random: !seed,
+            calm: if seed < SEEDS / 2 { 1 } else { 3 },
             undecided: Vec::new(),
             acknowledged: Vec::new(),
             withdrawn: Vec::new(),
             position: 0,
         };
 
-        for _ in 0..STEPS {
+        for _ in 0..STEPS * run.calm {
             run.act();
             run.step();
         }

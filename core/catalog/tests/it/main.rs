@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contract;
+mod extensions;
 mod faults;
 mod fences;
 mod format;

@@ -34,6 +34,44 @@ wire_enum! {
         11 => Log(message: Bytes),
         /// How far the sender has got in its log, from version 7 on.
         12 => Progress(progress: Progress),
+        /// Extends a lease without the log, from version 9 on.
+        13 => Lease(frame: LeaseFrame),
+    }
+}
+
+impl ClusterFrame {
+    /// Returns whether the frame may use the control connection.
+    pub fn is_control(&self) -> bool {
+        matches!(self, ClusterFrame::Log(_) | ClusterFrame::Lease(_))
+    }
+}
+
+wire_enum! {
+    /// A step in the extension of a lease.
+    #[derive(Copy)]
+    pub enum LeaseFrame {
+        /// Asks the receiver to count the sender's lease anew.
+        1 => Extend(extension: Extension),
+        /// The sender has done so. If it has no proposal in flight, it gives the sequence number of
+        /// its last one.
+        2 => Granted { run: u64, number: u64, idle_after: Option<u64> },
+    }
+}
+
+wire_struct! {
+    /// The lease that a node wants to extend.
+    #[derive(Copy)]
+    pub struct Extension {
+        /// The log that has the lease.
+        pub log_id: u64,
+        /// The node's incarnation.
+        pub run: u64,
+        /// Counts the attempts of that run.
+        pub number: u64,
+        /// For how long the lease keeps the node current.
+        pub current_ms: u64,
+        /// For how long it keeps the node's claims.
+        pub claims_ms: u64,
     }
 }
 

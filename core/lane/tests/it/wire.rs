@@ -380,3 +380,31 @@ fn the_peer_of_a_bridge_keeps_the_encoding_of_version_8() {
     assert_eq!(frame.encode(), ENCODED);
     assert_eq!(Frame::decode(ENCODED).unwrap(), frame);
 }
+
+#[test]
+fn the_frames_of_leases_keep_the_encoding_of_version_9() {
+    use packhorse_lane::wire::{ClusterFrame, Extension, LeaseFrame};
+    let fixture =
+        &include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-9-leases")[..];
+    let extend = LeaseFrame::Extend(Extension {
+        log_id: 1,
+        run: 2,
+        number: 3,
+        current_ms: 4,
+        claims_ms: 5,
+    });
+    let granted = LeaseFrame::Granted {
+        run: 2,
+        number: 3,
+        idle_after: Some(6),
+    };
+
+    let mut written = Vec::new();
+    let mut stream = fixture;
+    for frame in [extend, granted] {
+        let frame = Frame::Control(Control::Cluster(Box::new(ClusterFrame::Lease(frame))));
+        frame.write(&mut written);
+        assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
+    }
+    assert_eq!(written, fixture);
+}

@@ -11,7 +11,7 @@ use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{ClusterMail, DialPlan, Opened, PeerEvent, SessionRef};
 use packhorse_engine::options::HostPort;
-use packhorse_lane::wire::{ClusterFrame, Control, Frame, PACING_VERSION};
+use packhorse_lane::wire::{Control, Frame, PACING_VERSION};
 use packhorse_model::SortedMap;
 use std::sync::Arc;
 
@@ -165,7 +165,7 @@ impl ControlConnections {
         };
 
         match frame {
-            Control::Cluster(frame) if matches!(*frame, ClusterFrame::Log(_)) => {
+            Control::Cluster(frame) if frame.is_control() => {
                 cx.outbox
                     .post(ClusterMail::Frame(control.session, *frame).into());
             }

@@ -243,6 +243,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&index).unwrap();
         match event {
             LogEvent::Missing => node.is_missing = true,
+            LogEvent::Read { .. } => {}
             LogEvent::HandedOver => node.has_handed_over = true,
             LogEvent::Status(status) => node.status = status,
             LogEvent::Snapshot(bytes) => {
