@@ -142,6 +142,7 @@ impl Cluster {
             ClusterMail::Log(event) => self.driver.on_event(cx, peers, &self.progress, event),
             ClusterMail::Suspended => cx.withdraw_requests(),
             ClusterMail::Wake => {}
+            ClusterMail::WantClaims(node) => cx.log.want_claims_of(node),
             ClusterMail::Decided(id, decision) => cx.on_decided(id, decision),
             ClusterMail::InForce { mark, next } => driver::pass_mark(cx, mark, next),
             ClusterMail::Currency(mode, deadlines) => cx.set_currency(mode, deadlines),

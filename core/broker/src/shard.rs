@@ -41,7 +41,7 @@ const ROUNDS: usize = 64;
 const CLOSE_TIMEOUT_US: u64 = 2_000_000;
 /// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node hands over messages and leaves the log
 /// before it closes lanes.
-const CLUSTER_CLOSE_TIMEOUT_US: u64 = 6_500_000;
+const CLUSTER_CLOSE_TIMEOUT_US: u64 = 8_500_000;
 /// Items recovered per step.
 const RECOVER_PAGE: usize = 4096;
 
@@ -351,6 +351,9 @@ impl<S: Store> Shard<S> {
         // Links renew their credit between rounds of dispatch.
         for _ in 0..ROUNDS {
             owners.deliver_all(connections);
+            if owners.cx.withholds_deliveries() {
+                break;
+            }
             owners.queues.dispatch(&mut owners.cx, &owners.topology);
             owners.deliver_events(connections);
             if !owners.queues.has_ready() {
@@ -377,7 +380,9 @@ impl<S: Store> Shard<S> {
             queues,
         });
         lanes.end_turn(cx, topology, queues);
-        queues.consumers(cx).answer_drains();
+        if !cx.withholds_deliveries() {
+            queues.consumers(cx).answer_drains();
+        }
         owners.deliver_all(connections);
 
         owners

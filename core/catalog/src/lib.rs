@@ -33,7 +33,8 @@ pub use declarations::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, H
 pub use ignored_arguments::IgnoredArguments;
 pub use kind::Kind;
 pub use participant::{
-    Currency, Decision, LogPhase, Participant, REQUEST_TIMEOUT_MS, RequestId, Unavailable,
+    Currency, Decision, LogPhase, MAX_SLOWNESS_MS, Participant, REQUEST_TIMEOUT_MS, RequestId,
+    Unavailable,
 };
 pub use proposal::{Lease, LogId, Outcome, Proposal};
 pub use record::{Holder, Key, LEGACY_GENERATION, Record};

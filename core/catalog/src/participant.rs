@@ -29,6 +29,7 @@ use fences::Fences;
 use handle::LogHandle;
 use lease::OwnLease;
 use others::OtherLeases;
+use pace::MAX_MEASURED_MS;
 use packhorse_lane::wire::LeaseFrame;
 use packhorse_model::BrokerId;
 use packhorse_store::Batch;
@@ -40,6 +41,8 @@ use writer::Writer;
 
 /// After this long without the log, requests that can do without it stop waiting.
 const OUTAGE_MS: u64 = 3_000;
+/// The most that slow nodes add to [`REQUEST_TIMEOUT_MS`].
+pub const MAX_SLOWNESS_MS: u64 = MAX_MEASURED_MS - Lease::CURRENT_MS;
 /// What is left of a lease on the way into another log. Clients keep their claims meanwhile.
 const BETWEEN_LOGS: Lease = Lease::Limited {
     current_ms: 0,
@@ -58,6 +61,7 @@ pub struct Participant {
     lease: OwnLease,
     extender: Extender,
     others: OtherLeases,
+    grace_ms: u64,
     requests: Requests,
     fences: Fences,
     entrance: Entrance,
@@ -85,6 +89,7 @@ impl Participant {
             lease: OwnLease::default(),
             extender: Extender::default(),
             others: OtherLeases::default(),
+            grace_ms: 0,
             requests: Requests::default(),
             fences: Fences::default(),
             entrance: Entrance::new(own.node, name),
@@ -149,15 +154,30 @@ impl Participant {
         self.others.may_be_current(node, now_ms)
     }
 
-    /// Returns when this node saw another's lease end, unless that node has a new one.
-    pub fn lease_end_ms(&self, node: BrokerId) -> Option<u64> {
-        self.others.lease_end_ms(node)
+    /// Returns whether another node has renewed its lease within the [grace](Participant::set_times).
+    pub fn is_within_grace(&self, node: BrokerId, now_ms: u64) -> bool {
+        let renewed_ms = self.others.renewed_ms(node);
+        renewed_ms.is_some_and(|renewed_ms| now_ms < renewed_ms + self.grace_ms)
     }
 
-    /// Multiplies this node's leases and the time for which its requests wait.
-    pub fn set_time_scale(&mut self, scale: u64) {
+    /// Ends another node's claims as soon as its lease allows, unless it renews that first.
+    pub fn want_claims_of(&mut self, node: BrokerId) {
+        self.others.want_claims(node);
+    }
+
+    /// Sets the factor for this node's leases and timeouts, and the grace: for how long the clients of
+    /// a silent node keep what nobody else asks for.
+    pub fn set_times(&mut self, scale: u64, grace_ms: u64) {
         self.lease.pace.scale = scale;
-        self.requests.extra_timeout_ms = REQUEST_TIMEOUT_MS * (scale - 1);
+        self.grace_ms = grace_ms;
+    }
+
+    /// Returns for how long a request waits now. That allows for the longest lease in the cluster.
+    pub fn request_timeout_ms(&self) -> u64 {
+        let pace = &self.lease.pace;
+        let longest_ms = self.others.longest_current_ms().max(pace.current_ms());
+        let measured_ms = longest_ms.min(MAX_MEASURED_MS);
+        REQUEST_TIMEOUT_MS * pace.scale + measured_ms.saturating_sub(Lease::CURRENT_MS * pace.scale)
     }
 
     fn outage_ms(&self) -> u64 {
@@ -471,6 +491,7 @@ impl Participant {
             self.unavailable_since_ms.get_or_insert(now_ms);
         }
 
+        self.requests.extra_timeout_ms = self.request_timeout_ms() - REQUEST_TIMEOUT_MS;
         self.requests.time_out(now_ms, self.proposer.overdue_ms());
         if self.is_stopping {
             self.continue_stop(catalog);
@@ -547,6 +568,7 @@ impl Participant {
             is_stopping: self.is_stopping,
             is_extending: self.extender.is_working(),
             has_prepared_branches: self.has_prepared_branches,
+            grace_ms: self.grace_ms,
             others: &self.others,
             fences: &self.fences,
             entrance: &self.entrance,
@@ -651,7 +673,7 @@ impl Participant {
         ];
         own.into_iter()
             .flatten()
-            .chain(self.others.deadlines())
+            .chain(self.others.deadlines(self.grace_ms))
             .filter(|at_ms| now_ms < *at_ms && *at_ms < u64::MAX)
             .min()
     }

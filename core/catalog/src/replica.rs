@@ -154,8 +154,8 @@ impl Catalog {
         }
 
         let key = Key::new(kind, name);
-        if self.own.is_removed(&key) {
-            return Disposal::Discard;
+        if let Some(disposal) = self.own.removal(&key) {
+            return disposal;
         }
         self.stored
             .disposal(&key, generation)
@@ -191,7 +191,12 @@ impl Catalog {
     /// Removes an own record here at once, and from the log when that is possible. Own records that
     /// depend on it must be removed too.
     pub fn remove_own(&mut self, kind: Kind, name: &str) {
-        self.own.remove(&Key::new(kind, name));
+        self.remove_own_with(kind, name, Disposal::Discard);
+    }
+
+    /// As [`Catalog::remove_own`], with another disposal for the messages.
+    pub fn remove_own_with(&mut self, kind: Kind, name: &str, disposal: Disposal) {
+        self.own.remove(&Key::new(kind, name), disposal);
         self.reapply(kind, name);
     }
 

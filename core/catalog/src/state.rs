@@ -152,6 +152,12 @@ impl State {
         self.node(node).map_or(Lease::None, |node| node.lease)
     }
 
+    /// Returns whether a node has claims that stand for connections.
+    pub(crate) fn has_claims_of_clients(&self, node: BrokerId) -> bool {
+        let mut claims = self.records.claims_of(node);
+        claims.any(|key| key.kind != Kind::Home)
+    }
+
     /// Returns what `node` must do with its messages for a generation that is not in the state.
     pub fn disposal(&self, node: BrokerId, key: &Key, generation: u64) -> Disposal {
         if let Some(disposal) = self.deletions.find(node, key, generation) {

@@ -397,7 +397,11 @@ fn gateway(
     // A node first waits for its catalog log, and then says why a change has failed.
     let mut timeout = COMMAND_TIMEOUT;
     if network.is_clustered() || postgres::is_configured(&config.effective) {
-        timeout += Duration::from_millis(packhorse_catalog::REQUEST_TIMEOUT_MS);
+        timeout +=
+            Duration::from_millis(packhorse_catalog::REQUEST_TIMEOUT_MS) * network.time_scale();
+    }
+    if network.is_clustered() {
+        timeout += Duration::from_millis(packhorse_catalog::MAX_SLOWNESS_MS);
     }
 
     Arc::new(Gateway::new(

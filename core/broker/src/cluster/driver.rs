@@ -80,15 +80,19 @@ impl LogDriver {
             self.peers = nodes;
         }
 
-        cx.log.set_time_scale(cx.time_scale());
+        if let Some(cluster) = &cx.network.cluster {
+            cx.log
+                .set_times(cluster.time_scale, cluster.silent_node_grace_ms);
+        }
 
         let now_ms = cx.now.mono_ms();
         let reports = peers.reports(cx.catalog.state().log_id());
         cx.log
             .update(&mut cx.catalog, cx.storage.batch(), &reports, now_ms);
 
-        notify_services(cx);
+        // Connections that have lost their claims are found by the queues that they still own.
         cx.share_currency();
+        notify_services(cx);
         if cx.log.take_news() {
             cx.tell_services(|| ServiceEvent::LogChanged);
             // An upgrade depends on the same news, and is advanced before the log.

@@ -270,6 +270,7 @@ impl Coordinator<'_> {
         if task.is_conditional()
             && let Some(&node) = task.silent.iter().find(is_alive)
         {
+            self.cx.want_claims_of(node);
             let why = format!(
                 "node {} does not answer, and may be using it",
                 node_name(self.cx, node)

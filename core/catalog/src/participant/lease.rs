@@ -18,6 +18,8 @@ pub struct Currency {
     pub is_in_doubt: bool,
     /// The node has never been current, so it knows none of its cluster's definitions.
     pub has_never_joined: bool,
+    /// Changes when the log ends the node's claims.
+    pub lease_end_revision: u64,
 }
 
 impl Currency {
@@ -27,6 +29,7 @@ impl Currency {
         claims_until_ms: u64::MAX,
         is_in_doubt: false,
         has_never_joined: false,
+        lease_end_revision: 0,
     };
 
     fn of(lease: Lease, start_ms: u64) -> Currency {

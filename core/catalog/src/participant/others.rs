@@ -31,8 +31,10 @@ struct Other {
     terms: VecDeque<Term>,
     /// When the node's claims can be expired.
     expiry_ms: Option<u64>,
-    /// When the node was seen to have lost its lease.
-    lease_end_ms: Option<u64>,
+    /// A request has waited for the node's claims since its last renewal.
+    is_wanted: bool,
+    /// When the node last renewed its lease, as far as this one has seen.
+    renewed_ms: u64,
     /// The position of the node's removal. Once it has that in force, it relies on no lease.
     removal: Option<u64>,
 }
@@ -43,6 +45,9 @@ impl Other {
         if node.run != self.run && self.lease != Lease::Unlimited {
             self.terms.clear();
         }
+
+        self.renewed_ms = now_ms;
+        self.is_wanted = false;
 
         let after = |ms: u64, divisor: u64| now_ms.saturating_add(ms).saturating_add(ms / divisor);
         let mut ends_ms = u64::MAX;
@@ -98,14 +103,16 @@ impl OtherLeases {
     /// Takes in the state after each proposal.
     pub(super) fn observe(&mut self, state: &State, own: BrokerId, now_ms: u64) {
         for (&id, node) in state.nodes().iter().filter(|(id, _)| **id != own) {
-            let other = self.nodes.entry(id).or_default();
+            let other = self.nodes.entry(id).or_insert_with(|| Other {
+                renewed_ms: now_ms,
+                ..Other::default()
+            });
             if node.sequence == other.sequence && node.lease == other.lease {
                 continue;
             }
 
             other.expiry_ms = None;
             other.removal = None;
-            other.lease_end_ms = (node.lease == Lease::None).then_some(now_ms);
             if node.lease != Lease::None {
                 other.renew(node, state.last_change(), now_ms);
             } else if state.is_member(id) || other.lease == Lease::Unlimited {
@@ -176,8 +183,23 @@ impl OtherLeases {
         last_term.is_some_and(|term| now_ms < term.ends_ms)
     }
 
-    pub(super) fn lease_end_ms(&self, node: BrokerId) -> Option<u64> {
-        self.nodes.get(&node)?.lease_end_ms
+    pub(super) fn renewed_ms(&self, node: BrokerId) -> Option<u64> {
+        Some(self.nodes.get(&node)?.renewed_ms)
+    }
+
+    pub(super) fn want_claims(&mut self, node: BrokerId) {
+        if let Some(other) = self.nodes.get_mut(&node) {
+            other.is_wanted = true;
+        }
+    }
+
+    /// Returns the longest currency of another node's limited lease.
+    pub(super) fn longest_current_ms(&self) -> u64 {
+        let current_ms = |other: &Other| match other.lease {
+            Lease::Limited { current_ms, .. } => current_ms,
+            Lease::None | Lease::Unlimited => 0,
+        };
+        self.nodes.values().map(current_ms).max().unwrap_or(0)
     }
 
     pub(super) fn has_unlimited(&self) -> bool {
@@ -200,11 +222,27 @@ impl OtherLeases {
             .unwrap_or(u64::MAX)
     }
 
-    /// Returns the operations that end the claims of nodes that have been silent for too long.
-    pub(super) fn expiries(&self, now_ms: u64) -> impl Iterator<Item = Operation> {
+    /// Returns the operations that end the claims of nodes that have been silent for too long. The
+    /// claims of clients stay for `grace_ms`, unless a request waits for them.
+    pub(super) fn expiries(
+        &self,
+        state: &State,
+        grace_ms: u64,
+        now_ms: u64,
+    ) -> impl Iterator<Item = Operation> {
+        let is_due = move |node: BrokerId, other: &Other| {
+            let has_run_out = other.expiry_ms.is_some_and(|at_ms| at_ms <= now_ms);
+            let is_spared = || {
+                !other.is_wanted
+                    && now_ms < other.renewed_ms + grace_ms
+                    && state.has_claims_of_clients(node)
+            };
+            has_run_out && !is_spared()
+        };
+
         self.nodes
             .iter()
-            .filter(move |(_, other)| other.expiry_ms.is_some_and(|at_ms| at_ms <= now_ms))
+            .filter(move |(node, other)| is_due(**node, other))
             .map(|(&node, other)| Operation::Expire {
                 node,
                 sequence: other.sequence,
@@ -212,13 +250,14 @@ impl OtherLeases {
     }
 
     /// Returns the times at which leases and claims run out.
-    pub(super) fn deadlines(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn deadlines(&self, grace_ms: u64) -> impl Iterator<Item = u64> {
         self.nodes
             .values()
-            .flat_map(|other| {
+            .flat_map(move |other| {
                 [
                     other.terms.front().map(|term| term.ends_ms),
                     other.expiry_ms,
+                    other.expiry_ms.map(|_| other.renewed_ms + grace_ms),
                 ]
             })
             .flatten()
@@ -231,6 +270,8 @@ mod tests {
     use crate::contract::{node_id, proposal};
     use crate::{Command, Kind};
     use packhorse_lane::wire::Wire;
+
+    const GRACE_MS: u64 = 60_000;
 
     /// Node 0's view of node 1.
     #[derive(Default)]
@@ -248,6 +289,10 @@ mod tests {
             observer
         }
 
+        fn expiries(&self, now_ms: u64) -> usize {
+            self.leases.expiries(&self.state, GRACE_MS, now_ms).count()
+        }
+
         fn apply(&mut self, node: usize, lease: Lease, command: Command, now_ms: u64) {
             let mut next = proposal(&self.state, node, command);
             next.lease = lease;
@@ -263,8 +308,22 @@ mod tests {
 
         assert_eq!(observer.leases.acknowledged(2_499), 1);
         assert_eq!(observer.leases.acknowledged(2_500), 2);
-        assert_eq!(observer.leases.expiries(9_499).count(), 0);
-        assert_eq!(observer.leases.expiries(9_500).count(), 1);
+        assert_eq!(observer.expiries(9_499), 0);
+        assert_eq!(observer.expiries(9_500), 1);
+    }
+
+    #[test]
+    fn the_claim_of_a_client_stays_until_the_grace_ends_or_a_request_waits_for_it() {
+        let mut observer = Observer::after_change(Lease::DEFAULT);
+        let claim = Command::new().claim(Kind::ClientId, "id", "");
+        observer.leases.want_claims(node_id(1));
+        observer.apply(1, Lease::DEFAULT, claim, 0);
+        assert_eq!(observer.expiries(GRACE_MS - 1), 0);
+        assert_eq!(observer.expiries(GRACE_MS), 1);
+
+        observer.leases.want_claims(node_id(1));
+        assert_eq!(observer.expiries(7_499), 0);
+        assert_eq!(observer.expiries(7_500), 1);
     }
 
     #[test]

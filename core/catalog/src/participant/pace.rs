@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 /// A lease lasts this many renewal times: its own, the next one's, and as much again for an election.
 const RENEWALS_PER_LEASE: u64 = 4;
-/// The longest lease that measurements lead to. It ends before a request times out.
+/// The longest lease that measurements lead to.
 pub(super) const MAX_MEASURED_MS: u64 = 4 * Lease::CURRENT_MS;
 /// The renewals that are remembered. Two of them must be slow for a longer lease, because a single
 /// one has usually waited for an election.

@@ -121,10 +121,10 @@ pub(super) struct Requests {
     barriers: SortedMap<RequestId, u64>,
     reads: SortedMap<RequestId, Read>,
     waits: SortedMap<RequestId, Wait>,
-    /// The timeout is fixed, so the deadlines ascend with the ids.
+    /// Ascending, like the ids.
     deadlines: SortedMap<RequestId, u64>,
     decisions: Vec<(RequestId, Decision)>,
-    /// What the operator's time scale adds to [`REQUEST_TIMEOUT_MS`].
+    /// What the operator's time scale and slow nodes add to [`REQUEST_TIMEOUT_MS`].
     pub(super) extra_timeout_ms: u64,
 }
 
@@ -138,7 +138,9 @@ impl Requests {
         self.last_id += 1;
         if let Some(start_ms) = start_ms {
             let deadline_ms = start_ms + REQUEST_TIMEOUT_MS + self.extra_timeout_ms;
-            self.deadlines.insert(self.last_id, deadline_ms);
+            let latest_ms = self.deadlines.values().next_back().copied().unwrap_or(0);
+            self.deadlines
+                .insert(self.last_id, deadline_ms.max(latest_ms));
         }
         self.last_id
     }

@@ -21,6 +21,7 @@ pub(super) struct Writer<'a> {
     /// The lease needs no proposals to last.
     pub(super) is_extending: bool,
     pub(super) has_prepared_branches: bool,
+    pub(super) grace_ms: u64,
     pub(super) others: &'a OtherLeases,
     pub(super) fences: &'a Fences,
     pub(super) entrance: &'a Entrance,
@@ -85,6 +86,12 @@ impl Writer<'_> {
             return;
         }
 
+        // The other shards must know of a shorter lease before another node does.
+        let previous = catalog.state().lease(self.own.node);
+        if lease.or_longer(previous) != lease {
+            *self.required_version = catalog.advance();
+        }
+
         let state = self.log.state_or_stored(catalog);
         let applied = if self.log.is_replaying() {
             0
@@ -111,7 +118,7 @@ impl Writer<'_> {
                 draft.push(Origin::Participant, &fence::set(node));
             }
         }
-        for expiry in self.others.expiries(now_ms) {
+        for expiry in self.others.expiries(catalog.state(), self.grace_ms, now_ms) {
             draft.add(Origin::Participant, &Command::new().with(expiry));
         }
         catalog

@@ -1,7 +1,7 @@
 //! *Own records*: claims that apply on their node before the log has them, such as a server-named
 //! exclusive queue. One that comes and goes during an outage leaves nothing behind.
 
-use crate::{Command, Disposal, Key, Kind, Operation, Outcome, Record};
+use crate::{Command, Condition, Disposal, Key, Kind, Operation, Outcome, Record};
 use bytes::Bytes;
 use packhorse_model::{SortedMap, SortedSet};
 
@@ -45,10 +45,12 @@ impl OwnRecords {
         Some(shared.unwrap_or(record))
     }
 
-    pub(super) fn is_removed(&self, key: &Key) -> bool {
-        self.records
-            .get(key)
-            .is_some_and(|own| own.record.is_none())
+    /// Returns the disposal of a record that was removed here, and that the log may still have.
+    pub(super) fn removal(&self, key: &Key) -> Option<Disposal> {
+        match self.records.get(key)?.command.operations.last()? {
+            Operation::Delete { disposal, .. } => Some(*disposal),
+            _ => None,
+        }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &Record)> {
@@ -85,10 +87,12 @@ impl OwnRecords {
         self.insert(key, Some(record), command, was_proposed);
     }
 
-    pub(super) fn remove(&mut self, key: &Key) {
+    pub(super) fn remove(&mut self, key: &Key, disposal: Disposal) {
         let was_proposed = self.take(key).is_some_and(|old| old.was_proposed);
         if was_proposed {
-            let command = Command::new().release(key.kind, &key.name);
+            let command = Command::new()
+                .require(Condition::Claimable(key.clone()))
+                .delete(key.kind, &key.name, disposal);
             self.insert(key.clone(), None, command, was_proposed);
         }
     }
@@ -167,7 +171,7 @@ impl OwnRecords {
         is_in_log: impl Fn(&Key) -> bool,
     ) -> Option<Key> {
         let key = self.pending.get(&number)?.clone();
-        if outcome != Outcome::Accepted || self.is_removed(&key) {
+        if outcome != Outcome::Accepted || self.removal(&key).is_some() {
             self.take(&key);
             return Some(key);
         }

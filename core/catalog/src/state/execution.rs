@@ -64,7 +64,7 @@ impl Execution<'_> {
         node.run = proposer.run;
         node.is_stopped = false;
         self.applied.has_changed_nodes = true;
-        self.end_claims(proposer.node);
+        self.end_claims(proposer.node, Disposal::Discard);
     }
 
     fn renew(&mut self, proposal: &Proposal, outcomes: Vec<Outcome>) {
@@ -76,7 +76,7 @@ impl Execution<'_> {
 
         if !is_member || node.is_stopped {
             // Without a lease, nothing would ever end what this proposal has claimed.
-            self.end_claims(proposal.node);
+            self.end_claims(proposal.node, Disposal::Discard);
         } else if node.lease != proposal.lease {
             node.lease = proposal.lease;
             self.applied.has_changed_nodes = true;
@@ -156,7 +156,7 @@ impl Execution<'_> {
                     && known.sequence == *sequence
                     && matches!(known.lease, Lease::Limited { .. })
                 {
-                    self.end_lease(*node);
+                    self.end_lease(*node, Disposal::DeadLetter);
                 }
             }
             Operation::Stop {
@@ -166,7 +166,7 @@ impl Execution<'_> {
                     let node = self.state.nodes.entry(proposer.node).or_default();
                     node.is_stopped = true;
                     node.has_prepared_branches = *has_prepared_branches;
-                    self.end_lease(proposer.node);
+                    self.end_lease(proposer.node, Disposal::Discard);
                 }
             }
         }
@@ -179,18 +179,18 @@ impl Execution<'_> {
             key.kind == Kind::Node && !fence::is_fence(key.kind, &key.name);
     }
 
-    fn end_lease(&mut self, node: BrokerId) {
+    fn end_lease(&mut self, node: BrokerId, disposal: Disposal) {
         if let Some(known) = self.state.nodes.get_mut(&node) {
             known.lease = Lease::None;
             known.lease_end_revision = self.state.last_revision;
         }
         self.applied.has_changed_nodes = true;
-        self.end_claims(node);
+        self.end_claims(node, disposal);
     }
 
-    fn end_claims(&mut self, node: BrokerId) {
+    fn end_claims(&mut self, node: BrokerId, disposal: Disposal) {
         for key in Vec::from_iter(self.state.records.claims_of(node).cloned()) {
-            self.delete(key, Disposal::Discard);
+            self.delete(key, disposal);
         }
     }
 
@@ -211,7 +211,7 @@ impl Execution<'_> {
             if key.kind == Kind::Node
                 && let Some(node) = parse_hex(&key.name)
             {
-                self.end_lease(node);
+                self.end_lease(node, Disposal::Discard);
                 self.state.deletions.forget(node, u64::MAX);
             }
             self.applied.changes.push(Change {

@@ -2,8 +2,28 @@
 //! the time of its turn, so the answer is right even after the process was paused.
 
 use super::Context;
-use crate::mail::{ClusterMail, Due, RoutingHold, Service, ServiceEvent};
-use packhorse_catalog::{Currency, Mode, REQUEST_TIMEOUT_MS};
+use crate::mail::{ClusterMail, Due, REGISTRY, RoutingHold, Service, ServiceEvent};
+use packhorse_catalog::{Currency, Lease, Mode, REQUEST_TIMEOUT_MS};
+use packhorse_model::BrokerId;
+
+/// A shard that notices the end of the node's currency this late has been paused.
+const PAUSE_MS: u64 = 500;
+/// The time after a pause for finding out whether the node still has its claims. It is the same that
+/// a running node has between the end of its currency and that of its claims.
+const RECOVERY_MS: u64 = Lease::CLAIMS_MS - Lease::CURRENT_MS;
+/// The time for closing the connections whose claims are lost.
+const CLOSING_MS: u64 = 500;
+
+/// The time from a pause until the node is current again. Its claims may have run out, but they end
+/// only if another node has needed them. So their holders stay connected, and get no messages yet.
+#[derive(Clone, Copy, Debug)]
+struct Recovery {
+    ends_ms: u64,
+    /// As it was before the pause.
+    lease_end_revision: u64,
+    /// The claims have run out.
+    has_lapsed: bool,
+}
 
 /// A shard's copy of the node's currency, and what its services have been told of it.
 #[derive(Debug)]
@@ -12,6 +32,7 @@ pub struct ShardCurrency {
     deadlines: Currency,
     was_current: bool,
     held_claims: bool,
+    recovery: Option<Recovery>,
     /// While the node is not current: when requests stop waiting for it to be.
     timeout_ms: Option<u64>,
     waiters: Vec<Due>,
@@ -35,6 +56,7 @@ impl ShardCurrency {
             },
             was_current: is_current,
             held_claims: is_current,
+            recovery: None,
             timeout_ms: None,
             waiters: Vec::new(),
             routing_hold: None,
@@ -51,6 +73,37 @@ impl ShardCurrency {
     /// Returns the number of requests that wait for the node to be current.
     pub fn waiting_requests(&self) -> usize {
         self.waiters.len()
+    }
+
+    /// Begins a recovery if the currency has run out while the shard did not run.
+    fn notice_pause(&mut self, now_ms: u64, time_scale: u64) {
+        let late_ms = now_ms.saturating_sub(self.deadlines.current_until_ms);
+        if self.was_current && late_ms >= PAUSE_MS {
+            self.recovery = Some(Recovery {
+                ends_ms: now_ms + RECOVERY_MS * time_scale,
+                lease_end_revision: self.deadlines.lease_end_revision,
+                has_lapsed: false,
+            });
+        }
+    }
+
+    /// Continues any recovery. Returns whether the claims count as lost from now on.
+    fn update_claims(&mut self, now_ms: u64) -> bool {
+        let mut keeps_claims = now_ms < self.deadlines.claims_until_ms;
+        if let Some(recovery) = &mut self.recovery {
+            recovery.has_lapsed |= !keeps_claims;
+            let has_expired = recovery.lease_end_revision != self.deadlines.lease_end_revision;
+            keeps_claims = !has_expired && (keeps_claims || now_ms < recovery.ends_ms);
+
+            let is_current = now_ms < self.deadlines.current_until_ms;
+            if is_current || recovery.ends_ms + CLOSING_MS <= now_ms {
+                self.recovery = None;
+            }
+        }
+
+        let is_lost = self.held_claims && !keeps_claims;
+        self.held_claims = keeps_claims;
+        is_lost
     }
 
     /// Returns when [`Context::check_currency`] is due, in monotonic microseconds.
@@ -99,6 +152,21 @@ impl Context {
     #[inline]
     pub fn holds_claims(&self) -> bool {
         self.now.mono_ms() < self.currency.deadlines.claims_until_ms
+    }
+
+    /// Returns whether consumers must wait, because the node has been paused, and another node may
+    /// have been given its claims.
+    #[inline]
+    pub fn withholds_deliveries(&self) -> bool {
+        let recovery = self.currency.recovery.as_ref();
+        recovery.is_some_and(|recovery| recovery.has_lapsed)
+    }
+
+    /// Ends the claims of a silent node as soon as its lease allows. A request that waits for them
+    /// must repeat this, because a renewal of the lease voids it.
+    pub fn want_claims_of(&mut self, node: BrokerId) {
+        self.outbox
+            .send(REGISTRY, ClusterMail::WantClaims(node).into());
     }
 
     /// Returns whether the node is not current, but has been so recently that a request should wait
@@ -171,6 +239,9 @@ impl Context {
         let is_new = self.catalog.state().log_id() == 0 || self.has_never_joined();
         deadlines.has_never_joined =
             mode == Mode::Log && is_new && deadlines.current_until_ms <= self.now.mono_ms();
+        if let Some(node) = self.catalog.state().node(self.log.holder().node) {
+            deadlines.lease_end_revision = node.lease_end_revision;
+        }
 
         if mode != self.currency.mode || deadlines != self.currency.deadlines {
             self.outbox
@@ -191,6 +262,8 @@ impl Context {
     pub fn check_currency(&mut self) -> bool {
         let is_due = self.currency.due_us <= self.now.mono_us;
         if is_due {
+            let time_scale = self.time_scale();
+            self.currency.notice_pause(self.now.mono_ms(), time_scale);
             self.report_currency();
         }
         is_due
@@ -200,12 +273,11 @@ impl Context {
     fn report_currency(&mut self) {
         let now_ms = self.now.mono_ms();
         let is_current = self.is_current();
-        let holds_claims = self.holds_claims();
 
         if std::mem::replace(&mut self.currency.was_current, is_current) != is_current {
             self.tell_services(|| ServiceEvent::CurrencyChanged);
         }
-        if std::mem::replace(&mut self.currency.held_claims, holds_claims) && !holds_claims {
+        if self.currency.update_claims(now_ms) {
             self.tell_services(|| ServiceEvent::ClaimsLost);
         }
 
@@ -226,8 +298,10 @@ impl Context {
             claims_until_ms,
             ..
         } = self.currency.deadlines;
+        let recovery = self.currency.recovery.iter();
         let deadlines = [current_until_ms, claims_until_ms]
             .into_iter()
+            .chain(recovery.flat_map(|recovery| [recovery.ends_ms, recovery.ends_ms + CLOSING_MS]))
             .chain(self.currency.timeout_ms);
         let due_ms = deadlines.filter(|at_ms| now_ms < *at_ms).min();
         self.currency.due_us = due_ms.map_or(u64::MAX, |at_ms| at_ms.saturating_mul(1000));

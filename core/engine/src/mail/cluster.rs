@@ -254,6 +254,8 @@ pub enum ClusterMail {
     Suspended,
     /// The node's part in the log has new work.
     Wake,
+    /// A request waits for a claim of this node.
+    WantClaims(BrokerId),
     /// The decision on a request. It follows the events of the changes before it.
     Decided(RequestId, Decision),
     /// Between the registry and each shard in turn: the catalog is durable up to `mark`, and in

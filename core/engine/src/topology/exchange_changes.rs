@@ -507,8 +507,8 @@ impl ExchangeEditor<'_> {
     }
 
     /// Deletes a server-named exclusive queue of this node, with its bindings.
-    pub fn delete_own_queue(&mut self, name: &str) {
-        self.cx.catalog.remove_own(Kind::Queue, name);
+    pub fn delete_own_queue(&mut self, name: &str, disposal: Disposal) {
+        self.cx.catalog.remove_own_with(Kind::Queue, name, disposal);
         self.cx.catalog.remove_own(Kind::DeclaredQueue, name);
         for binding in self.bindings_of(name) {
             self.cx.catalog.remove_own(Kind::Binding, &binding);

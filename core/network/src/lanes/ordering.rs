@@ -51,6 +51,8 @@ pub(super) struct OrderState {
     pub(super) confirms: HeldConfirms,
     /// When to repeat the request for a home, in monotonic milliseconds.
     next_request_ms: u64,
+    /// When to ask again for the claims of a silent home.
+    next_want_ms: u64,
     /// Since when this node has left the vacant home to another.
     deferred_ms: Option<u64>,
     /// The queue may have messages that have passed a home before. The home knows their duplicate
@@ -351,6 +353,8 @@ impl OrderState {
                 }
                 if visit.has_left(home) {
                     self.request_home(visit);
+                } else {
+                    self.want_idle_home(visit, home);
                 }
             }
 
@@ -412,6 +416,26 @@ impl OrderState {
             cx.remote_homes.set(*id, holds_confirms);
             cx.outbox
                 .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, holds_confirms)));
+        }
+    }
+
+    /// Asks for the end of a silent node's claims, if it is an idle home that clients wait for.
+    fn want_idle_home(&mut self, visit: &mut Visit<'_, '_>, home: BrokerId) {
+        let member = visit.env.cx.members.others.get(&home);
+        let is_away = member.is_some_and(|member| member.path.is_none() || member.is_silent);
+        let is_awaited =
+            visit.queue_lanes.activity.demand.consumers > 0 || !self.confirms.is_empty();
+        if !is_away || !is_awaited {
+            return;
+        }
+
+        let name = visit.queue_lanes.name.as_ref();
+        let record = name.and_then(|name| visit.env.shared.homes.of(name));
+        let is_idle = record.is_some_and(|record| record.tenure == HomeTenure::Leased);
+        if is_idle && visit.env.has_reached(self.next_want_ms) {
+            visit.env.cx.want_claims_of(home);
+            self.next_want_ms = visit.env.now_ms() + RETRY_MS;
+            visit.env.revisit_at(self.next_want_ms);
         }
     }
 

@@ -19,9 +19,9 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::BrokerId;
 use std::sync::Arc;
 
-/// How long a connection waits for its id: longer than the claims of a failed node last, and
-/// shorter than Qpid JMS's connect timeout.
-const WAIT_MS: u64 = 12_000;
+/// How much longer than other requests a connection waits for its id. On fast nodes, the sum is
+/// longer than the claims of a failed node last, and shorter than Qpid JMS's connect timeout.
+const EXTRA_WAIT_MS: u64 = 2_000;
 const CALL_TIMEOUT_MS: u64 = 1_000;
 /// The pause between two contests, while connections wait and after they have the id.
 const WAITING_RETRY_MS: u64 = 50;
@@ -67,7 +67,7 @@ impl Tenure {
         Tenure {
             id,
             token,
-            deadline_ms: cx.now.mono_ms() + WAIT_MS,
+            deadline_ms: cx.now.mono_ms() + cx.log.request_timeout_ms() + EXTRA_WAIT_MS,
             claim: Claim::NeverProposed,
             round: None,
             next_round_ms: 0,
@@ -150,6 +150,9 @@ impl Tenure {
         if let Some(holder) = holder_of(cx, &self.id)
             && holder.node != cx.storage.broker_id()
         {
+            if !is_generated(&self.id) {
+                cx.want_claims_of(holder.node);
+            }
             return self.begin_round(cx, rivals, holder, &[holder.node]);
         }
 

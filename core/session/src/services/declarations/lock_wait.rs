@@ -7,7 +7,7 @@ use super::request::Request;
 use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use crate::links::Broker;
-use packhorse_catalog::{Condition, Disposal, Lease, Mode};
+use packhorse_catalog::{Condition, Disposal, Kind, Lease, Mode};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::QueueAction;
 use packhorse_engine::topology::check_current;
@@ -22,7 +22,7 @@ impl LockWait {
     /// Returns whether the time is up. The first call starts it.
     fn has_timed_out(&mut self, broker: &Broker<'_>) -> bool {
         let now_ms = broker.mono_ms();
-        let timeout_ms = broker.cx.request_timeout_ms();
+        let timeout_ms = broker.cx.log.request_timeout_ms();
         now_ms >= *self.deadline_ms.get_or_insert(now_ms + timeout_ms)
     }
 
@@ -31,7 +31,7 @@ impl LockWait {
     pub(super) fn await_owner(
         &mut self,
         request: &Request,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
         owners: &Owners,
         locked: Error,
     ) -> Result<Step, Error> {
@@ -62,6 +62,9 @@ impl LockWait {
             ));
         }
 
+        if let Some((node, _)) = request.declared(broker).and_then(|queue| queue.owner) {
+            broker.cx.want_claims_of(node);
+        }
         if self.has_timed_out(broker) {
             let why = "is exclusive to a connection that is closed or unreachable; try again later";
             return Err(request.error(ErrorKind::NotJoined, why));
@@ -74,8 +77,16 @@ impl LockWait {
     pub(super) fn await_consumer(
         &mut self,
         request: &Request,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
     ) -> Result<Step, Error> {
+        let claim = broker
+            .cx
+            .catalog
+            .get(Kind::SoleConsumer, request.name.as_str());
+        if let Some(holder) = claim.and_then(|claim| claim.holder) {
+            broker.cx.want_claims_of(holder.node);
+        }
+
         let now_ms = broker.mono_ms();
         if self.has_timed_out(broker) || broker.cx.log.is_outage(now_ms) {
             let why = "may have an exclusive consumer on an unreachable node; try again later";

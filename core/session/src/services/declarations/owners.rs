@@ -1,16 +1,21 @@
 //! The connections of this node that have declared exclusive queues.
 
 use crate::links::Broker;
-use packhorse_catalog::{ExchangeBinding, Kind};
+use packhorse_catalog::{Disposal, ExchangeBinding, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_engine::topology::located;
 use packhorse_lane::wire::Wire;
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, SortedSet};
 
-/// The open connections, by their numbers.
 #[derive(Default)]
-pub(super) struct Owners(SortedMap<u64, LinkRef>);
+pub(super) struct Owners {
+    /// The open connections, by their numbers.
+    open: SortedMap<u64, LinkRef>,
+    /// The connections that this node has closed after losing its cluster, and that may still have
+    /// queues. Their clients have not given up the messages.
+    dismissed: SortedSet<u64>,
+}
 
 /// Returns the number of the connection that a queue is exclusive to, if that is one of this run.
 pub(super) fn local_owner(broker: &Broker<'_>, queue: &str) -> Option<u64> {
@@ -21,25 +26,41 @@ pub(super) fn local_owner(broker: &Broker<'_>, queue: &str) -> Option<u64> {
 
 impl Owners {
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.open.len()
     }
 
     pub(super) fn insert(&mut self, link: LinkRef) {
-        self.0.insert(link.connection.0, link);
+        self.open.insert(link.connection.0, link);
     }
 
     pub(super) fn remove(&mut self, link: LinkRef) {
-        self.0.remove(&link.connection.0);
+        self.open.remove(&link.connection.0);
     }
 
     pub(super) fn contains(&self, connection: u64) -> bool {
-        self.0.contains_key(&connection)
+        self.open.contains_key(&connection)
+    }
+
+    /// Returns what becomes of the messages in the exclusive queues of a closed connection.
+    pub(super) fn disposal(&self, connection: Option<u64>) -> Disposal {
+        if connection.is_some_and(|connection| self.dismissed.contains(&connection)) {
+            Disposal::DeadLetter
+        } else {
+            Disposal::Discard
+        }
+    }
+
+    fn forget_released(&mut self, broker: &Broker<'_>) {
+        let exchanges = broker.topology.exchanges();
+        self.dismissed
+            .retain(|connection| exchanges.owned_by(*connection).next().is_some());
     }
 
     /// Closes the connections that have chosen the name of an exclusive queue, because another node
     /// may now grant that name.
-    pub(super) fn close_claimants(&self, broker: &mut Broker<'_>) {
-        for (&connection, &link) in self.0.iter() {
+    pub(super) fn close_claimants(&mut self, broker: &mut Broker<'_>) {
+        self.forget_released(broker);
+        for (&connection, &link) in self.open.iter() {
             let is_claim = |queue: &&str| {
                 local_owner(broker, queue).is_some()
                     && !broker.cx.catalog.is_own(Kind::Queue, queue)
@@ -55,12 +76,14 @@ impl Owners {
 
             let answer = lost_contact(queue);
             broker.cx.outbox.answer(link, answer);
+            self.dismissed.insert(connection);
         }
     }
 
     /// Closes the connections whose server-named queues have missed messages, because the other
     /// nodes had dropped their bindings. The clients could not notice the gap otherwise.
-    pub(super) fn close_interrupted(&self, broker: &mut Broker<'_>) {
+    pub(super) fn close_interrupted(&mut self, broker: &mut Broker<'_>) {
+        self.forget_released(broker);
         let mut queues_by_owner = SortedMap::new();
         for key in broker.cx.catalog.take_expired_own() {
             if key.kind == Kind::Binding
@@ -73,8 +96,9 @@ impl Owners {
         }
 
         for (connection, queue) in queues_by_owner.iter() {
-            if let Some(&link) = self.0.get(connection) {
+            if let Some(&link) = self.open.get(connection) {
                 broker.cx.outbox.answer(link, lost_contact(queue));
+                self.dismissed.insert(*connection);
             }
         }
     }

@@ -68,6 +68,7 @@ impl QueueRemoval {
         request: &Request,
         broker: &mut Broker<'_>,
         closed: Option<u64>,
+        disposal: Disposal,
     ) -> Result<Step, Error> {
         let is_over = |(node, (run, connection))| {
             let is_this_run = run == broker.cx.incarnation;
@@ -87,7 +88,7 @@ impl QueueRemoval {
 
         match self.closed_on.take() {
             Some(shard) => Ok(Step::Wait(Wait::Mail(shard))),
-            None => self.delete_queue(request, broker, &[], Disposal::Discard),
+            None => self.delete_queue(request, broker, &[], disposal),
         }
     }
 
@@ -143,7 +144,9 @@ impl QueueRemoval {
         }
 
         let awaited = silent_users(request, broker, &round.silent);
-        if awaited.iter().any(|node| is_within_grace(broker, *node)) {
+        let is_within_grace =
+            |node: &BrokerId| broker.cx.log.is_within_grace(*node, broker.mono_ms());
+        if awaited.iter().any(is_within_grace) {
             return Err(may_be_in_use(request));
         }
 
@@ -202,7 +205,7 @@ impl QueueRemoval {
             return Ok(self.delete_locally(request, broker, disposal));
         }
         if request.is_own(broker) {
-            editor(broker).delete_own_queue(name);
+            editor(broker).delete_own_queue(name, disposal);
             return Ok(Step::Done);
         }
 
@@ -224,6 +227,7 @@ impl QueueRemoval {
         // A node that has not answered may have consumers, until the cluster gives up on it.
         for &node in silent {
             if broker.cx.catalog.state().lease(node) != Lease::None {
+                broker.cx.want_claims_of(node);
                 return Err(may_be_in_use(request));
             }
             command = command.require(Condition::NoLease(node));
@@ -257,20 +261,4 @@ fn silent_users(request: &Request, broker: &Broker<'_>, silent: &[BrokerId]) -> 
         })
     };
     silent.iter().copied().filter(may_have_consumers).collect()
-}
-
-/// Returns whether a node has been silent for less than `cluster.silent_node_grace_ms`.
-fn is_within_grace(broker: &Broker<'_>, node: BrokerId) -> bool {
-    let Some(cluster) = &broker.cx.network.cluster else {
-        return false;
-    };
-    let Some(lease_end_ms) = broker.cx.log.lease_end_ms(node) else {
-        return broker.cx.catalog.state().lease(node) != Lease::None;
-    };
-
-    // The node had been silent for this long when its lease ended.
-    let remaining_ms = cluster
-        .silent_node_grace_ms
-        .saturating_sub(Lease::CLAIMS_MS);
-    broker.mono_ms() < lease_end_ms + remaining_ms
 }

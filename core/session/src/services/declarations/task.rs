@@ -87,7 +87,10 @@ impl Task {
             return Ok(Step::Wait(Wait::Reconciliation));
         }
         if let QueueAction::Release(closed) = request.action {
-            return self.removal.begin_release(request, broker, closed);
+            let disposal = owners.disposal(closed);
+            return self
+                .removal
+                .begin_release(request, broker, closed, disposal);
         }
 
         request.authorize(broker)?;
@@ -237,7 +240,7 @@ impl Task {
 
     fn admit(
         &mut self,
-        broker: &Broker<'_>,
+        broker: &mut Broker<'_>,
         admissions: &mut Admissions,
         applicant: Applicant,
     ) -> Result<Step, Error> {
