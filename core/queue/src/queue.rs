@@ -882,12 +882,13 @@ impl Queue {
     pub fn leave_delayed(
         &mut self,
         departure: Departure,
+        skips_persistent: bool,
         eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Vec<Departed> {
         self.departures(turn, out)
-            .leave_delayed(departure, eligible)
+            .leave_delayed(departure, skips_persistent, eligible)
     }
 
     /// As [`Queue::leave`], for entries that came over lanes, the newest first. Each call looks at

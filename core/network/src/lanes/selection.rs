@@ -32,7 +32,7 @@ pub(super) struct Rules {
     pub(super) evacuates: bool,
     /// Messages that are not due yet go too.
     pub(super) takes_delayed: bool,
-    /// Persistent messages that are ready stay here, because this node only shuts down.
+    /// Persistent messages stay here, because this node only shuts down.
     pub(super) keeps_persistent: bool,
     pub(super) local: Local,
     /// The peer's consumers have come after the last local one left.

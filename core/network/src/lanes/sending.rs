@@ -148,12 +148,14 @@ impl QueueLanes {
         // A forwarder has only one destination, and always pushes to it.
         let hands_over = env.hands_over_messages() && env.id.kind() != QueueKind::Forwarder;
 
-        // The lowest rank wins: a node that can take the messages, then one with consumers, then
-        // the one that is already chosen. Unlike a drain, a shutdown cannot wait for a stalled node.
+        // The lowest rank wins: a node that can take the messages, then one that has borrowed earlier
+        // ones of their groups, then one with consumers, then the one that is already chosen. Unlike
+        // a drain, a shutdown cannot wait for a stalled node.
         let rank = |pairing: &&Pairing| {
             (
                 self.obstacle(env, pairing),
                 hands_over && self.is_stalled(env, pairing),
+                hands_over && !pairing.has_reported(|report| report.holds),
                 !pairing.has_demand(),
                 !pairing.evacuates,
                 pairing.session.peer(),

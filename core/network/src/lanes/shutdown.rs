@@ -15,8 +15,8 @@ use packhorse_queue::Queue;
 
 /// How long a shutdown waits for a queue's home and borrowed messages to move.
 const HOMES_MS: u64 = 1_000;
-/// Replaces [`HOMES_MS`] for a queue with non-persistent messages.
-pub(crate) const HAND_OVER_MS: u64 = 3_000;
+/// Replaces [`HOMES_MS`] for a queue with non-persistent messages. It allows for several slow flushes.
+pub(crate) const HAND_OVER_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {

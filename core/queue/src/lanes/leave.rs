@@ -219,6 +219,7 @@ impl Departures<'_, '_> {
     pub(crate) fn leave_delayed(
         &mut self,
         departure: Departure,
+        skips_persistent: bool,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
         let mut departed = Vec::new();
@@ -246,7 +247,8 @@ impl Departures<'_, '_> {
             cursor.sequence += 1;
 
             let origin = self.cx.entries.base.origin_of(sequence);
-            if !eligible(sequence, packed.length(), origin.as_ref()) {
+            let is_skipped = skips_persistent && packed.persistent();
+            if is_skipped || !eligible(sequence, packed.length(), origin.as_ref()) {
                 continue;
             }
             if !packed.resident(self.cx.turn.oldest_resident) {

@@ -136,11 +136,41 @@ fn groups_delayed_messages_and_those_of_a_home_are_handed_over() {
 }
 
 #[test]
+fn the_rest_of_a_group_follows_the_messages_that_were_lent() {
+    clusters(|mesh| {
+        let messages = (0..10).map(|number| grouped(number, "g").durable(false));
+        send(mesh, A, "q", messages);
+        for (node, credit) in [(C, 3), (B, 100)] {
+            let consumer = mesh[node].client("consumer");
+            mesh[node][consumer].receiver("q", credit);
+            mesh.pass(2_000);
+        }
+
+        stop(mesh, &[A], 5_100);
+        assert_eq!(mesh[B].queue("q").counters.depth, 0);
+        assert_eq!(mesh[C].queue("q").counters.depth, 10);
+    });
+}
+
+#[test]
+fn delayed_persistent_messages_stay_on_their_node() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", "delivery_delay_ms=60000"));
+        mesh.pass(1_000);
+        let messages = (0..10).map(|number| Msg::new(number).durable(number < 6));
+        send(mesh, A, "q", messages);
+
+        restart(mesh, &[A], 5_100);
+        assert_eq!(mesh.depths("q"), [6, 4, 0]);
+    });
+}
+
+#[test]
 fn a_node_that_shuts_down_too_takes_no_messages() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         send(mesh, B, "q", non_persistent(5..10));
-        restart(mesh, &[A, B], 7_000);
+        restart(mesh, &[A, B], 9_000);
         assert_eq!(mesh.depths("q"), [0, 0, 10]);
     });
 }
@@ -162,7 +192,7 @@ fn a_shutdown_ends_although_no_node_answers() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         mesh.muted = vec![B, C];
-        restart(mesh, &[A], 7_000);
+        restart(mesh, &[A], 9_000);
         mesh.muted.clear();
     });
 }

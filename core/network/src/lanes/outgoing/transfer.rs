@@ -91,7 +91,7 @@ impl Outgoing {
                 let batch =
                     queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
                 if batch.is_empty() && rules.takes_delayed {
-                    queue.leave_delayed(departure, filter, turn, out)
+                    queue.leave_delayed(departure, rules.keeps_persistent, filter, turn, out)
                 } else {
                     batch
                 }
