@@ -18,6 +18,8 @@ const MIN_WINDOW_BYTES: u64 = 32 << 10;
 const PROBE_BYTES: u64 = 16 << 10;
 /// After this time without a probe, the link may have become slower.
 const IDLE_MS: u64 = 2_000;
+/// If even the smallest window is late for this long, the round trip itself has become longer.
+const LATE_MS: u64 = 2_000;
 /// Only a peer that reads without echoing reaches this limit.
 const MAX_PROBES: usize = 4096;
 
@@ -47,6 +49,8 @@ pub(super) struct Pacer {
     probes: VecDeque<Probe>,
     /// The shortest round trip so far.
     min_round_trip_ms: Option<u64>,
+    /// Since when all echoes have been late, with the smallest window.
+    late_since_ms: Option<u64>,
     last_echo_ms: u64,
 }
 
@@ -59,6 +63,7 @@ impl Pacer {
             received: 0,
             probes: VecDeque::new(),
             min_round_trip_ms: None,
+            late_since_ms: None,
             last_echo_ms: 0,
         }
     }
@@ -114,8 +119,19 @@ impl Pacer {
             self.received = probe.offset;
             self.last_echo_ms = now_ms;
             if let Some(departure) = probe.departure {
-                self.adjust_window(departure.bytes_ahead, now_ms - departure.at_ms);
+                let round_trip_ms = now_ms - departure.at_ms;
+                self.adjust_window(departure.bytes_ahead, round_trip_ms);
+                self.follow_longer_route(round_trip_ms, now_ms);
             }
+        }
+    }
+
+    fn follow_longer_route(&mut self, round_trip_ms: u64, now_ms: u64) {
+        let allowed_ms = self.min_round_trip_ms.unwrap_or(0) + TARGET_DELAY_MS;
+        if self.window > MIN_WINDOW_BYTES || round_trip_ms <= allowed_ms {
+            self.late_since_ms = None;
+        } else if *self.late_since_ms.get_or_insert(now_ms) + LATE_MS <= now_ms {
+            self.min_round_trip_ms = Some(round_trip_ms);
         }
     }
 
@@ -203,6 +219,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_window_recovers_after_the_round_trip_has_grown() {
+        let mut pacer = Pacer::new();
+        let mut now_ms = 0;
+        for round_trip_ms in [1].into_iter().chain([500; 12]) {
+            let offset = pacer.on_written(pacer.capacity(), Ticket(0)).unwrap();
+            pacer.on_durable(Ticket(0), now_ms);
+            now_ms += round_trip_ms;
+            pacer.on_echo(offset, now_ms);
+        }
+        assert!(pacer.capacity() > 2 * MIN_WINDOW_BYTES);
     }
 
     #[test]
