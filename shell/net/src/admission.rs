@@ -71,6 +71,12 @@ impl Dealer {
         self.is_full() && self.shared.unauthenticated.load(Ordering::Relaxed) > 0
     }
 
+    /// Returns whether the slots for nodes are taken too, or there are none.
+    pub(crate) fn is_exhausted(&self, host: &impl Host) -> bool {
+        let open_for_nodes = self.shared.open_for_nodes.load(Ordering::Relaxed);
+        self.is_full() && open_for_nodes >= host.node_connections()
+    }
+
     /// Reserves a connection slot: an ordinary one, or else one for nodes. The error names the limit
     /// that is reached.
     pub(crate) fn slot(&self, host: &impl Host) -> Result<Slot, String> {

@@ -150,7 +150,8 @@ impl<H: Host> Worker<H> {
         let Incoming { peer, listener, .. } = incoming;
 
         let count = self.pending.count();
-        if (count >= self.limits.handshakes || self.dealer.is_full())
+        let lacks_slot = self.dealer.is_crowded() || self.dealer.is_exhausted(&*self.host);
+        if (count >= self.limits.handshakes || lacks_slot)
             && let Some(evicted) = self.pending.evict()
         {
             let limits = "limits.max_handshakes or amqp.max_connections";

@@ -406,7 +406,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             socket,
             security,
         } = accepted;
-        if socket.slot.unauthenticated.is_some() {
+        if socket.slot.unauthenticated.is_some() || socket.slot.is_for_nodes {
             self.newcomers.push(connection, now);
         }
         let Ok(endpoint) = self.register(connection, socket) else {

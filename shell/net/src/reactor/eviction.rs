@@ -47,6 +47,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         self.newcomers.next_check_us = now.mono_us + RECHECK_US;
 
         let is_crowded = self.dealer.is_crowded();
+        let is_exhausted = self.dealer.is_exhausted(&*self.host);
         self.newcomers.queue.retain(|&(id, grace_ends_us)| {
             let Some(connection) = self.connections.get_mut(&id.0) else {
                 return false;
@@ -55,7 +56,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 connection.slot.unauthenticated = None;
                 return false;
             }
-            if !is_crowded || now.mono_us < grace_ends_us {
+            let must_give_way = if connection.slot.is_for_nodes {
+                is_exhausted
+            } else {
+                is_crowded
+            };
+            if !must_give_way || now.mono_us < grace_ends_us {
                 return true;
             }
 
