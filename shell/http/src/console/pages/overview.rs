@@ -67,6 +67,9 @@ struct Finding<'a> {
     messages: u64,
 }
 
+/// Describes the deployment, and would hide every other alarm if it decided the verdict.
+const STANDING_ALARM: &str = "quorum-not-replicated";
+
 /// The alarms that have one code, on all nodes.
 struct Alarms<'a> {
     code: &'a str,
@@ -150,7 +153,11 @@ impl Overview<'_> {
     /// Returns a CSS class and a one-line summary of the broker's health.
     fn verdict(&self) -> (&'static str, String) {
         let blocked = self.blocked_producers();
-        let alarms: u64 = self.alarms.iter().map(|alarms| alarms.count).sum();
+        let failures = self
+            .alarms
+            .iter()
+            .filter(|alarms| alarms.code != STANDING_ALARM);
+        let alarms: u64 = failures.map(|alarms| alarms.count).sum();
         let unknown = self.unknown_nodes() as u64;
         let stuck: u64 = self
             .findings
