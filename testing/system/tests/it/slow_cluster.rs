@@ -5,10 +5,12 @@ use crate::three_nodes::{
     A, B, C, Link, NAMES, Site, admin, await_ready, command_as, is_ready, run_as,
 };
 use packhorse_test_support::{pause, until};
-use std::io::{Read, Write};
+use std::fs::{self, DirEntry};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Checks that the nodes stay ready until `is_done`. The tenth that may be missing allows for a
 /// machine that other tests keep busy.
@@ -16,7 +18,9 @@ use std::time::{Duration, Instant};
 fn assert_ready_until(nodes: &[Broker], mut is_done: impl FnMut() -> bool) {
     let mut samples = 0;
     let mut failures = 0;
+    let start = Instant::now();
     while !is_done() {
+        assert!(start.elapsed() < Duration::from_secs(120), "timed out");
         samples += nodes.len();
         failures += nodes.iter().filter(|node| !is_ready(node)).count();
         pause(Duration::from_millis(200));
@@ -99,6 +103,32 @@ fn a_time_scale_lets_a_cluster_work_over_a_very_long_link() {
 
     let nodes = site.form();
     await_change(&nodes[C]);
+}
+
+/// Returns the latest time at which a file below `dir` was written.
+fn last_write(dir: &Path) -> SystemTime {
+    let written = |entry: io::Result<DirEntry>| {
+        let entry = entry.unwrap();
+        let metadata = entry.metadata().unwrap();
+        if metadata.is_dir() {
+            last_write(&entry.path())
+        } else {
+            metadata.modified().unwrap()
+        }
+    };
+    let times = fs::read_dir(dir).unwrap().map(written);
+    times.max().unwrap_or(SystemTime::UNIX_EPOCH)
+}
+
+#[test]
+fn idle_nodes_stay_ready_without_writing() {
+    let site = Site::new();
+    let nodes = site.form();
+    await_change(&nodes[A]);
+
+    // That is twice as long as a lease. Other tests may delay an extension now and then.
+    let is_quiet = |node| last_write(&site.data(node)) + Duration::from_secs(5) < SystemTime::now();
+    assert_ready_until(&nodes, || [A, B, C].into_iter().all(is_quiet));
 }
 
 /// Returns what a client gets for its protocol header before the broker hangs up.

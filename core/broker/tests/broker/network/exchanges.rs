@@ -9,6 +9,7 @@ mod limits;
 mod outages;
 mod outdated_policies;
 mod parameters;
+mod pauses;
 mod quorum;
 mod races;
 mod turns;

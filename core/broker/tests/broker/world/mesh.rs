@@ -26,6 +26,8 @@ pub(crate) struct Mesh {
     pub(crate) muted: Vec<usize>,
     /// The number of connections, from the oldest, that carry nothing for now.
     pub(crate) frozen_wires: usize,
+    /// A node whose process does not run, although its clock does.
+    paused: Option<usize>,
     /// Nodes that cannot reach the log, although their sessions work.
     pub(crate) without_log: Vec<usize>,
     /// The version that each `Hello` is changed to.
@@ -96,6 +98,7 @@ pub(crate) fn mesh(
         lane_version: None,
         muted: vec![],
         frozen_wires: 0,
+        paused: None,
         without_log: vec![],
         traffic: vec![],
     };
@@ -140,11 +143,27 @@ impl Mesh {
     /// lease, and would otherwise take most of a test's time.
     fn run_woken(&mut self) {
         for _ in 0..100_000 {
-            if !self.turn_if(World::has_work) && !self.nodes.iter_mut().any(World::has_work) {
+            if !self.turn_if(World::has_work) && !self.running().any(World::has_work) {
                 return;
             }
         }
         panic!("the nodes do not come to rest");
+    }
+
+    fn running(&mut self) -> impl Iterator<Item = &mut World> {
+        let paused = self.paused;
+        let nodes = self.nodes.iter_mut().enumerate();
+        nodes.filter_map(move |(node, world)| (Some(node) != paused).then_some(world))
+    }
+
+    pub(crate) fn pause(&mut self, node: usize) {
+        self.paused = Some(node);
+        self.muted.push(node);
+    }
+
+    pub(crate) fn resume(&mut self) {
+        let paused = self.paused.take();
+        self.muted.retain(|node| Some(*node) != paused);
     }
 
     pub(crate) fn turn(&mut self) -> bool {
@@ -161,7 +180,7 @@ impl Mesh {
 
         let mut busy = false;
         for node in 0..self.nodes.len() {
-            if !is_due(&mut self[node]) {
+            if self.paused == Some(node) || !is_due(&mut self[node]) {
                 continue;
             }
 
@@ -241,8 +260,7 @@ impl Mesh {
         self.run();
         while left_us > 0 {
             let waits = self
-                .nodes
-                .iter_mut()
+                .running()
                 .filter_map(|node| Some(node.next_deadline()?.saturating_sub(node.now.mono_us)));
             let step_us = waits.fold(left_us, u64::min);
             assert!(step_us > 0, "a deadline stays in the past");

@@ -1,0 +1,84 @@
+//! What the clients of a silent node hold stays, unless another client asks for it.
+
+use super::{A, B, Client, cluster, heal, isolate, run};
+
+#[test]
+fn the_holders_on_a_paused_node_keep_their_names_and_messages() {
+    for commands in [
+        "queue q +exclusive; consume q",
+        "queue q +durable; consume q +exclusive",
+        "queue q +durable +auto-delete; consume q",
+    ] {
+        cluster(|mesh| {
+            let mut holder = Client::connect(mesh, A);
+            holder.expect(mesh, commands, "");
+
+            mesh.pause(A);
+            mesh.pass(10_000);
+            run(mesh, B, "send - q x y", "");
+            mesh.pass(5_000);
+
+            mesh.resume();
+            mesh.pass(10_000);
+            assert_eq!(holder.read(mesh), "x y", "{commands}");
+        });
+    }
+}
+
+#[test]
+fn a_paused_holder_whose_name_was_taken_gets_no_further_message() {
+    for commands in [
+        "queue q +exclusive; consume q",
+        "queue q +durable; consume q +exclusive",
+    ] {
+        cluster(|mesh| {
+            let [mut old, mut new] = [A, B].map(|node| Client::connect(mesh, node));
+            old.expect(mesh, commands, "");
+
+            mesh.pause(A);
+            new.write(mesh, commands);
+            mesh.pass(15_000);
+            assert_eq!(new.read(mesh), "", "{commands}");
+
+            old.write(mesh, "send - q x");
+            mesh.resume();
+            mesh.pass(10_000);
+            assert_eq!(old.read(mesh), "320", "{commands}");
+        });
+    }
+}
+
+#[test]
+fn a_paused_holder_is_closed_if_its_node_finds_no_majority() {
+    cluster(|mesh| {
+        let mut holder = Client::connect(mesh, A);
+        holder.expect(mesh, "queue q +exclusive", "");
+
+        mesh.pause(A);
+        mesh.pass(15_000);
+        mesh.resume();
+        isolate(mesh, A);
+        mesh.pass(5_000);
+        assert_eq!(holder.read(mesh), "320");
+        heal(mesh);
+    });
+}
+
+#[test]
+fn the_messages_of_an_exclusive_queue_that_is_cut_off_become_dead_letters() {
+    for outage_ms in [15_000, 70_000] {
+        cluster(|mesh| {
+            let mut holder = Client::connect(mesh, A);
+            holder.expect(mesh, "queue q +exclusive; send - q x; count q", "1/0");
+
+            isolate(mesh, A);
+            mesh.pass(10_000);
+            run(mesh, B, "send - q y", "");
+            mesh.pass(outage_ms - 10_000);
+            assert_eq!(holder.read(mesh), "320");
+
+            heal(mesh);
+            assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 2, "{outage_ms}");
+        });
+    }
+}
