@@ -8,6 +8,7 @@ mod circuits;
 mod driver;
 mod legacy;
 mod membership;
+mod namesakes;
 mod progress;
 mod quorum_queues;
 
@@ -365,6 +366,7 @@ impl Cluster {
         });
         raised
             .chain(driver::alarm(cx))
+            .chain(namesakes::alarm(cx))
             .chain(quorum_queues::alarm(cx, topology))
     }
 

@@ -240,7 +240,7 @@ impl Stall {
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the
     /// network.
     #[doc(hidden)]
-    pub const REFUSALS: [&str; 12] = [
+    pub const REFUSALS: [&str; 13] = [
         "other-log",
         "node-outdated",
         "definition-conflict",
@@ -250,6 +250,7 @@ impl Stall {
         "wrong-cluster",
         "self-connection",
         "duplicate-broker",
+        "duplicate-name",
         "forked-or-restored",
         "protocol-error",
         "limit",

@@ -459,6 +459,7 @@ impl Peers {
                 return Err(stall);
             }
             check_version(cx, connection)?;
+            self.check_name(cx, connection)?;
             if removal::is_complete(cx, hello.broker) {
                 return Err(removed());
             }
@@ -492,6 +493,27 @@ impl Peers {
             }
             None => Ok(None),
         }
+    }
+
+    /// Refuses a node that is no member yet, if a running node has its name.
+    fn check_name(&self, cx: &Context, new: &Connection) -> Result<(), Stall> {
+        let name = new.node();
+        let is_known = |peer| cx.catalog.state().is_member(peer) || self.known.contains_key(&peer);
+        let is_namesake =
+            |other: &Connection| other.is_node() && other.is_accepted() && other.node() == name;
+
+        // A node that is joining cannot tell which of two others was first.
+        let is_member = cx.catalog.state().is_member(cx.storage.broker_id());
+        let is_taken =
+            name == cx.config.broker_name || (is_member && !self.select(&is_namesake).is_empty());
+        if !is_taken || new.peer().is_some_and(is_known) {
+            return Ok(());
+        }
+
+        let text = format!(
+            "a running node is named \"{name}\" already; give the new node its own --node, or stop the one that it replaces"
+        );
+        Err(Stall::new("duplicate-name", text))
     }
 
     /// Records the peer, once each side has welcomed the other.
@@ -631,11 +653,6 @@ impl Peers {
                 version: connection.version().min(VERSION),
             };
             cx.outbox.post(ClusterMail::Up(session, up).into());
-            if connection.node() == cx.config.broker_name {
-                cx.outbox.warn(format!(
-                    "{peer} has this node's name; give each node its own --node"
-                ));
-            }
             self.announce_members(cx);
             self.on_accepted_by_node(cx);
         }

@@ -2,6 +2,7 @@
 
 mod founding;
 mod majority;
+mod names;
 
 use super::{A, B, C};
 use crate::coordinator::{controlled, declare, discharge};
