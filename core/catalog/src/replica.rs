@@ -56,6 +56,9 @@ pub struct Catalog {
     /// This broker is in a cluster, or has been in one.
     was_clustered: bool,
     was_in_force: bool,
+    /// The node has lost its log, and has not caught up since. Its messages may come from a backup that
+    /// was restored because of the very deletions that it is about to apply.
+    pub(crate) has_gone_back: bool,
 }
 
 impl Catalog {
@@ -74,6 +77,7 @@ impl Catalog {
             has_changed: false,
             was_clustered: false,
             was_in_force: false,
+            has_gone_back: false,
         }
     }
 
@@ -294,7 +298,7 @@ impl Catalog {
 
     /// Applies the log's next proposal. Returns whether it has changed the table of nodes.
     pub(crate) fn apply(&mut self, batch: &mut Batch, proposal: &[u8]) -> bool {
-        let applied = self
+        let mut applied = self
             .state
             .apply(proposal)
             .expect("the log reports only accepted proposals");
@@ -302,6 +306,7 @@ impl Catalog {
             return false;
         }
 
+        self.spare_restored_messages(&mut applied.changes);
         self.store(batch, &applied.changes);
         if applied.has_changed_nodes {
             self.store_header(batch);
@@ -321,7 +326,8 @@ impl Catalog {
 
     /// Replaces the state by the log's.
     pub(crate) fn install(&mut self, batch: &mut Batch, state: State) {
-        let changes = self.state.changes_to(&state, self.node);
+        let mut changes = self.state.changes_to(&state, self.node);
+        self.spare_restored_messages(&mut changes);
         if state.log_id() != self.state.log_id() || state.position() < self.state.position() {
             self.stored.flags.acknowledged = 0;
             self.in_force.last_change = 0;
@@ -338,6 +344,14 @@ impl Catalog {
                 self.own.register_again(&change.key, disposal);
             }
             self.unapplied.insert(change.key);
+        }
+    }
+
+    fn spare_restored_messages(&self, changes: &mut [Change]) {
+        for change in changes {
+            if self.has_gone_back && change.disposal == Some(Disposal::Discard) {
+                change.disposal = Some(Disposal::DeadLetter);
+            }
         }
     }
 

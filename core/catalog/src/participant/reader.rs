@@ -44,13 +44,19 @@ impl Reader<'_> {
                         self.on_entry(catalog, batch, entry, now_ms);
                     }
                 }
-                // This answers `Open`, and the node has founded or followed a log since.
-                _ if self.log.phase() == LogPhase::Following && !self.log.is_replaying() => {}
-                _ => {
-                    self.lease.limit(BETWEEN_LOGS, now_ms);
-                    self.log.set_phase(LogPhase::Missing);
-                }
+                _ => self.on_missing(catalog, now_ms),
             }
+        }
+    }
+
+    fn on_missing(&mut self, catalog: &mut Catalog, now_ms: u64) {
+        catalog.has_gone_back = true;
+
+        // This answers `Open`, and the node may have founded or followed a log since.
+        let has_moved_on = self.log.phase() == LogPhase::Following && !self.log.is_replaying();
+        if !has_moved_on {
+            self.lease.limit(BETWEEN_LOGS, now_ms);
+            self.log.set_phase(LogPhase::Missing);
         }
     }
 
@@ -118,6 +124,7 @@ impl Reader<'_> {
         self.fences.observe(catalog.state(), self.own.node);
         let lease = catalog.state().lease(self.own.node);
         if let Some(outcomes) = outcomes {
+            catalog.has_gone_back = false;
             self.entrance.on_own_proposal();
             self.requests.on_own_proposal();
             self.fences.on_log_read(self.proposer.sent_ms());

@@ -2,8 +2,8 @@
 
 use super::founding::{assert_united, create, form};
 use crate::network::life_cycle::readiness;
-use crate::network::{A, B, C};
-use crate::world::{Mesh, meshes};
+use crate::network::{A, B, C, send};
+use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{Command, NetworkCommand};
 use packhorse_store::Memory;
 
@@ -160,6 +160,34 @@ fn a_restored_node_brings_back_no_deleted_queue() {
             assert!(nodes.iter().all(|node| !mesh[*node].exists("old")));
         });
     }
+}
+
+#[test]
+fn restored_nodes_dead_letter_the_messages_of_a_queue_that_was_deleted_since() {
+    meshes(3, |mesh| {
+        mesh.log().behavior.kept_entries = 1_000;
+        form_with_sites(mesh, &ALL);
+        create(mesh, A, "q");
+        for node in ALL {
+            send(mesh, node, "q", (0..5).map(Msg::new));
+        }
+        let backups = ALL.map(|node| mesh.snapshot(node, node));
+
+        let delete = Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        };
+        mesh.execute(B, delete);
+        create(mesh, B, "q");
+
+        for (node, backup) in ALL.into_iter().zip(backups) {
+            restore(mesh, node, backup);
+            mesh.pass(10_000);
+        }
+        assert_eq!(mesh.depths("q"), [0, 0, 0]);
+        assert_eq!(mesh.depths("DLQ"), [5, 5, 5]);
+    });
 }
 
 #[test]
