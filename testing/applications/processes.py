@@ -65,6 +65,12 @@ class Processes:
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
+    def pause(self, name: str, seconds: float) -> None:
+        process = self.running[name]
+        process.send_signal(signal.SIGSTOP)
+        INTERRUPTED.wait(seconds)
+        process.send_signal(signal.SIGCONT)
+
     def check(self) -> None:
         if INTERRUPTED.is_set():
             raise Failure("interrupted")

@@ -16,14 +16,15 @@ from pathlib import Path
 from processes import INTERRUPTED, Failure
 
 from .application import Application
-from .deployments import DEPLOYMENTS, Deployment
+from .deployments import DEPLOYMENTS, Deployment, Setup
 from .launcher import Launcher
-from .plan import SAMPLE_SEEDS, Plan, draw_plan
+from .plan import SAMPLE_SEEDS, SLOW_SEEDS, UPGRADE_SEEDS, Plan, draw_plan
 from .postgres import Postgres
 from .run import Run
 
 ROOT = Path(__file__).parents[3]
 RUST_PACKAGE = "packhorse-ledger-app"
+REFUSALS_SHOWN = 4
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -31,9 +32,12 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("broker", type=Path, help="the packhorse binary")
     add("--seeds", type=int, default=30, metavar="N", help="run N seeds (30)")
-    add("--first", type=int, default=1, metavar="SEED", help="begin with this seed")
+    add("--first", type=int, metavar="SEED", help="begin with this seed")
     add("--seed", type=int, nargs="+", help="replay these seeds, and keep their files")
     add("--sample", action="store_true", help="run the fixed seeds of CI")
+    kind = parser.add_mutually_exclusive_group().add_argument
+    kind("--slow", action="store_true", help="seeds with slow links, disks and pauses")
+    kind("--old-binary", type=Path, metavar="PATH", help="seeds that upgrade from it")
     add("--deployment", choices=DEPLOYMENTS, help="use this one instead of the seed's")
     add("--only", default="", metavar="WORDS", help="applications with all these words")
     add("--list", action="store_true", help="print the plans instead of running them")
@@ -50,11 +54,31 @@ def parse_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def select_plans(arguments: argparse.Namespace) -> list[Plan]:
-    seeds = arguments.seed or range(arguments.first, arguments.first + arguments.seeds)
+def select_seeds(arguments: argparse.Namespace) -> list[int]:
     if arguments.sample:
-        seeds = SAMPLE_SEEDS
+        return SAMPLE_SEEDS
 
+    kind = None
+    if arguments.slow:
+        kind = SLOW_SEEDS
+    elif arguments.old_binary:
+        kind = UPGRADE_SEEDS
+
+    first = arguments.first
+    if first is None:
+        first = kind.start if kind else 1
+    seeds: list[int] = arguments.seed or list(range(first, first + arguments.seeds))
+
+    for seed in seeds:
+        if kind and seed not in kind:
+            sys.exit(f"seeds of this kind must be {kind[0]} to {kind[-1]}, got {seed}")
+        if seed in UPGRADE_SEEDS and not arguments.old_binary:
+            sys.exit(f"seed {seed} is an upgrade, and needs --old-binary")
+    return seeds
+
+
+def select_plans(arguments: argparse.Namespace) -> list[Plan]:
+    seeds = select_seeds(arguments)
     words = set(arguments.only.split())
     plans = [draw_plan(seed, arguments.deployment) for seed in dict.fromkeys(seeds)]
     for plan in plans:
@@ -69,8 +93,17 @@ def build_rust_application() -> Path:
     return ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug" / RUST_PACKAGE
 
 
-def describe_violations(app: Application) -> list[str]:
+def describe_refusals(refusals: list[str]) -> list[str]:
+    lines = [f"refused or closed: {text}" for text in refusals[:REFUSALS_SHOWN]]
+    if len(refusals) > REFUSALS_SHOWN:
+        lines.append(f"refused or closed {len(refusals)} times in all")
+    return lines
+
+
+def describe_violations(app: Application, plan: Plan) -> list[str]:
     lines = [app.stall] if app.stall else []
+    if plan.forbids_refusals:
+        lines += describe_refusals(app.ledger.unprovoked_errors)
     for what, numbers in app.ledger.violations().items():
         share = f"{len(numbers)} of {len(app.ledger.confirmed)}"
         lines.append(f"{share} {what}, such as {sorted(numbers)[:6]}")
@@ -120,7 +153,9 @@ class Campaign:
 
     def run(self, plan: Plan, directory: Path) -> list[str]:
         binary = self.arguments.broker.resolve()
-        deployment = DEPLOYMENTS[plan.deployment](directory, binary, self.postgres)
+        first_binary = (self.arguments.old_binary or binary).resolve()
+        setup = Setup(directory, binary, first_binary, self.postgres, plan.conditions)
+        deployment = DEPLOYMENTS[plan.deployment](setup)
         self.deployments.append(deployment)
 
         with closing(deployment), ExitStack() as stack:
@@ -130,7 +165,12 @@ class Campaign:
                 applications.append(stack.enter_context(closing(app)))
             Run(deployment, applications, self.arguments.stall).execute(plan.events)
 
-        return [line for app in applications for line in describe_violations(app)]
+        failures = (
+            describe_refusals(deployment.refusals) if plan.forbids_refusals else []
+        )
+        for app in applications:
+            failures += describe_violations(app, plan)
+        return failures
 
     def close(self) -> None:
         self.launcher.close()
@@ -146,6 +186,10 @@ def main() -> int:
         for plan in plans:
             print(plan, *plan.applications, sep="\n  ")
         return 0
+
+    for binary in (arguments.broker, arguments.old_binary):
+        if binary and not binary.is_file():
+            sys.exit(f"the broker's binary {binary} does not exist")
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -13,7 +13,6 @@ from .launcher import Launcher
 
 # Each application has its own range of numbers, so a dead letter shows its owner.
 NUMBERS_PER_APPLICATION = 10_000
-LARGE_EVERY = 41
 
 
 def may_send_twice(habits: Habits, url_kind: str, has_one_store: bool) -> bool:
@@ -65,6 +64,8 @@ class Application:
         first = index * NUMBERS_PER_APPLICATION
         self.numbers = range(first, first + NUMBERS_PER_APPLICATION)
         self.next_number = first
+        # The numbers of the latest producer.
+        self.sending = range(0)
         self.destinations = [f"{self.name}-in{n}" for n in range(habits.destinations)]
         self.output = f"{self.name}-out"
 
@@ -101,6 +102,7 @@ class Application:
     def start_producer(self, count: int, pause_ms: int = 0) -> None:
         first = self.next_number
         self.next_number += count
+        self.sending = range(first, first + count)
         self.producer = self.start(
             "producer",
             self.habits.framework,
@@ -108,6 +110,9 @@ class Application:
             end=first + count,
             pause_ms=pause_ms,
         )
+
+    def has_begun_sending(self) -> bool:
+        return not self.ledger.confirmed.isdisjoint(self.sending)
 
     def start_consumer(self) -> None:
         self.consumer = self.start("consumer", self.habits.framework)
@@ -157,14 +162,13 @@ class Application:
             "first": self.numbers.start,
             "end": self.numbers.start,
             "failing": [self.numbers[offset] for offset in habits.failing],
-            "large_every": LARGE_EVERY,
             "ledger": self.ledger_file,
             "slow_file": self.slow_file,
         }
 
     def body(self, number: int) -> bytes:
         """Returns the body that the producers give a message."""
-        is_large = number % LARGE_EVERY == 1
+        is_large = number % self.habits.large_every == 1
         repeats = self.habits.large_bytes // 10 if is_large else 1
         return f"{number} ".encode() + b"0123456789" * repeats
 

@@ -26,6 +26,11 @@ class Ledger:
         self.is_in_fault = False
         self.is_calm = False
 
+        self.started: set[str] = set()
+        # The instances that have run during a fault, and the errors of all others.
+        self.exposed: set[str] = set()
+        self.unprovoked_errors: list[str] = []
+
         self.sent: set[int] = set()
         self.sent_in_calm: set[int] = set()
         self.confirmed: set[int] = set()
@@ -68,18 +73,26 @@ class Ledger:
                 self.output[int(number)] += 1
             case ["dead-letter", number]:
                 self.dead_letters.add(int(number))
+            case ["starting", instance]:
+                self.started.add(instance)
+                if self.is_in_fault:
+                    self.exposed.add(instance)
+            case ["error", first_word, *_]:
+                if first_word.removesuffix(":") not in self.exposed:
+                    self.unprovoked_errors.append(line)
             case ["ready", instance]:
                 self.ready.add(instance)
             case ["stopped", instance]:
                 self.stopped.add(instance)
             case ["fault", _]:
                 self.is_in_fault = True
+                self.exposed |= self.started - self.stopped
                 self.interruptions.update(self.sent - self.confirmed)
             case ["recovered"]:
                 self.is_in_fault = False
             case ["calm"]:
                 self.is_calm = True
-            case ["error" | "starting" | "stopping", *_]:
+            case ["error" | "note" | "stopping", *_]:
                 pass
             case _:
                 raise ValueError(f"invalid ledger line {line!r}")

@@ -4,14 +4,34 @@ import json
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from cluster import Node
+from cluster import Node, Port
 from processes import Processes
 
+from .conditions import PAUSE_SECONDS, Conditions, build_slow_flush
+from .link import Link, LinkProxy
 from .postgres import Postgres
-from .proxy import Direction, Proxy
+from .proxy import Direction
+from .refusals import Refusal, WatchedProxy
+
+PAUSE = "pause"
+UPGRADE = "upgrade"
+
+LONGEST_UPGRADE_SECONDS = 4
+
+
+@dataclass(frozen=True)
+class Setup:
+    directory: Path
+    binary: Path
+    # What each node runs until its upgrade.
+    first_binary: Path
+    # The server that all runs with fast disks share.
+    postgres: Postgres
+    conditions: Conditions
 
 
 class Deployment(ABC):
@@ -23,14 +43,18 @@ class Deployment(ABC):
     # Whether a client that reconnects always finds the store that it used before.
     has_one_store = True
 
-    def __init__(self, directory: Path, binary: Path, postgres: Postgres) -> None:
-        self.processes = Processes(directory)
-        self.binary = binary
-        self.postgres = postgres
+    def __init__(self, setup: Setup) -> None:
+        self.setup = setup
+        self.conditions = setup.conditions
+        self.processes = Processes(setup.directory)
         self.nodes = [Node(name) for name in self.node_names]
         self.serving: list[Node] = []
-        self.node_proxies = [Proxy() for _ in self.nodes]
-        self.balancer = Proxy()
+        self.upgraded: list[Node] = []
+        self.slow_flush: Path | None = None
+
+        self.refusals: list[str] = []
+        self.node_proxies = [WatchedProxy(self.record_refusal) for _ in self.nodes]
+        self.balancer = WatchedProxy(self.record_refusal)
         self.proxies = [self.balancer, *self.node_proxies]
 
     @abstractmethod
@@ -42,6 +66,9 @@ class Deployment(ABC):
         return [proxy.port.address for proxy in proxies]
 
     def start(self) -> None:
+        if flush_ms := self.conditions.flush_ms:
+            self.slow_flush = build_slow_flush(self.setup.directory, flush_ms)
+
         for node in self.nodes:
             self.launch(node)
         for node in self.nodes:
@@ -51,10 +78,27 @@ class Deployment(ABC):
         """Causes a fault, and returns when the deployment serves again."""
         if event == "cut":
             self.cut(random)
-            return
+        elif event == PAUSE:
+            self.pause(random.choice(self.serving))
+        elif event == UPGRADE:
+            self.upgrade(random)
+        else:
+            node = random.choice(self.serving)
+            self.take_down(node, is_graceful=event == "restart")
+            self.launch(node)
+            self.admit(node)
 
-        node = random.choice(self.serving)
-        self.take_down(node, is_graceful=event == "restart")
+    def pause(self, node: Node) -> None:
+        self.processes.pause(node.name, PAUSE_SECONDS)
+        self.processes.wait_until(f"node {node.name} is ready", node.is_ready)
+
+    def upgrade(self, random: Random) -> None:
+        node = random.choice([node for node in self.nodes if node not in self.upgraded])
+        self.take_down(node, is_graceful=True)
+        self.upgraded.append(node)
+
+        # Clients reconnect and declare while the node is down, or while it rejoins.
+        time.sleep(random.uniform(0, LONGEST_UPGRADE_SECONDS))
         self.launch(node)
         self.admit(node)
 
@@ -70,14 +114,21 @@ class Deployment(ABC):
             proxy.cut()
 
     def launch(self, node: Node) -> None:
-        command = [str(self.binary), "serve", *self.arguments(node)]
+        binary = self.setup.binary if node in self.upgraded else self.setup.first_binary
+        command = [str(binary), "serve", *self.arguments(node)]
         command += ["--listen", node.peers.address, "--http", node.http.address]
         command += ["--listen-auto", node.clients.address]
-        self.processes.start(node.name, command, **self.variables())
+        self.processes.start(node.name, command, **self.variables(node))
 
-    def variables(self) -> dict[str, str]:
+    def variables(self, node: Node) -> dict[str, str]:
         # Preparing journal files of the default size would be most of a run's writes.
-        return {"PACKHORSE_DATA__SEGMENT_BYTES": "4MiB"}
+        variables = {"PACKHORSE_DATA__SEGMENT_BYTES": "4MiB"}
+
+        if self.slow_flush and self.conditions.slow_node in ("", node.name):
+            variables["LD_PRELOAD"] = str(self.slow_flush)
+            # The library cannot delay the flushes of io_uring.
+            variables["PACKHORSE_DATA__IO"] = "threads"
+        return variables
 
     def admit(self, node: Node) -> None:
         self.processes.wait_until(f"node {node.name} is ready", node.is_ready)
@@ -95,6 +146,13 @@ class Deployment(ABC):
         self.balancer.route([node.clients for node in serving])
         for node, proxy in zip(self.nodes, self.node_proxies, strict=True):
             proxy.route([node.clients] if node in serving else [])
+
+    def record_refusal(self, source: Port, refusal: Refusal) -> None:
+        [node] = [node for node in self.nodes if node.clients is source]
+        # A node that shuts down must close its clients.
+        if node in self.serving or not refusal.ends_connection:
+            now = time.time_ns() // 1_000_000
+            self.refusals.append(f"{now} node {node.name}: {refusal.text}")
 
     def depths(self) -> Counter[str] | None:
         """Returns the depth of each queue and subscription, if all nodes answer."""
@@ -129,12 +187,31 @@ class Pair(Deployment):
     node_names = "ab"
     events = [*Deployment.events, "take-over", "take-over"]
 
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self.postgres = Postgres() if self.conditions.flush_ms else setup.postgres
+
     def arguments(self, node: Node) -> list[str]:
         return ["--store", self.store, "--node", "pair", "--shards", "2"]
+
+    def variables(self, node: Node) -> dict[str, str]:
+        variables = super().variables(node)
+        # With the default lease, a pause is a take-over.
+        if self.conditions.has_pauses:
+            variables["PACKHORSE_STORE__LEASE_MS"] = str(2 * PAUSE_SECONDS * 1000)
+        return variables
 
     def start(self) -> None:
         self.store = self.postgres.create_database(self.processes.directory.name)
         holder, standby = self.nodes
+
+        # The tables are created first, because each of their indexes costs a flush.
+        if self.conditions.flush_ms:
+            self.launch(holder)
+            self.admit(holder)
+            self.take_down(holder, is_graceful=True)
+            self.postgres.delay_flushes(self.conditions.flush_ms)
+
         self.launch(holder)
         self.admit(holder)
         self.launch_standby(standby)
@@ -143,8 +220,8 @@ class Pair(Deployment):
         [holder] = self.serving
         [standby] = [node for node in self.nodes if node is not holder]
 
-        if event == "cut":
-            self.cut(random)
+        if event in ("cut", PAUSE):
+            super().apply(event, random)
         elif event == "take-over":
             self.take_down(holder, is_graceful=random.random() < 0.5)
             self.admit(standby)
@@ -164,7 +241,10 @@ class Pair(Deployment):
 
     def close(self) -> None:
         super().close()
-        self.postgres.drop_database(self.processes.directory.name)
+        if self.postgres is self.setup.postgres:
+            self.postgres.drop_database(self.processes.directory.name)
+        else:
+            self.postgres.close()
 
 
 class ThreeNodes(Deployment):
@@ -172,18 +252,38 @@ class ThreeNodes(Deployment):
     node_names = "abc"
     has_one_store = False
 
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self.link_proxies: dict[Node, LinkProxy] = {}
+        if self.conditions.has_link:
+            link = Link(self.conditions.link_mbit, self.conditions.delay_ms)
+            self.link_proxies = {node: LinkProxy(link) for node in self.nodes}
+
+    def start(self) -> None:
+        for node, proxy in self.link_proxies.items():
+            proxy.route([node.peers])
+        super().start()
+
     def arguments(self, node: Node) -> list[str]:
         arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
-        return [
-            *arguments,
-            "--cluster",
-            "ledger",
-            "--join",
-            self.nodes[0].peers.address,
-        ]
+        arguments += ["--cluster", "ledger", "--join", self.peer_address(self.nodes[0])]
+        if self.link_proxies:
+            arguments += ["--advertise", self.peer_address(node)]
+        return arguments
 
-    def variables(self) -> dict[str, str]:
-        return super().variables() | {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
+    def peer_address(self, node: Node) -> str:
+        port = self.link_proxies[node].port if self.link_proxies else node.peers
+        return port.address
+
+    def variables(self, node: Node) -> dict[str, str]:
+        secret = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
+        return super().variables(node) | secret
+
+    def close(self) -> None:
+        super().close()
+        for proxy in self.link_proxies.values():
+            proxy.route([])
+            proxy.cut()
 
 
 DEPLOYMENTS: dict[str, type[Deployment]] = {

@@ -42,7 +42,13 @@ class Habits:
     backlog: int = 0
     # Whether a producer runs during the events.
     live: bool = False
+    # The producer's pause before each of those messages.
+    live_pause_ms: int = 80
+    live_messages: int = 300
     large_bytes: int = 0
+    large_every: int = 41
+    # Whether Spring AMQP declares its queues on each new connection, as in Spring Boot.
+    redeclares: bool = False
 
     def __str__(self) -> str:
         words = [self.client.name, self.framework, self.mode, self.url_kind]

@@ -1,9 +1,11 @@
 """Turns a seed into a deployment, its events and its applications."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
-from .deployments import DEPLOYMENTS
+from .clients import BALANCER
+from .conditions import Conditions
+from .deployments import DEPLOYMENTS, PAUSE, UPGRADE, ThreeNodes
 from .habits import Habits, draw_habits
 
 APPLICATIONS_PER_RUN = 3
@@ -14,6 +16,15 @@ SAMPLE_SEEDS = [198, 458, 488, 1015, 1180, 1219]
 
 # More than the broker's default delivery limit, and that of any client.
 SERIES_LENGTH = 11
+
+# Each kind of run has its own seeds, so a new kind changes no plan of another.
+SLOW_SEEDS = range(1_000_001, 2_000_001)
+UPGRADE_SEEDS = range(2_000_001, 3_000_001)
+
+SLOW_DEPLOYMENT_WEIGHTS = {"single": 1, "pair": 2, "cluster": 7}
+FLUSH_WEIGHTS = {0: 2, 5: 3, 20: 2, 100: 2, 400: 2, 1000: 2}
+# The time that the flushes and round trips for sending a backlog may take.
+BACKLOG_MS = 10_000
 
 
 @dataclass
@@ -31,29 +42,42 @@ class Plan:
     deployment: str
     events: list[Event]
     applications: list[Habits]
+    conditions: Conditions = Conditions()
+    # Whether no client may be refused, or closed by a node that is not shutting down.
+    forbids_refusals: bool = False
 
     def __str__(self) -> str:
         events = " ".join(event.kind for event in self.events)
-        return f"seed {self.seed}, {self.deployment}: {events}"
+        parts = [f"seed {self.seed}", self.deployment, str(self.conditions)]
+        return f"{', '.join(filter(None, parts))}: {events}"
 
 
 def draw_plan(seed: int, deployment: str | None = None) -> Plan:
     """Each part has its own generator, so a new deployment changes no application."""
+    if seed in SLOW_SEEDS:
+        return draw_slow_plan(seed, deployment)
+    if seed in UPGRADE_SEEDS:
+        return draw_upgrade_plan(seed)
+
     if deployment is None:
         weights = [kind.weight for kind in DEPLOYMENTS.values()]
         [deployment] = Random(f"deployment {seed}").choices(list(DEPLOYMENTS), weights)
 
     events = draw_events(Random(f"events {seed}"), DEPLOYMENTS[deployment].events)
-    applications = [
-        draw_habits(Random(f"application {seed} {index}"))
-        for index in range(APPLICATIONS_PER_RUN)
-    ]
+    applications = draw_applications(seed)
 
     # A backlog alone would not keep all consumers busy through a series.
     if len(events) == SERIES_LENGTH:
         for habits in applications:
             habits.live = True
     return Plan(seed, deployment, events, applications)
+
+
+def draw_applications(seed: int) -> list[Habits]:
+    return [
+        draw_habits(Random(f"application {seed} {index}"))
+        for index in range(APPLICATIONS_PER_RUN)
+    ]
 
 
 def draw_events(random: Random, faults: list[str]) -> list[Event]:
@@ -64,3 +88,96 @@ def draw_events(random: Random, faults: list[str]) -> list[Event]:
 
     kinds = random.choices([*faults, REDEPLOY], k=random.randint(1, 3))
     return [Event(kind, random.randint(1, 8), random.getrandbits(32)) for kind in kinds]
+
+
+def draw_slow_plan(seed: int, deployment: str | None) -> Plan:
+    if deployment is None:
+        names, weights = zip(*SLOW_DEPLOYMENT_WEIGHTS.items(), strict=True)
+        [deployment] = Random(f"deployment {seed}").choices(names, weights)
+
+    random = Random(f"events {seed}")
+    kinds = random.choices([PAUSE, REDEPLOY], k=random.randint(1, 2))
+    has_only_slowness = random.random() < 0.5
+    if not has_only_slowness:
+        kinds[0] = random.choice(DEPLOYMENTS[deployment].events)
+        random.shuffle(kinds)
+    events = [
+        Event(kind, random.randint(1, 3), random.getrandbits(32)) for kind in kinds
+    ]
+
+    conditions = draw_conditions(Random(f"conditions {seed}"), deployment)
+    conditions = replace(conditions, has_pauses=PAUSE in kinds)
+
+    applications = draw_applications(seed)
+    if conditions.link_mbit:
+        fill_link(applications[0])
+    for habits in applications:
+        limit_traffic(habits, conditions)
+        # With any other URL, the client would hide a refusal by trying the next node.
+        if has_only_slowness:
+            habits.url_kind = BALANCER
+    return Plan(seed, deployment, events, applications, conditions, has_only_slowness)
+
+
+def draw_conditions(random: Random, deployment: str) -> Conditions:
+    """Draws at least one condition. Only a cluster has a link."""
+    while True:
+        [flush_ms] = random.choices(list(FLUSH_WEIGHTS), list(FLUSH_WEIGHTS.values()))
+        conditions = Conditions(flush_ms=flush_ms)
+        if deployment == "cluster":
+            has_one_slow_node = flush_ms > 0 and random.random() < 0.25
+            conditions = Conditions(
+                link_mbit=random.choice([0, 20, 20, 100]),
+                delay_ms=random.choice([0, 30]),
+                flush_ms=flush_ms,
+                slow_node=random.choice(ThreeNodes.node_names)
+                if has_one_slow_node
+                else "",
+            )
+        if conditions != Conditions():
+            return conditions
+
+
+def fill_link(habits: Habits) -> None:
+    """Gives an application a backlog of about 20 MB."""
+    habits.backlog = 120
+    habits.large_bytes = 1_200_000
+    habits.large_every = 7
+
+
+def limit_traffic(habits: Habits, conditions: Conditions) -> None:
+    """Sends fewer messages if each takes long, so that the run ends in a few minutes."""
+    if conditions.step_ms == 0:
+        return
+
+    habits.backlog = min(habits.backlog, BACKLOG_MS // conditions.step_ms)
+    # A mover needs several steps for a message, and must keep up with its producer.
+    habits.live_pause_ms = max(habits.live_pause_ms, 2 * conditions.step_ms)
+
+
+def draw_upgrade_plan(seed: int) -> Plan:
+    """Upgrades each node, and starts new consumers in each mixture of versions."""
+    random = Random(f"events {seed}")
+    kinds = [UPGRADE, REDEPLOY] * len(ThreeNodes.node_names)
+    events = [
+        Event(kind, random.randint(1, 8), random.getrandbits(32)) for kind in kinds
+    ]
+
+    applications = [
+        draw_user_of(Random(f"application {seed} {framework}"), framework)
+        for framework in ("celery", "spring-amqp", "spring")
+    ]
+    for habits in applications:
+        habits.redeclares = habits.framework == "spring-amqp"
+        # The producers must last until the final upgrade, and the run then stops them.
+        habits.live = True
+        habits.live_messages = 5000
+        habits.live_pause_ms = 200
+    return Plan(seed, "cluster", events, applications, forbids_refusals=True)
+
+
+def draw_user_of(random: Random, framework: str) -> Habits:
+    while True:
+        habits = draw_habits(random)
+        if habits.framework == framework:
+            return habits

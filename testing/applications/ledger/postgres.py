@@ -1,4 +1,4 @@
-"""One PostgreSQL server for all runs, which starts on first use."""
+"""A PostgreSQL server, which starts on first use."""
 
 import os
 import shutil
@@ -9,6 +9,8 @@ from pathlib import Path
 
 from cluster import Port
 from processes import Failure
+
+from .conditions import build_slow_flush
 
 
 def find_programs() -> Path:
@@ -28,6 +30,7 @@ class Postgres:
         self.directory = tempfile.mkdtemp(prefix="packhorse-ledger-postgres-")
         # The server refuses to run as root.
         self.user = "nobody" if os.geteuid() == 0 else None
+        self.variables: dict[str, str] = {}
 
     def create_database(self, name: str) -> str:
         """Returns the URL of a new database."""
@@ -49,12 +52,18 @@ class Postgres:
         self.run("pg_ctl", "start", "-Ddata", "--log=log", "--options", options)
         self.is_running = True
 
+    def delay_flushes(self, flush_ms: int) -> None:
+        """Restarts the server on a slow disk, which slows the commits of all databases."""
+        library = build_slow_flush(Path(self.directory), flush_ms)
+        self.variables = {"LD_PRELOAD": str(library)}
+        self.run("pg_ctl", "restart", "-Ddata", "--log=log")
+
     def run(self, program: str, *arguments: str) -> None:
         result = subprocess.run(
             [find_programs() / program, *arguments],
             cwd=self.directory,
             user=self.user,
-            env={},
+            env=self.variables,
             capture_output=True,
             text=True,
         )

@@ -35,12 +35,15 @@ class Connection:
     def copy(self, source: socket.socket, sink: socket.socket, way: Direction) -> None:
         try:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(65536):
+            while data := self.receive(source, way):
                 if way not in self.dropped:
                     sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
         except OSError:
             self.cut()
+
+    def receive(self, source: socket.socket, way: Direction) -> bytes:
+        return source.recv(65536)
 
     def cut(self) -> None:
         for end in (self.broker, self.client):
@@ -84,10 +87,15 @@ class Proxy:
     def serve(self, client: socket.socket, target: Port) -> None:
         with client, socket.socket() as broker, suppress(OSError):
             broker.connect((HOST, target.number))
-            connection = Connection(client, broker)
+            connection = self.join(client, broker, target)
             self.connections.add(connection)
             connection.run()
             self.connections.remove(connection)
+
+    def join(
+        self, client: socket.socket, broker: socket.socket, target: Port
+    ) -> Connection:
+        return Connection(client, broker)
 
     def drop(self, direction: Direction) -> None:
         """Makes the present connections lose all further bytes in that direction."""

@@ -8,11 +8,9 @@ from processes import POLL_SECONDS, Failure
 
 from . import audit
 from .application import Application
-from .deployments import Deployment
+from .deployments import PAUSE, Deployment
 from .plan import REDEPLOY, Event
 
-LIVE_MESSAGES = 300
-LIVE_PAUSE_MS = 80
 FINAL_MESSAGES = 10
 
 LINGER_SECONDS = 1
@@ -43,7 +41,7 @@ class Run:
         self.start_consumers(self.active)
         for app in self.active:
             if app.habits.live:
-                app.start_producer(LIVE_MESSAGES, LIVE_PAUSE_MS)
+                app.start_producer(app.habits.live_messages, app.habits.live_pause_ms)
 
         for event in events:
             self.await_work(event.after_messages)
@@ -106,9 +104,24 @@ class Run:
             self.start_consumers(self.active)
             return
 
+        if event.kind == PAUSE:
+            self.pause(event)
+            return
+
         self.record(f"fault {event.kind}")
         self.deployment.apply(event.kind, Random(event.seed))
         self.record("recovered")
+
+    def pause(self, event: Event) -> None:
+        """Pauses a node. That is no fault, so it excuses neither an error nor a resend."""
+        # Some clients give up a login sooner than the pause ends.
+        self.require(
+            "its producer has connected",
+            lambda app: not app.is_running(app.producer) or app.has_begun_sending(),
+        )
+        self.record("note a node pauses")
+        self.deployment.apply(PAUSE, Random(event.seed))
+        self.record("note the node is ready again")
 
     def finish_sending(self) -> None:
         self.await_work(1)

@@ -14,6 +14,7 @@ FIRST = ["delivered 1", "processed 1"]
 AGAIN = ["redelivered 1", "processed 1"]
 FAULT = ["fault cut", "recovered"]
 INTERRUPTED = ["sending 1", *FAULT, "confirmed 1"]
+ERROR = "error consumer1: connection lost"
 
 
 class CheckerTest(unittest.TestCase):
@@ -105,6 +106,22 @@ class CheckerTest(unittest.TestCase):
 
     def test_a_changed_body_is_reported(self) -> None:
         self.expect(PLAIN, [*SENT, *FIRST, "damaged 1"], "damaged")
+
+    def expect_unprovoked(self, lines: list[str], *errors: str) -> None:
+        ledger = Ledger(PLAIN)
+        for line in lines:
+            ledger.add(line)
+        self.assertEqual(ledger.unprovoked_errors, list(errors))
+
+    def test_a_fault_excuses_the_errors_of_the_instances_that_it_meets(self) -> None:
+        self.expect_unprovoked(["starting consumer1", *FAULT, ERROR])
+        self.expect_unprovoked(["fault cut", "starting consumer1", "recovered", ERROR])
+
+    def test_nothing_else_excuses_an_error(self) -> None:
+        self.expect_unprovoked(["starting consumer1", ERROR, *FAULT], ERROR)
+        self.expect_unprovoked(["starting consumer1", "note a pause", ERROR], ERROR)
+        lines = ["starting consumer0", *FAULT, "starting consumer1", ERROR]
+        self.expect_unprovoked(lines, ERROR)
 
     def test_an_unknown_line_is_an_error(self) -> None:
         with self.assertRaises(ValueError):

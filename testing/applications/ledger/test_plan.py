@@ -5,8 +5,10 @@ from pathlib import Path
 
 from .application import contract_of
 from .clients import BALANCER, CLIENTS, FRAMEWORKS
-from .deployments import DEPLOYMENTS, Pair
-from .plan import REDEPLOY, SAMPLE_SEEDS, draw_plan
+from .conditions import Conditions
+from .deployments import DEPLOYMENTS, PAUSE, UPGRADE, Pair
+from .link import Link
+from .plan import REDEPLOY, SAMPLE_SEEDS, SLOW_SEEDS, UPGRADE_SEEDS, draw_plan
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/clients.md"
 
@@ -47,6 +49,47 @@ class PlanTest(unittest.TestCase):
             for habits in plan.applications:
                 contract = contract_of(habits, has_one_store=False)
                 self.assertFalse(contract.moves and contract.resends, habits)
+
+    def test_only_slow_seeds_have_conditions(self) -> None:
+        for plan in map(draw_plan, [*range(1, 101), *SLOW_SEEDS[:100]]):
+            is_slow = plan.conditions != Conditions()
+            self.assertEqual(is_slow, plan.seed in SLOW_SEEDS, plan)
+
+    def test_a_slow_campaign_has_each_condition_without_a_fault(self) -> None:
+        plans = [draw_plan(seed) for seed in SLOW_SEEDS[:100]]
+        drawn = [
+            plan.conditions
+            for plan in plans
+            if plan.forbids_refusals and plan.deployment == "cluster"
+        ]
+        self.assertEqual({one.link_mbit for one in drawn}, {0, 20, 100})
+        self.assertEqual({one.delay_ms for one in drawn}, {0, 30})
+        self.assertEqual({one.flush_ms for one in drawn}, {0, 5, 20, 100, 400, 1000})
+
+        paused = {plan.deployment for plan in plans if plan.conditions.has_pauses}
+        self.assertEqual(paused, set(DEPLOYMENTS))
+
+    def test_only_slowness_forbids_refusals_and_no_url_hides_them(self) -> None:
+        for plan in map(draw_plan, SLOW_SEEDS[:100]):
+            kinds = {event.kind for event in plan.events}
+            self.assertEqual(plan.forbids_refusals, kinds <= {PAUSE, REDEPLOY}, plan)
+            if plan.forbids_refusals:
+                urls = {habits.url_kind for habits in plan.applications}
+                self.assertEqual(urls, {BALANCER}, plan)
+
+    def test_a_link_carries_one_chunk_after_another(self) -> None:
+        link = Link(mbit=20, delay_ms=30)
+        self.assertAlmostEqual(link.take(2_500_000, now=10), 11.03)
+        self.assertAlmostEqual(link.take(0, now=10.5), 11.03)
+        self.assertAlmostEqual(link.take(0, now=20), 20.03)
+
+    def test_an_upgrade_meets_celery_and_spring_on_each_node(self) -> None:
+        for plan in map(draw_plan, UPGRADE_SEEDS[:20]):
+            kinds = [event.kind for event in plan.events]
+            self.assertEqual(kinds, [UPGRADE, REDEPLOY] * 3)
+            frameworks = [habits.framework for habits in plan.applications]
+            self.assertEqual(frameworks, ["celery", "spring-amqp", "spring"])
+            self.assertTrue(plan.forbids_refusals)
 
     def test_the_manual_gives_the_urls_that_are_drawn(self) -> None:
         guide = GUIDE.read_text()

@@ -43,6 +43,7 @@ final class CamelRoute extends JmsApplication {
                 component.setLazyCreateTransactionManager(false);
                 // See SpringJms, whose container this component uses.
                 component.setAcceptMessagesWhileStopping(acknowledgesAutomatically());
+                component.setExceptionListener(instance::report);
                 context.addComponent("broker", component);
             }
 

@@ -109,6 +109,13 @@ final class Instance {
     }
 
     void report(Throwable error) {
+        // A container hands a listener's own failure to the same handler as the broker's.
+        for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+            if (cause instanceof PlannedFailure) {
+                return;
+            }
+        }
+
         String description = text("name") + ": " + error + ", caused by " + error.getCause();
         record("error", description.replace('\n', ' '));
     }

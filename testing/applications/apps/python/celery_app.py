@@ -59,7 +59,7 @@ def shut_down_on_request() -> None:
     # That process then waits for the rest, and the worker waits for that process.
     time.sleep(GRACE_SECONDS)
     for child in active_children():
-        instance.record("error", "a pool process did not stop")
+        instance.record("note", "a pool process did not stop")
         os.kill(child.pid, signal.SIGKILL)
 
 

@@ -4,6 +4,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.concurrent.TimeUnit;
 import org.springframework.amqp.core.AcknowledgeMode;
 import org.springframework.amqp.core.BindingBuilder;
+import org.springframework.amqp.core.Declarables;
 import org.springframework.amqp.core.FanoutExchange;
 import org.springframework.amqp.core.Message;
 import org.springframework.amqp.core.Queue;
@@ -13,10 +14,11 @@ import org.springframework.amqp.rabbit.core.RabbitAdmin;
 import org.springframework.amqp.rabbit.core.RabbitTemplate;
 import org.springframework.amqp.rabbit.listener.SimpleMessageListenerContainer;
 import org.springframework.amqp.rabbit.listener.api.ChannelAwareMessageListener;
+import org.springframework.context.support.StaticApplicationContext;
 
 /** A RabbitTemplate with confirms, and the container behind {@code @RabbitListener}. */
 final class SpringAmqp implements Application {
-    private static final long CONFIRM_TIMEOUT_SECONDS = 20;
+    private static final long CONFIRM_TIMEOUT_SECONDS = 60;
 
     private final Instance instance;
     private final String queue;
@@ -81,13 +83,27 @@ final class SpringAmqp implements Application {
 
     private void declare() {
         var admin = new RabbitAdmin(factory);
-        admin.declareQueue(new Queue(queue));
-        admin.declareQueue(new Queue(instance.text("output")));
-        if (instance.flag("topic")) {
-            var exchange = new FanoutExchange(queue);
-            admin.declareExchange(exchange);
-            admin.declareBinding(BindingBuilder.bind(new Queue(queue)).to(exchange));
+        var context = new StaticApplicationContext();
+        context.getBeanFactory().registerSingleton("definitions", definitions());
+        context.refresh();
+
+        admin.setApplicationContext(context);
+        admin.initialize();
+        // From here on, the admin declares everything again on each new connection.
+        if (instance.flag("redeclares")) {
+            admin.afterPropertiesSet();
         }
+    }
+
+    private Declarables definitions() {
+        var source = new Queue(queue);
+        var output = new Queue(instance.text("output"));
+        if (!instance.flag("topic")) {
+            return new Declarables(source, output);
+        }
+
+        var exchange = new FanoutExchange(queue);
+        return new Declarables(source, output, exchange, BindingBuilder.bind(source).to(exchange));
     }
 
     private void onMessage(Message message, Channel channel) throws IOException {
