@@ -1,5 +1,6 @@
-// A library for LD_PRELOAD that makes each flush return DELAY_US later, as on a network volume.
-// If COUNTER_FILE is defined, it counts the delayed flushes in the first eight bytes of that file.
+// A library for LD_PRELOAD that makes each flush return later, as on a network volume.
+// If SHARED_FILE is defined, that file holds a `struct shared`, so the delay can change while the
+// process runs. Otherwise the delay is DELAY_US. With SKIP_FSYNC, `fsync` keeps its speed.
 // ../README.md says what this models.
 
 #define _GNU_SOURCE
@@ -21,35 +22,48 @@
   static __typeof__(name) *_Atomic real; \
   if (!real) real = dlsym(RTLD_NEXT, #name)
 
-static _Atomic uint64_t *counter;
+struct shared {
+  _Atomic uint64_t delay_us;
+  _Atomic uint64_t delayed_flushes;
+};
 
-#ifdef COUNTER_FILE
-// After a failure nothing is counted, which makes the measurement void.
-__attribute__((constructor)) static void map_counter(void) {
-  int file = open(COUNTER_FILE, O_RDWR);
+#ifdef SHARED_FILE
+static struct shared unmapped;
+#else
+static struct shared unmapped = {DELAY_US, 0};
+#endif
+static struct shared *shared = &unmapped;
+
+#ifdef SHARED_FILE
+// After a failure nothing is delayed or counted, which the harness notices.
+__attribute__((constructor)) static void map_shared_file(void) {
+  int file = open(SHARED_FILE, O_RDWR);
   if (file < 0) return;
 
-  void *mapping = mmap(NULL, sizeof *counter, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-  if (mapping != MAP_FAILED) counter = mapping;
+  void *mapping = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  if (mapping != MAP_FAILED) shared = mapping;
   close(file);
 }
 #endif
 
 // Returns the result of a flush, after the delay if the flush has succeeded.
 static ssize_t delay(ssize_t result) {
-  if (result < 0) return result;
+  uint64_t delay_us = shared->delay_us;
+  if (result < 0 || delay_us == 0) return result;
 
-  struct timespec left = {DELAY_US / 1000000, DELAY_US % 1000000 * 1000L};
+  struct timespec left = {delay_us / 1000000, delay_us % 1000000 * 1000};
   while (clock_nanosleep(CLOCK_MONOTONIC, 0, &left, &left) == EINTR) continue;
 
-  if (counter) ++*counter;
+  ++shared->delayed_flushes;
   return result;
 }
 
+#ifndef SKIP_FSYNC
 int fsync(int file) {
   DECLARE_REAL(fsync);
   return delay(real(file));
 }
+#endif
 
 int fdatasync(int file) {
   DECLARE_REAL(fdatasync);

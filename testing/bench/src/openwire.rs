@@ -1,9 +1,10 @@
 //! B3 and B6 with a stock JMS client, beside Classic and Artemis. The load is `peers/JmsLoad.java`.
 
-use crate::slow_flush::{self, SlowFlush};
+use crate::slow_flush::FlushDelay;
 use crate::stats::{print_target, report};
 use crate::system::{System, listener, text};
 use clap::Args;
+use packhorse_test_support::SlowFlush;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -52,7 +53,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let mut arguments = vec!["--openwire".into(), "127.0.0.1:0".into()];
     if options.flush_delay.is_some() {
-        arguments.push(slow_flush::SERVE_ARGUMENT.into());
+        arguments.push(SlowFlush::SERVE_ARGUMENT.into());
     }
 
     let mut systems = vec![System::Ours {
@@ -116,11 +117,11 @@ fn measure(
         .tempdir_in(&options.dir)?;
     let slow_flush = options
         .flush_delay
-        .map(|delay_us| SlowFlush::build(dir.path(), delay_us))
+        .map(|delay_us| FlushDelay::build(dir.path(), delay_us))
         .transpose()?;
 
     let mut environment = vec![("CLASSIC_OPENWIRE", "true".into())];
-    environment.extend(slow_flush.as_ref().map(SlowFlush::variable));
+    environment.extend(slow_flush.as_ref().map(|delay| delay.library.variable()));
     let (broker, _) = system.start_with(dir.path(), &["bench-0".into()], &environment)?;
 
     // A peer has only one port.
@@ -132,7 +133,7 @@ fn measure(
     let rate = run_client(options, &address, workers, batch)?;
 
     if let Some(slow_flush) = slow_flush {
-        let count = slow_flush.count()?;
+        let count = slow_flush.library.count();
         println!("{}: {count} flushes were delayed", system.name());
     }
     Ok(rate)

@@ -4,10 +4,11 @@ use crate::report::{self, Run};
 use crate::row::{self, Row};
 use crate::scenario::{self, Case, PIPE_1K, Rate, Times};
 use crate::slot::{self, Noise, Settings};
-use crate::slow_flush::{self, SlowFlush};
+use crate::slow_flush::FlushDelay;
 use crate::system::System;
 use crate::{overview, proton, stats, summary, targets};
 use clap::Args;
+use packhorse_test_support::SlowFlush;
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
@@ -103,7 +104,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     };
     let slow_flush = options
         .flush_delay
-        .map(|delay_us| SlowFlush::build(scratch.path(), delay_us))
+        .map(|delay_us| FlushDelay::build(scratch.path(), delay_us))
         .transpose()?;
     let settings = Settings {
         binary: &generator,
@@ -205,7 +206,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
     let arguments = |given: &[String]| {
         if options.flush_delay.is_some() {
             // The last value of a setting applies.
-            [given, &[slow_flush::SERVE_ARGUMENT.to_owned()]].concat()
+            [given, &[SlowFlush::SERVE_ARGUMENT.to_owned()]].concat()
         } else {
             given.to_vec()
         }

@@ -5,7 +5,7 @@ use crate::moving;
 use crate::probe::Probe;
 use crate::row::Row;
 use crate::scenario::{Case, Times, Work};
-use crate::slow_flush::SlowFlush;
+use crate::slow_flush::FlushDelay;
 use crate::system::{OURS, Running, System};
 use crate::usage::{self, Snapshot};
 use crate::{monotonic_ns, pause};
@@ -36,7 +36,7 @@ pub(crate) struct Settings<'a> {
     pub(crate) probe: f64,
     pub(crate) noise: Noise,
     /// The library that delays the broker's flushes.
-    pub(crate) slow_flush: Option<&'a SlowFlush>,
+    pub(crate) slow_flush: Option<&'a FlushDelay>,
     /// The process ids of databases and further nodes, whose CPU time counts as the broker's.
     pub(crate) other_servers: &'a [u32],
 }
@@ -49,7 +49,7 @@ impl Settings<'_> {
         dir: &Path,
         queues: &[String],
     ) -> Result<(Running, Vec<String>), String> {
-        let preload = self.slow_flush.map(SlowFlush::variable);
+        let preload = self.slow_flush.map(|delay| delay.library.variable());
         system.start_with(dir, queues, preload.as_slice())
     }
 }
@@ -67,7 +67,7 @@ impl Reading {
         Ok(Reading {
             at_ns: monotonic_ns(),
             cpu: Snapshot::take()?,
-            delayed_flushes: settings.slow_flush.map(SlowFlush::count).transpose()?,
+            delayed_flushes: settings.slow_flush.map(|delay| delay.library.count()),
             status: broker.status()?,
         })
     }

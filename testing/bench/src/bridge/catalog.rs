@@ -1,10 +1,10 @@
 //! The cost of a cluster's catalog: a node that joins, a reconnect, and three idle nodes.
 
-use super::link::Link;
 use super::{Options, await_cluster, print_target, report, words};
 use crate::pause;
 use crate::system::{Running, System};
 use crate::usage::Snapshot;
+use packhorse_test_support::{Link, Relay};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -18,26 +18,34 @@ const IDLE_SECONDS: u64 = 20;
 struct Node {
     broker: Running,
     /// Carries the connections that other nodes dial.
+    relay: Relay,
     link: Link,
     dir: TempDir,
 }
 
 impl Node {
     fn start(options: &Options, name: &str, seed: Option<&Node>) -> Result<Node, String> {
-        let (dir, link) = (options.temporary()?, Link::unconnected()?);
+        let dir = options.temporary()?;
+        let link = Link::default();
+        let relay = Relay::unconnected(0, &link);
         let line = format!(
             "--node {name} --cluster bench --set cluster.secret=for-a-benchmark --advertise {}",
-            link.address
+            relay.address()
         );
         let mut arguments = words(&line);
-        arguments.extend(seed.map(|seed| format!("--join={}", seed.link.address)));
+        arguments.extend(seed.map(|seed| format!("--join={}", seed.relay.address())));
         let (broker, _) = System::Ours {
             binary: options.broker.clone(),
             arguments,
         }
         .start(dir.path(), &[])?;
-        link.redirect(&broker.amqp);
-        Ok(Node { broker, link, dir })
+        relay.redirect(&broker.amqp);
+        Ok(Node {
+            broker,
+            relay,
+            link,
+            dir,
+        })
     }
 
     /// Creates queues that have a setting.
@@ -137,10 +145,10 @@ fn reconnect(options: &Options, nodes: &[Node; 3]) -> Result<(), String> {
 
     let before = traffic();
     for node in nodes {
-        node.link.cut();
+        node.relay.cut();
     }
     for node in nodes {
-        node.link.heal();
+        node.relay.heal();
     }
     for number in count..count + CHANGES {
         options.cli(

@@ -1,9 +1,10 @@
 //! Plain AMQP bridges to real brokers of other makers. A fault may duplicate messages, and must not lose any.
 
-use super::link::Link;
 use super::{Options, await_depth, is_clean};
 use crate::system::{Running, System};
+use packhorse_test_support::{Link, Relay};
 use serde_json::Value;
+use std::time::Duration;
 
 struct Case {
     queue: &'static str,
@@ -111,11 +112,10 @@ fn transfer(
         size,
         faults,
     } = case;
-    let (dir, link, local) = (
-        options.temporary()?,
-        Link::to(&peer.amqp)?,
-        &[queue.to_string()][..],
-    );
+    let dir = options.temporary()?;
+    let link = Link::default();
+    let relay = Relay::to(&peer.amqp, &link);
+    let local = &[queue.to_string()][..];
     let mut ours = options.start_ours(dir.path())?;
     let (source, address, direction) = if push {
         (&ours, local, "push")
@@ -125,7 +125,7 @@ fn transfer(
     options.send(source, address, count, size)?;
 
     // The latency and the small window make the transfer last until the faults.
-    link.set_round_trip(20);
+    link.set_delay(Duration::from_millis(10));
     let login = peer
         .login
         .as_ref()
@@ -139,7 +139,7 @@ fn transfer(
         &ours,
         &format!(
             "bridge add test --peer amqp://{login}{} {flags}",
-            link.address
+            relay.address()
         ),
     )?;
     let await_moved = |ours: &Running, n| {
@@ -150,8 +150,8 @@ fn transfer(
     };
     if faults {
         await_moved(&ours, count / 4)?;
-        link.cut();
-        link.heal();
+        relay.cut();
+        relay.heal();
         await_moved(&ours, count / 2)?;
         ours.kill();
         ours = options.start_ours(dir.path())?;

@@ -3,7 +3,6 @@
 mod catalog;
 mod changes;
 mod foreign;
-mod link;
 mod scale;
 mod throughput;
 

@@ -1,9 +1,9 @@
 //! The cost of many bridged queues, summed over both brokers.
 
-use super::link::Link;
 use super::{Options, await_depth, print_target, report};
 use crate::pause;
 use crate::usage::{Snapshot, rss_mib};
+use packhorse_test_support::{Link, Relay};
 use std::time::{Duration, Instant};
 
 /// The load generator needs a connection per queue, and those must not dominate the memory.
@@ -40,7 +40,8 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
         options.start_ours(dirs[0].path())?,
         options.start_ours(dirs[1].path())?,
     );
-    let (link, pids) = (Link::to(&target.amqp)?, [source.pid, target.pid]);
+    let relay = Relay::to(&target.amqp, &Link::default());
+    let pids = [source.pid, target.pid];
     let queues: Vec<String> = (0..count).map(|n| format!("q{n}")).collect();
     let send = || {
         queues
@@ -51,7 +52,7 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     send()?;
     options.cli(
         &source,
-        &format!("bridge add bench --include # --peer {}", link.address),
+        &format!("bridge add bench --include # --peer {}", relay.address()),
     )?;
     await_depth(&source, |depth| depth == 0)?;
     let memory_mib = report(
@@ -62,10 +63,10 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     // A reconnect ends when every lane has reconciled and moved one message. Stopping the bridge leaves out the back-off.
     let mut times = Vec::new();
     for round in 0..options.rounds {
-        link.cut();
+        relay.cut();
         options.cli(&source, "bridge stop bench")?;
         send()?;
-        link.heal();
+        relay.heal();
         let started = Instant::now();
         options.cli(&source, "bridge start bench")?;
         await_depth(&source, |depth| depth == 0)?;

@@ -2,12 +2,12 @@
 //!
 //! Every queue blocks at the same size in both systems. Otherwise the producers would take the CPU to build a backlog.
 
-use super::link::Link;
 use super::{Options, await_depth, is_clean, print_target, report, words};
 use crate::load::Load;
 use crate::slot::LEAD;
 use crate::system::{Running, System};
 use crate::{monotonic_ns, pause};
+use packhorse_test_support::{Link, Relay};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -24,6 +24,7 @@ struct Pair<'o> {
     source: Running,
     target: Running,
     link: Link,
+    relay: Relay,
     _dirs: [TempDir; 2],
 }
 
@@ -68,7 +69,7 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
     let mut rates = vec![Vec::new(); pairs.len()];
     for _ in 0..options.rounds {
         for (pair, rates) in pairs.iter().zip(&mut rates) {
-            pair.link.set_round_trip(ms);
+            pair.link.set_delay(Duration::from_millis(ms) / 2);
             rates.push(pair.measure(QUEUES, options.seconds, 0)?);
         }
     }
@@ -131,8 +132,9 @@ impl Pair<'_> {
             ("ARTEMIS_QUEUE_BYTES", QUEUE_BYTES.to_string()),
         ];
         let target = system.start_with(dirs[0].path(), &queues, &settings)?.0;
-        let link = Link::to(&target.amqp)?;
-        settings.push(("ARTEMIS_BRIDGE_TO", link.address.clone()));
+        let link = Link::default();
+        let relay = Relay::to(&target.amqp, &link);
+        settings.push(("ARTEMIS_BRIDGE_TO", relay.address().to_string()));
         let source = system.start_with(dirs[1].path(), &queues, &settings)?.0;
         if !system.is_peer() {
             for (broker, queue) in queues
@@ -146,7 +148,7 @@ impl Pair<'_> {
             }
             options.cli(
                 &source,
-                &format!("bridge add bench --include # --peer {}", link.address),
+                &format!("bridge add bench --include # --peer {}", relay.address()),
             )?;
         }
         let pair = Pair {
@@ -156,6 +158,7 @@ impl Pair<'_> {
             source,
             target,
             link,
+            relay,
             _dirs: dirs,
         };
         pair.measure(
@@ -192,8 +195,8 @@ impl Pair<'_> {
         producer.begin(start_ns)?;
         pause(LEAD + Duration::from_secs(RAMP_SECONDS));
         for _ in 0..cuts {
-            self.link.cut();
-            self.link.heal();
+            self.relay.cut();
+            self.relay.heal();
             pause(Duration::from_secs(seconds) / cuts);
         }
         let produced = producer.end()?;

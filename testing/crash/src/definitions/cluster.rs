@@ -4,6 +4,7 @@ use super::clients::{PASSWORD, Ports, USER};
 use super::relay::{Cut, NAMES, Relay, Switch};
 use crate::nodes::{Node, SECRET};
 use packhorse_postgres::{Postgres, libfaketime, url_at};
+use packhorse_test_support::Link;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::Ipv4Addr;
@@ -17,6 +18,8 @@ pub(super) struct Cluster {
     pub(super) peer_relays: Vec<Relay>,
     database_relays: Vec<Relay>,
     pub(super) database: Option<Postgres>,
+    /// Carries all connections between the nodes.
+    link: Link,
     peer_switch: Switch,
     database_switch: Switch,
 }
@@ -40,6 +43,7 @@ impl Cluster {
             peer_relays: Vec::new(),
             database_relays: Vec::new(),
             database: on_postgres.then(start_database),
+            link: Link::default(),
             peer_switch: Switch::default(),
             database_switch: Switch::default(),
         };
@@ -55,7 +59,7 @@ impl Cluster {
 
     fn configure(&mut self, dir: &Path, index: usize) -> Node {
         let ports = &self.ports[index];
-        let relay = Relay::start(ports.amqp.address(), index, &self.peer_switch);
+        let relay = Relay::start(ports.amqp.address(), index, &self.peer_switch, &self.link);
         let mut node = Node::new(dir, NAMES[index])
             .with(&["--shards", &(1 + index % 2).to_string()])
             .with(&["--listen", &ports.amqp.address().to_string()])
@@ -77,7 +81,7 @@ impl Cluster {
 
         if let Some(database) = &self.database {
             let server = (Ipv4Addr::LOCALHOST, database.port()).into();
-            let relay = Relay::start(server, index, &self.database_switch);
+            let relay = Relay::start(server, index, &self.database_switch, &Link::default());
             node.flags
                 .push(format!("--store={}", url_at(&[relay.address.port()])));
             self.database_relays.push(relay);

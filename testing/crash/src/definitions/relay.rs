@@ -1,7 +1,7 @@
 //! A TCP relay that can cut one node off, including the connections that this node has dialed.
 
-use packhorse_test_support::pause;
-use std::io::{self, Read, Write};
+use packhorse_test_support::{Link, pause};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -27,8 +27,8 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Forwards connections to `target`. `node` is one end of all of them.
-    pub(super) fn start(target: SocketAddr, node: usize, switch: &Switch) -> Relay {
+    /// Forwards connections to `target` over `link`. `node` is one end of all of them.
+    pub(super) fn start(target: SocketAddr, node: usize, switch: &Switch, link: &Link) -> Relay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
         let relay = Relay {
             address: listener.local_addr().unwrap(),
@@ -37,17 +37,19 @@ impl Relay {
 
         let is_closed = Arc::clone(&relay.is_closed);
         let switch = Arc::clone(switch);
+        let link = link.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 if is_closed.load(Ordering::Relaxed) {
                     return;
                 }
-                let link = Link {
+                let connection = Connection {
+                    link: link.clone(),
                     node,
                     dialer: OnceLock::new(),
                     switch: Arc::clone(&switch),
                 };
-                thread::spawn(move || link.run(&client, &TcpStream::connect(target)?));
+                thread::spawn(move || connection.run(&client, &TcpStream::connect(target)?));
             }
         });
         relay
@@ -62,19 +64,26 @@ impl Drop for Relay {
     }
 }
 
-struct Link {
+struct Connection {
+    link: Link,
     node: usize,
     dialer: OnceLock<usize>,
     switch: Switch,
 }
 
-impl Link {
+impl Connection {
     fn run(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
+        let requests = self.link.carry(client.try_clone()?);
+        let responses = self.link.carry(server.try_clone()?);
+
         thread::scope(|scope| {
-            scope.spawn(|| self.forward(server, client, |_| {}));
-            self.forward(client, server, |bytes| self.identify_dialer(bytes));
+            scope.spawn(|| self.forward(responses, client));
+            self.forward(
+                requests.inspect(|chunk| self.identify_dialer(chunk)),
+                server,
+            );
         });
         Ok(())
     }
@@ -95,20 +104,22 @@ impl Link {
             .filter(|cut| cut.node == self.node || self.dialer.get() == Some(&cut.node))
     }
 
-    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, inspect: impl Fn(&[u8])) {
-        let mut buffer = [0; 16 << 10];
-        loop {
-            let length = from.read(&mut buffer).unwrap_or(0);
-            inspect(&buffer[..length]);
-            while self.cut().is_some_and(|cut| cut.is_silent) {
-                pause(Duration::from_millis(20));
-            }
-            if length == 0 || self.cut().is_some() || to.write_all(&buffer[..length]).is_err() {
+    fn forward(&self, chunks: impl Iterator<Item = Vec<u8>>, mut to: &TcpStream) {
+        for chunk in chunks {
+            self.outlast_silence();
+            if self.cut().is_some() || to.write_all(&chunk).is_err() {
                 break;
             }
         }
 
-        // This ends the other direction too.
+        // A silent cut also holds back the close, which ends the other direction too.
+        self.outlast_silence();
         let _ = to.shutdown(Shutdown::Both);
+    }
+
+    fn outlast_silence(&self) {
+        while self.cut().is_some_and(|cut| cut.is_silent) {
+            pause(Duration::from_millis(20));
+        }
     }
 }

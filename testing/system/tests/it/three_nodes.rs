@@ -1,11 +1,9 @@
 //! A cluster of three processes, whose disks and links can be slow.
 
-mod link;
-
-pub(crate) use link::Link;
+pub(crate) use packhorse_test_support::Link;
 
 use crate::common::{Broker, get, packhorse, serve};
-use packhorse_test_support::{ReservedPort, until};
+use packhorse_test_support::{Relay, ReservedPort, SlowFlush, until};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -25,10 +23,11 @@ pub(crate) struct Site {
     ports: [ReservedPort; 3],
     /// The addresses at which the nodes reach each other.
     advertised: [SocketAddr; 3],
+    relays: Option<[Relay; 3]>,
     /// Further flags of the nodes that start from now on.
     pub(crate) flags: Vec<&'static str>,
     /// A library that delays the flushes of the nodes that start from now on.
-    slow_flush: Option<PathBuf>,
+    slow_flush: Option<SlowFlush>,
 }
 
 impl Site {
@@ -38,6 +37,7 @@ impl Site {
             dir: tempfile::tempdir().unwrap(),
             advertised: ports.each_ref().map(ReservedPort::address),
             ports,
+            relays: None,
             flags: Vec::new(),
             slow_flush: None,
         }
@@ -45,20 +45,18 @@ impl Site {
 
     /// Makes all traffic between the nodes cross a link. Clients connect directly.
     pub(crate) fn route_through(&mut self, link: &Link) {
-        self.advertised = self.ports.each_ref().map(|port| link.front(port.address()));
+        let relays = self
+            .ports
+            .each_ref()
+            .map(|port| Relay::to(port.address(), link));
+        self.advertised = relays.each_ref().map(Relay::address);
+        self.relays = Some(relays);
     }
 
     /// Adds `delay` to each flush of the nodes that start from now on.
     pub(crate) fn delay_flushes(&mut self, delay: Duration) {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/slow-flush/preload.c");
-        let library = self.dir.path().join("slow-flush.so");
-        let status = Command::new("cc")
-            .arg(format!("-DDELAY_US={}", delay.as_micros()))
-            .args(["-O2", "-shared", "-fPIC", source, "-ldl", "-o"])
-            .arg(&library)
-            .status();
-        assert!(status.unwrap().success());
-        self.slow_flush = Some(library);
+        let build = || SlowFlush::build(self.dir.path()).unwrap();
+        self.slow_flush.get_or_insert_with(build).set_delay(delay);
     }
 
     fn home(&self, node: usize) -> PathBuf {
@@ -87,10 +85,10 @@ impl Site {
         for address in self.advertised {
             command.arg(format!("--join={address}"));
         }
-        if let Some(library) = &self.slow_flush {
+        if let Some(slow_flush) = &self.slow_flush {
             command
-                .env("LD_PRELOAD", library)
-                .arg("--set=data.io=threads");
+                .envs([slow_flush.variable()])
+                .arg(SlowFlush::SERVE_ARGUMENT);
         }
 
         let ready_file = home.join("ready.json");
