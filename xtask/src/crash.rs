@@ -26,7 +26,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --balanced N   kill nodes of a cluster N times, and separate and replace them, while clients pick nodes at random;
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
   --definitions N  apply N faults to clusters whose clients contend for definitions and claims; takes --store, --bin
-                 and --parallel [default: 3]
+                 and --parallel [default: 3]; --slow adds slow links and disks, backlogs and pauses of 15 s
   --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
@@ -139,6 +139,8 @@ impl Wanted {
                     " with retention"
                 } else if arguments.iter().any(|word| word == FAULTS) {
                     " with faults"
+                } else if arguments.iter().any(|word| word == "--slow") {
+                    " on slow links and disks"
                 } else {
                     ""
                 };

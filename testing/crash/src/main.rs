@@ -167,6 +167,9 @@ struct Definitions {
     /// Number of clusters that run at the same time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     parallel: u8,
+    /// Gives each cluster slow links and disks, and first checks that these alone refuse no client
+    #[arg(long)]
+    slow: bool,
 }
 
 #[derive(clap::Args)]
@@ -355,6 +358,7 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
             faults,
             parallel: options.parallel.into(),
             on_postgres: options.store == "postgres",
+            is_slow: options.slow,
             binary: options.bin.as_deref(),
             seed,
         };

@@ -4,7 +4,7 @@ use super::clients::{PASSWORD, Ports, USER};
 use super::relay::{Cut, NAMES, Relay, Switch};
 use crate::nodes::{Node, SECRET};
 use packhorse_postgres::{Postgres, libfaketime, url_at};
-use packhorse_test_support::Link;
+use packhorse_test_support::{Conditions, Link, SlowFlush};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::Ipv4Addr;
@@ -20,6 +20,8 @@ pub(super) struct Cluster {
     pub(super) database: Option<Postgres>,
     /// Carries all connections between the nodes.
     link: Link,
+    /// Delays the flushes of the nodes, or the commits of their database.
+    disk: Option<SlowFlush>,
     peer_switch: Switch,
     database_switch: Switch,
 }
@@ -44,6 +46,7 @@ impl Cluster {
             database_relays: Vec::new(),
             database: on_postgres.then(start_database),
             link: Link::default(),
+            disk: None,
             peer_switch: Switch::default(),
             database_switch: Switch::default(),
         };
@@ -97,6 +100,48 @@ impl Cluster {
             "--set",
             &format!("cluster.secret={SECRET}"),
         ])
+    }
+
+    /// Prepares for [`Cluster::slow_down`], before the nodes start.
+    pub(super) fn install_slow_disk(&mut self, dir: &Path) {
+        if let Some(database) = &self.database {
+            let disk = SlowFlush::build_for_postgres(database.dir()).expect("needs cc");
+            database.stop();
+            self.disk = Some(disk);
+            return self.launch_database();
+        }
+
+        let disk = SlowFlush::build(dir).expect("needs cc");
+        let (variable, library) = disk.variable();
+        for node in &mut self.nodes {
+            node.flags.push(SlowFlush::SERVE_ARGUMENT.into());
+            for (name, libraries) in &mut node.environment {
+                if *name == variable {
+                    *libraries += &format!(":{library}");
+                }
+            }
+        }
+        self.disk = Some(disk);
+    }
+
+    pub(super) fn slow_down(&self, conditions: Conditions) {
+        conditions.impose(
+            &self.link,
+            self.disk.as_ref().expect("the disk is installed"),
+        );
+    }
+
+    pub(super) fn delayed_flushes(&self) -> u64 {
+        self.disk.as_ref().map_or(0, SlowFlush::count)
+    }
+
+    /// Starts the stopped database.
+    pub(super) fn launch_database(&self) {
+        let database = self.database.as_ref().expect("the store is a database");
+        match self.disk.as_ref().map(SlowFlush::variable) {
+            Some((name, library)) => database.launch_with(&[(name, &library)]),
+            None => database.launch(),
+        }
     }
 
     /// Gives all nodes a setting from their next start on.

@@ -5,7 +5,9 @@ use todc_utils::{Action, History, Specification, WGLChecker};
 /// How long after its request a change without an answer is taken to be spreading to the nodes.
 const UNANSWERED_MS: u64 = 30_000;
 /// How long one node can show a change that another ready node does not: a lease.
-const LEASE_MS: u64 = 2_500;
+pub(super) const LEASE_MS: u64 = 2_500;
+/// What a lease can grow to on slow disks and links.
+pub(super) const LONGEST_LEASE_MS: u64 = 10_000;
 
 /// What a request did, as its answer tells. A definition without settings has the value 1.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +50,7 @@ impl Call {
     ///
     /// Reads are local, and nodes apply a change at different times. So a read may show a change
     /// early while that is under way, but must never miss one that has been acknowledged.
-    fn deadline_ms(&self, calls: &[Call]) -> u64 {
+    fn deadline_ms(&self, calls: &[Call], lease_ms: u64) -> u64 {
         if self.operation.is_unknown() {
             return u64::MAX;
         }
@@ -61,7 +63,7 @@ impl Call {
             .filter(|call| !call.operation.is_read() && call.from_ms <= self.until_ms);
         let spread_ms = |change: &Call| {
             if change.operation.is_unknown() {
-                (change.from_ms + UNANSWERED_MS).min(self.until_ms + LEASE_MS)
+                (change.from_ms + UNANSWERED_MS).min(self.until_ms + lease_ms)
             } else {
                 change.until_ms
             }
@@ -95,12 +97,12 @@ impl Specification for Register {
     }
 }
 
-pub(super) fn is_linearizable(calls: &[Call]) -> bool {
+pub(super) fn is_linearizable(calls: &[Call], lease_ms: u64) -> bool {
     let mut events = Vec::new();
     for (process, call) in calls.iter().enumerate() {
         events.push((call.from_ms, process, Action::Call(call.operation)));
         events.push((
-            call.deadline_ms(calls),
+            call.deadline_ms(calls, lease_ms),
             process,
             Action::Response(call.operation),
         ));
@@ -126,7 +128,7 @@ mod tests {
             from_ms,
             until_ms,
         });
-        is_linearizable(&Vec::from_iter(calls))
+        is_linearizable(&Vec::from_iter(calls), LEASE_MS)
     }
 
     #[test]

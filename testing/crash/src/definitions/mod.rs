@@ -4,6 +4,7 @@
 //! confirmed message may be lost (`messages.rs`). Start reading at `round.rs`, which has the faults.
 //! The tests in `scenarios` apply single faults to the same clusters.
 
+mod backlog;
 mod clients;
 mod cluster;
 mod history;
@@ -32,6 +33,8 @@ pub struct Plan<'a> {
     pub parallel: usize,
     /// Whether the nodes share a database instead of having journals.
     pub on_postgres: bool,
+    /// Whether links and disks are slow. The seed of a round chooses their speeds.
+    pub is_slow: bool,
     /// Replaces the broker under test.
     pub binary: Option<&'a Path>,
     /// The seed of the first round. Each further round has the next one.

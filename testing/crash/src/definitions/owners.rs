@@ -55,6 +55,9 @@ impl Owners {
         while (until_ms < release_ms || scene.is_victim(node)) && scene.rest(random, 200) {
             let sent_ms = scene.now_ms();
             if !is_served() {
+                ports
+                    .refusals
+                    .add(format!("an owner has lost its {claim:?}"));
                 break;
             }
             until_ms = sent_ms;

@@ -312,7 +312,7 @@ impl Registers {
         })
     }
 
-    pub(super) fn check(&self, dir: &Path, figures: &mut Figures) {
+    pub(super) fn check(&self, dir: &Path, lease_ms: u64, figures: &mut Figures) {
         for (
             definition,
             Record {
@@ -332,7 +332,7 @@ impl Registers {
                 figures.count(counter, 1);
             }
 
-            if !is_linearizable(calls) {
+            if !is_linearizable(calls, lease_ms) {
                 figures
                     .found
                     .push(format!("not linearizable: {}", file.display()));

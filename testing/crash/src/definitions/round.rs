@@ -1,8 +1,13 @@
 //! One cluster with its clients, and one fault after another.
+//!
+//! A slow round begins with a time without faults, in which no client may be refused or closed. A
+//! backlog crosses the link between the nodes during that time, and another during each fault.
 
 use super::Plan;
+use super::backlog::Backlog;
 use super::clients::Ports;
 use super::cluster::Cluster;
+use super::history::{LEASE_MS, LONGEST_LEASE_MS};
 use super::messages::{DiskLoss, Messages};
 use super::owners::{Claim, Owners};
 use super::registers::Registers;
@@ -10,7 +15,7 @@ use super::relay::{Cut, NAMES};
 use crate::Random;
 use crate::transact::Figures;
 use packhorse_postgres::Postgres;
-use packhorse_test_support::{Wait, pause};
+use packhorse_test_support::{Conditions, Wait, pause};
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::Write;
@@ -23,10 +28,18 @@ use std::time::{Duration, Instant};
 
 /// Longer than a node keeps its claims without the log.
 const LONG_FAULT_MS: usize = 9_000;
+/// The same on slow disks and links, where claims last longer.
+const SLOW_LONG_FAULT_MS: usize = 15_000;
 /// Short faults end on either side of an election and of a lease.
 const SHORT_FAULT_MS: usize = 4_000;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(90);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(120);
+/// The least time for which a slow round runs without faults.
+const CALM_TIME: Duration = Duration::from_secs(30);
+/// At 20 Mbit/s, these take 15 s and 5 s.
+const CALM_BACKLOG_BYTES: usize = 37_000_000;
+const FAULT_BACKLOG_BYTES: usize = 12_000_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -132,6 +145,7 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     let mut round = Round {
         scene: &scene,
         cluster,
+        conditions: plan.is_slow.then(|| Conditions::of_seed(plan.seed)),
         losses: Vec::new(),
         random: Random::new(plan.seed),
         timeline: File::create(dir.join("faults.txt")).expect("the directory is writable"),
@@ -142,8 +156,11 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             round.start();
             clients.start(scope, &scene, &mut round.random);
+            if plan.is_slow {
+                round.check_slowness(dir, &mut figures);
+            }
             for fault in round.draw_faults(plan.faults as usize) {
-                figures.fault(round.inject(fault));
+                round.inject(fault, &mut figures);
             }
         }));
         scene.has_ended.store(true, Ordering::Relaxed);
@@ -158,7 +175,12 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     }
 
     drop(round);
-    clients.registers.check(dir, &mut figures);
+    let lease_ms = if plan.is_slow {
+        LONGEST_LEASE_MS
+    } else {
+        LEASE_MS
+    };
+    clients.registers.check(dir, lease_ms, &mut figures);
     clients.owners.check(&mut figures);
     figures
 }
@@ -168,8 +190,14 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
     cluster.require_login();
     if plan.on_postgres {
         // A long fault outlasts the lease, so that the node is suspended and may be adopted.
-        cluster.set("store.lease_ms=5s");
+        // The longer faults of a slow round outlast the default.
+        if !plan.is_slow {
+            cluster.set("store.lease_ms=5s");
+        }
         cluster.set("store.adopt_after_ms=3s");
+    }
+    if plan.is_slow {
+        cluster.install_slow_disk(dir);
     }
     for node in &mut cluster.nodes {
         node.binary = plan.binary.map(Path::to_owned);
@@ -180,6 +208,8 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
 struct Round<'a> {
     scene: &'a Scene,
     cluster: Cluster,
+    /// Present in a slow round.
+    conditions: Option<Conditions>,
     losses: Vec<DiskLoss>,
     random: Random,
     timeline: File,
@@ -192,6 +222,73 @@ impl Round<'_> {
         self.cluster.nodes[0].until("the first definitions", || {
             Registers::prepare(&self.scene.ports[0]).is_some()
         });
+
+        if let Some(conditions) = self.conditions {
+            self.note(&conditions.to_string());
+            self.cluster.slow_down(conditions);
+        }
+        self.take_refusals();
+    }
+
+    /// Returns a line for each refusal since the last call, in the order of time.
+    fn take_refusals(&self) -> Vec<String> {
+        let mut refusals = Vec::new();
+        for (node, ports) in self.scene.ports.iter().enumerate() {
+            for (time, text) in ports.refusals.take() {
+                let at_ms = time.duration_since(self.scene.origin).as_millis();
+                refusals.push((at_ms, format!("{at_ms} node {node}: {text}")));
+            }
+        }
+
+        refusals.sort();
+        refusals.into_iter().map(|(_, line)| line).collect()
+    }
+
+    /// Checks that slow links and disks alone make no node refuse or close a client.
+    fn check_slowness(&mut self, dir: &Path, figures: &mut Figures) {
+        let end = Instant::now() + CALM_TIME;
+        // The first node has founded the cluster, and so leads its log.
+        let backlog = self.start_backlog(0, 1, CALM_BACKLOG_BYTES);
+        self.await_backlog(&backlog, figures);
+        pause(end.saturating_duration_since(Instant::now()));
+
+        let refusals = self.take_refusals();
+        if let Some(first) = refusals.first() {
+            fs::write(dir.join("refusals.txt"), refusals.join("\n"))
+                .expect("the directory is writable");
+            figures.found.push(format!(
+                "refused: {} times without a fault, first at {first}",
+                refusals.len()
+            ));
+        }
+        assert!(self.cluster.delayed_flushes() > 0, "no flush was delayed");
+    }
+
+    fn start_backlog(&mut self, from: usize, to: usize, bytes: usize) -> Backlog {
+        let queue = format!("backlog-{}", self.scene.now_ms());
+        let mut backlog = None;
+        self.cluster.nodes[from].until("the confirms of a backlog", || {
+            backlog = Backlog::publish(&self.scene.ports[from], &queue, bytes);
+            backlog.is_some()
+        });
+        let backlog = backlog.expect("the wait has succeeded");
+
+        self.note(&format!("{queue} goes from node {from} to node {to}"));
+        backlog.consume(&self.scene.ports, to);
+        backlog
+    }
+
+    fn await_backlog(&mut self, backlog: &Backlog, figures: &mut Figures) {
+        if Wait::up_to(BACKLOG_TIMEOUT).until(|| backlog.missing() == 0) {
+            self.note("the backlog has arrived");
+            figures.count("backlogs", 1);
+        } else {
+            figures.found.push(format!(
+                "loss: {} messages of a backlog have not arrived at {} ms",
+                backlog.missing(),
+                self.scene.now_ms()
+            ));
+        }
     }
 
     /// Returns up to ten faults in random order. Ten include every kind that the store has.
@@ -215,17 +312,33 @@ impl Round<'_> {
             .collect()
     }
 
-    /// Applies a fault to a random node, ends it, and waits for the recovery. Returns its counter.
-    fn inject(&mut self, fault: Fault) -> &'static str {
+    /// Applies a fault to a random node. In a slow round, a backlog is under way meanwhile.
+    fn inject(&mut self, fault: Fault, figures: &mut Figures) {
+        if self.conditions.is_none() {
+            return figures.fault(self.disturb(fault));
+        }
+
+        let from = self.random.below(NAMES.len());
+        let to = (from + 1 + self.random.below(NAMES.len() - 1)) % NAMES.len();
+        let backlog = self.start_backlog(from, to, FAULT_BACKLOG_BYTES);
+
+        let earlier_losses = self.losses.len();
+        figures.fault(self.disturb(fault));
+
+        let losses = &self.losses[earlier_losses..];
+        if losses
+            .iter()
+            .all(|loss| loss.node != from && loss.node != to)
+        {
+            self.await_backlog(&backlog, figures);
+        }
+    }
+
+    /// Applies a fault, ends it, and waits for the recovery. Returns its counter.
+    fn disturb(&mut self, fault: Fault) -> &'static str {
         self.scene.rest(&mut self.random, 2_000);
         let index = self.random.below(NAMES.len());
-        let is_long = self.random.below(4) == 0;
-        let duration_ms = if is_long {
-            LONG_FAULT_MS
-        } else {
-            self.random.below(SHORT_FAULT_MS)
-        };
-        let duration = Duration::from_millis(duration_ms as u64);
+        let duration = self.draw_duration(fault);
 
         self.note(&format!("{fault:?} of node {index} for {duration:?}"));
         *self.scene.victim.lock().unwrap() = Some(index);
@@ -236,6 +349,19 @@ impl Round<'_> {
         *self.scene.victim.lock().unwrap() = None;
         self.note("healthy");
         counter
+    }
+
+    fn draw_duration(&mut self, fault: Fault) -> Duration {
+        let is_long = self.random.below(4) == 0;
+        let is_pause = matches!(fault, Fault::Pause);
+        let duration_ms = if self.conditions.is_some() && (is_long || is_pause) {
+            SLOW_LONG_FAULT_MS
+        } else if is_long {
+            LONG_FAULT_MS
+        } else {
+            self.random.below(SHORT_FAULT_MS)
+        };
+        Duration::from_millis(duration_ms as u64)
     }
 
     fn note(&mut self, event: &str) {
@@ -295,7 +421,7 @@ impl Round<'_> {
                     .expect("drawn only with a database");
                 database.crash();
                 pause(duration);
-                database.launch();
+                self.cluster.launch_database();
                 "database crashes"
             }
         }
@@ -303,7 +429,8 @@ impl Round<'_> {
 
     fn restore(&mut self, index: usize, age: Duration) {
         if let Some(database) = &self.cluster.database {
-            return restore_database(database, age);
+            restore_database(database, age);
+            return self.cluster.launch_database();
         }
 
         let backup_ms = self.scene.now_ms();
@@ -371,8 +498,8 @@ impl Round<'_> {
     }
 }
 
-/// Replaces the database's files with a base backup of this age, recovered to the end of its
-/// write-ahead log. An earlier point would rightly lose what was acknowledged.
+/// Stops the database and replaces its files with a base backup of this age, recovered to the end of
+/// its write-ahead log. An earlier point would rightly lose what was acknowledged.
 fn restore_database(database: &Postgres, age: Duration) {
     let backup = database.replica();
     pause(age);
@@ -383,5 +510,4 @@ fn restore_database(database: &Postgres, age: Duration) {
     let data = database.dir().join("data");
     fs::remove_dir_all(&data).expect("the directory is writable");
     fs::rename(backup.dir().join("data"), data).expect("both are in one directory");
-    database.launch();
 }
