@@ -33,8 +33,9 @@ cargo xtask bench KIND
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
   bridge changes         declare, bind and delete on three nodes beside RabbitMQ; a leader's kill; memory with a node down
+  bridge slow-link       four consumers fetch 37 MB from another node over 20 Mbit/s, beside RabbitMQ
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
-  cluster [ARGS…]        `bridge changes`, B12 and B2; `--baseline BINARY` compares the last two with another release
+  cluster [ARGS…]        `bridge changes slow-link`, B12 and B2; `--baseline BINARY` compares the last two with another release
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline
 
@@ -44,7 +45,13 @@ B1 to B6, bridge, client, cluster, openwire, perftest and tls use the `dist` pro
 
 /// The benchmarks that the kind `cluster` stands for.
 const CLUSTER: [&[&str]; 2] = [
-    &["bridge", "changes", "throughput", "--with=rabbitmq"],
+    &[
+        "bridge",
+        "changes",
+        "slow-link",
+        "throughput",
+        "--with=rabbitmq",
+    ],
     &["B2-1k"],
 ];
 

@@ -1,19 +1,16 @@
 //! Changes to the definitions of three nodes: their rate beside RabbitMQ's, their pause after the leader's kill, and the
 //! memory that they leave behind while a node is down. A *cycle* declares, binds and deletes one queue.
 
-mod client;
-
-use super::{Options, await_cluster, print_target, report, words};
+use super::client::Client;
+use super::cluster::{Cluster, NAMES};
+use super::{Options, print_target, report};
 use crate::pause;
-use crate::system::{Running, System};
+use crate::system::Running;
 use crate::usage::{Snapshot, rss_mib};
-use client::Client;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The numbers of concurrent clients, which are spread over the nodes.
 const CLIENTS: [usize; 2] = [1, 12];
 /// Long enough for a broker to return its free memory to the system.
@@ -24,61 +21,7 @@ const MAX_BYTES_PER_QUEUE: f64 = 32.0;
 /// Gives each cycle a name of its own.
 static NEXT_QUEUE: AtomicU64 = AtomicU64::new(0);
 
-#[derive(Default)]
-struct Cluster {
-    /// Declared before `dirs`, so that the processes end before their files are removed.
-    nodes: Vec<Running>,
-    dirs: Vec<TempDir>,
-}
-
 impl Cluster {
-    fn packhorse(options: &Options) -> Result<Cluster, String> {
-        let mut cluster = Cluster::default();
-        for name in NAMES {
-            let mut arguments = words(&format!(
-                "--node {name} --cluster bench --set cluster.secret=for-a-benchmark"
-            ));
-            if let Some(first) = cluster.nodes.first() {
-                arguments.push(format!("--join={}", first.amqp));
-            }
-            let binary = options.broker.clone();
-            cluster.add(options, &System::Ours { binary, arguments })?;
-        }
-
-        cluster.nodes.iter().try_for_each(await_cluster)?;
-        Ok(cluster)
-    }
-
-    /// Uses classic queues, which like ours have a replicated definition and their messages on one node.
-    fn rabbitmq(options: &Options) -> Result<Cluster, String> {
-        let mut cluster = Cluster::default();
-        for _ in NAMES {
-            let mut settings = vec![("RABBITMQ_QUEUE", "classic".into())];
-            if let Some(first) = cluster.nodes.first() {
-                let (_, port) = first
-                    .amqp
-                    .rsplit_once(':')
-                    .ok_or("the address of RabbitMQ has no port")?;
-                settings.push(("RABBITMQ_JOIN", port.into()));
-            }
-            let node = System::Peer {
-                script: options.peers.join("rabbitmq"),
-                name: "rabbitmq".into(),
-                settings,
-            };
-            cluster.add(options, &node)?;
-        }
-        Ok(cluster)
-    }
-
-    fn add(&mut self, options: &Options, system: &System) -> Result<(), String> {
-        let dir = options.temporary()?;
-        let (node, _) = system.start(dir.path(), &[])?;
-        self.nodes.push(node);
-        self.dirs.push(dir);
-        Ok(())
-    }
-
     /// Runs cycles while `goes_on` holds for the number that have begun. Returns how many have ended per second.
     fn run_cycles(
         &self,
@@ -142,11 +85,7 @@ impl Cluster {
 
     /// Returns the seconds from the kill to the end of the next cycle.
     fn kill_leader(&mut self) -> Result<f64, String> {
-        let status = self.nodes[0].get("cluster")?;
-        let leader = NAMES
-            .iter()
-            .position(|name| status["log"]["leader"] == *name);
-        let leader = leader.ok_or_else(|| format!("there is no leader: {status}"))?;
+        let leader = self.leader()?;
 
         let killed = Instant::now();
         self.nodes.remove(leader).kill();
@@ -170,9 +109,9 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut idle = Vec::new();
     for _ in 0..options.rounds {
         if has_rabbitmq {
-            theirs.push(Cluster::rabbitmq(options)?.rates(options)?);
+            theirs.push(Cluster::rabbitmq(options, None)?.rates(options)?);
         }
-        let mut cluster = Cluster::packhorse(options)?;
+        let mut cluster = Cluster::packhorse(options, None)?;
         idle.extend(cluster.idle_cpu(options.seconds)?);
         ours.push(cluster.rates(options)?);
         pauses.push(cluster.kill_leader()?);
@@ -209,7 +148,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
 fn memory_with_a_node_down(options: &Options) -> Result<(), String> {
     let queues = options.short_lived;
-    let mut cluster = Cluster::packhorse(options)?;
+    let mut cluster = Cluster::packhorse(options, None)?;
     cluster.kill_leader()?;
 
     // The first cycles fill the buffers and the log's tail, which have fixed sizes.

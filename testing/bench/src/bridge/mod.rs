@@ -2,8 +2,11 @@
 
 mod catalog;
 mod changes;
+mod client;
+mod cluster;
 mod foreign;
 mod scale;
+mod slow_link;
 mod throughput;
 
 use crate::load::Load;
@@ -28,6 +31,8 @@ enum Part {
     Catalog,
     /// Declare, bind and delete on three nodes: the rate, the pause after the leader's kill, and memory with a node down
     Changes,
+    /// Four consumers fetch 37 MB from another of three nodes over 20 Mbit/s, beside RabbitMQ
+    SlowLink,
     /// Push to and pull from Artemis, Classic and RabbitMQ, with a cut and a kill
     Foreign,
 }
@@ -46,7 +51,7 @@ pub(crate) struct Options {
     /// The folder of the peers' scripts
     #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
     peers: PathBuf,
-    /// The other brokers, or none; throughput is compared with artemis only, and changes with rabbitmq
+    /// The other brokers, or none; throughput is compared with artemis only, and changes and slow-link with rabbitmq
     #[arg(
         long,
         value_name = "NAMES",
@@ -83,6 +88,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Part::Scale => scale::run(options),
         Part::Catalog => catalog::run(options),
         Part::Changes => changes::run(options),
+        Part::SlowLink => slow_link::run(options),
         Part::Foreign => foreign::run(options),
     })
 }
