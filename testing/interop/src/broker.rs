@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::cluster::{Cluster, Store, await_formation, on_all_at_once};
+use crate::cluster::{Cluster, Setup, await_formation, on_all_at_once};
 use packhorse_certs::Authority;
 use packhorse_test_support::{
     BrokerProcess, HANG_TIMEOUT, Log, log_tail, read_ready_file, serve_with,
@@ -22,7 +22,7 @@ pub(crate) enum Source {
     /// The binary to start.
     Binary(PathBuf),
     /// The binary to start three times, behind a balancer.
-    Cluster(PathBuf, Store),
+    Cluster(PathBuf, Setup),
     /// One that runs: AMQP, perhaps HTTP, perhaps a shell command that kills and restarts it.
     Running {
         amqp: SocketAddr,
@@ -67,8 +67,8 @@ impl Broker {
     ) -> Result<Broker, String> {
         match source {
             Source::Running { amqp, http, .. } => Ok(Broker::at(source, *amqp, *http)),
-            Source::Cluster(binary, store) => {
-                let (cluster, nodes) = Cluster::start(binary, *store, &environment)?;
+            Source::Cluster(binary, setup) => {
+                let (cluster, nodes) = Cluster::start(binary, *setup, &environment)?;
                 let mut broker = Broker::at(
                     source,
                     cluster.listener("amqp")?,

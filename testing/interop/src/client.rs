@@ -31,6 +31,7 @@ pub(crate) struct Client {
     input: ChildStdin,
     answers: Receiver<String>,
     complaints: Arc<Mutex<VecDeque<String>>>,
+    answer_limit: Duration,
 }
 
 impl Client {
@@ -75,7 +76,14 @@ impl Client {
             input,
             answers,
             complaints,
+            answer_limit: ANSWER_LIMIT,
         })
+    }
+
+    /// Gives the program more time for each command.
+    pub(crate) fn allow(mut self, more: Duration) -> Client {
+        self.answer_limit += more;
+        self
     }
 
     /// Runs one command to its answer; an `error` in it is an error here.
@@ -93,7 +101,7 @@ impl Client {
         writeln!(self.input, "{command}")
             .and_then(|()| self.input.flush())
             .map_err(|_| self.ended(&verb))?;
-        let end = Instant::now() + ANSWER_LIMIT;
+        let end = Instant::now() + self.answer_limit;
         loop {
             let line = match self
                 .answers

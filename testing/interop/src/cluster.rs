@@ -3,10 +3,11 @@
 use crate::balancer::Balancer;
 use crate::broker::{Broker, START_LIMIT, Source};
 use packhorse_postgres::Postgres;
-use packhorse_test_support::{ReservedPort, Wait};
+use packhorse_test_support::{Conditions, Link, Relay, ReservedPort, SlowFlush, Wait};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
+use tempfile::TempDir;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const LISTENERS: [(&str, &str); 4] = [
@@ -22,40 +23,120 @@ pub(crate) enum Store {
     Postgres,
 }
 
+/// The store of a cluster, and its speed.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) store: Store,
+    /// Without these, the nodes reach each other directly and their disks are not delayed.
+    pub(crate) conditions: Option<Conditions>,
+}
+
+impl Setup {
+    pub(crate) const JOURNAL: Setup = Setup {
+        store: Store::Journal,
+        conditions: None,
+    };
+}
+
+/// The link and the disk of a slow cluster. Both are fast until [`Slowness::impose`].
+struct Slowness {
+    conditions: Conditions,
+    link: Link,
+    disk: SlowFlush,
+    relays: Vec<Relay>,
+    /// Holds the library that delays the flushes of journals.
+    _dir: TempDir,
+}
+
+impl Slowness {
+    fn prepare(conditions: Conditions, database: Option<&Postgres>) -> Result<Slowness, String> {
+        let dir = TempDir::with_prefix("packhorse-interop-").map_err(|error| error.to_string())?;
+        let disk = match database {
+            Some(database) => {
+                let disk = SlowFlush::build_for_postgres(database.dir())?;
+                let (name, library) = disk.variable();
+                database.stop();
+                database.launch_with(&[(name, &library)]);
+                disk
+            }
+            None => SlowFlush::build(dir.path())?,
+        };
+
+        Ok(Slowness {
+            conditions,
+            link: Link::default(),
+            disk,
+            relays: Vec::new(),
+            _dir: dir,
+        })
+    }
+
+    /// Returns an address that leads to a node over the link.
+    fn add_relay(&mut self, node: SocketAddr) -> SocketAddr {
+        let relay = Relay::to(node, &self.link);
+        let address = relay.address();
+        self.relays.push(relay);
+        address
+    }
+
+    fn impose(&self) {
+        self.conditions.impose(&self.link, &self.disk);
+    }
+}
+
 /// What surrounds the nodes, and stays the same when one restarts.
 pub(crate) struct Cluster {
     balancers: Vec<(&'static str, Balancer)>,
     _ports: [[ReservedPort; LISTENERS.len()]; NODES.len()],
     _database: Option<Postgres>,
+    _slowness: Option<Slowness>,
 }
 
 impl Cluster {
     /// Returns when all nodes are ready and connected.
     pub(crate) fn start(
         binary: &Path,
-        store: Store,
+        setup: Setup,
         environment: &[(&'static str, String)],
     ) -> Result<(Cluster, Vec<Broker>), String> {
         let start_database =
             || Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine");
-        let database = (store == Store::Postgres)
+        let database = (setup.store == Store::Postgres)
             .then(start_database)
             .transpose()?;
         let ports = NODES.map(|_| LISTENERS.map(|_| ReservedPort::any()));
-        let membership = match &database {
+
+        let prepare = |conditions| Slowness::prepare(conditions, database.as_ref());
+        let mut slowness = setup.conditions.map(prepare).transpose()?;
+        let advertised = ports.each_ref().map(|ports| match &mut slowness {
+            Some(slowness) => slowness.add_relay(ports[0].address()),
+            None => ports[0].address(),
+        });
+
+        let mut membership = match &database {
             Some(database) => vec![("PACKHORSE_STORE__URL", database.url())],
             None => vec![
                 ("PACKHORSE_CLUSTER__NAME", "interop".into()),
                 ("PACKHORSE_CLUSTER__SECRET", "a-secret-for-tests".into()),
-                ("PACKHORSE_CLUSTER__JOIN", ports[0][0].address().to_string()),
+                ("PACKHORSE_CLUSTER__JOIN", advertised[0].to_string()),
             ],
         };
+        if let Some(slowness) = &slowness
+            && database.is_none()
+        {
+            membership.push(slowness.disk.variable());
+            membership.push(("PACKHORSE_DATA__IO", "threads".into()));
+        }
+
         let mut nodes = Vec::new();
-        for (name, ports) in NODES.into_iter().zip(&ports) {
+        for ((name, ports), advertised) in NODES.into_iter().zip(&ports).zip(advertised) {
             let mut settings = [
                 environment,
                 &membership,
-                &[("PACKHORSE_BROKER__NAME", name.into())],
+                &[
+                    ("PACKHORSE_BROKER__NAME", name.into()),
+                    ("PACKHORSE_CLUSTER__ADVERTISE", advertised.to_string()),
+                ],
             ]
             .concat();
             settings.extend(
@@ -70,6 +151,10 @@ impl Cluster {
             )?);
         }
         await_formation(&nodes)?;
+        if let Some(slowness) = &slowness {
+            slowness.impose();
+        }
+
         let mut balancers = Vec::new();
         for (index, (scheme, _)) in LISTENERS.into_iter().enumerate() {
             let mut targets = Vec::from_iter(ports.iter().map(|ports| ports[index].address()));
@@ -85,6 +170,7 @@ impl Cluster {
                 balancers,
                 _ports: ports,
                 _database: database,
+                _slowness: slowness,
             },
             nodes,
         ))

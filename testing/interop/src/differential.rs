@@ -40,6 +40,7 @@ const SUITES: &[Suite] = &[
     classic::SUITE,
     cluster::AMQP091,
     cluster::AMQP091_NODE_DOWN,
+    cluster::SLOW_CONSUMERS,
     cluster::CORE,
     cluster::CORE_NODE_DOWN,
 ];
@@ -66,6 +67,8 @@ pub(crate) struct Suite {
     /// Installs the client program, given the cache and the folder of the clients' sources.
     install_client: fn(&Path, &Path) -> Result<Recipe, Missing>,
     generate: fn(seed: u64) -> Script,
+    /// [`CONFIRMATIONS`], or 0 if the client waits for each message that is due.
+    confirmations: usize,
     /// Present if the scripts carry a configuration, which Packhorse imports.
     importer: Option<&'static Importer>,
     intended: &'static [Intended],
@@ -255,7 +258,7 @@ fn run_cases(suite: &Suite, sides: &mut Sides, cases: Vec<Case>) -> Result<Resul
         .map(|failure| (failure.case.label.clone(), failure.difference.to_string()))
         .collect();
 
-    for _ in 0..CONFIRMATIONS {
+    for _ in 0..suite.confirmations {
         let cases = failures.into_iter().map(|failure| failure.case).collect();
         failures = run_round(suite, sides, cases, Pace::Slow, &mut results)?;
     }

@@ -31,6 +31,7 @@ use std::{
 };
 
 use clap::Parser;
+use packhorse_test_support::Conditions;
 
 use crate::{
     broker::{Broker, Source},
@@ -59,6 +60,13 @@ struct Arguments {
     /// Runs three nodes with this store behind a round-robin balancer, in place of each broker.
     #[arg(long, value_name = "STORE", conflicts_with = "amqp")]
     cluster: Option<cluster::Store>,
+    /// Slows that cluster down: the rate and the delay between its nodes, and the time of a flush.
+    #[arg(
+        long,
+        value_name = "MBIT_PER_S,DELAY_MS,FLUSH_MS",
+        requires = "cluster"
+    )]
+    conditions: Option<Conditions>,
     /// Writes which clients were run, as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
@@ -282,8 +290,9 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
         None => packhorse_test_support::binary_path(),
     };
     if binary.is_file() {
+        let conditions = arguments.conditions;
         Ok(match arguments.cluster {
-            Some(store) => Source::Cluster(binary, store),
+            Some(store) => Source::Cluster(binary, cluster::Setup { store, conditions }),
             None => Source::Binary(binary),
         })
     } else {

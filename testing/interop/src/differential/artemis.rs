@@ -5,7 +5,7 @@ mod intended;
 
 use super::jms::generator;
 use super::jms::profile::Profile;
-use super::{Reference, Suite};
+use super::{CONFIRMATIONS, Reference, Suite};
 use crate::install;
 
 /// Adds the address settings that `artemis create` writes. The compiler flag shortens the many restarts.
@@ -27,6 +27,7 @@ pub(super) const SUITE: Suite = Suite {
     broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
     install_client: install::differential_core,
     generate: |seed| generator::generate(seed, Profile::for_core),
+    confirmations: CONFIRMATIONS,
     importer: None,
     intended: intended::DIFFERENCES,
 };

@@ -5,7 +5,7 @@ mod lists;
 
 use super::jms::generator;
 use super::jms::profile::Profile;
-use super::{Reference, Suite};
+use super::{CONFIRMATIONS, Reference, Suite};
 use crate::install;
 
 /// The property selects the destination policy in `Classic.java`. The other flags shorten the many restarts.
@@ -26,6 +26,7 @@ pub(super) const SUITE: Suite = Suite {
     ],
     install_client: install::differential_openwire,
     generate: |seed| generator::generate(seed, Profile::for_openwire),
+    confirmations: CONFIRMATIONS,
     importer: None,
     intended: intended::DIFFERENCES,
 };

@@ -3,6 +3,9 @@
 //! The seed chooses each connection's node, so a script meets the same nodes when it is repeated or shrunk.
 
 mod routes;
+mod workers;
+
+use std::time::Duration;
 
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
@@ -11,7 +14,7 @@ use super::intended::{Handling, Intended};
 use super::script::Script;
 use super::{Reference, Suite, artemis, rabbitmq};
 use crate::broker::Source;
-use crate::cluster::Store;
+use crate::cluster::Setup;
 
 const ALL_NODES: Reference = Reference::SingleBroker {
     stops_a_node: false,
@@ -46,6 +49,15 @@ pub(super) const AMQP091_NODE_DOWN: Suite = Suite {
     ..AMQP091
 };
 
+pub(super) const SLOW_CONSUMERS: Suite = Suite {
+    name: "slow-consumers",
+    reference: ALL_NODES,
+    generate: workers::generate,
+    confirmations: 0,
+    intended: &[],
+    ..rabbitmq::SUITE
+};
+
 pub(super) const CORE: Suite = Suite {
     name: "core-cluster",
     reference: ALL_NODES,
@@ -73,21 +85,59 @@ pub(super) const CORE_NODE_DOWN: Suite = Suite {
 /// The limits of a queue, which each node applies to its own messages.
 const PER_NODE_ARGUMENTS: [&str; 3] = ["x-max-length", "x-max-length-bytes", "x-overflow"];
 
+/// Above the size from which the Core client streams a message, and above a frame of AMQP 0-9-1.
+const LARGE_BODY_BYTES: u32 = 200_000;
+
+/// Returns how much longer than usual the source may take to move a message to another node: the
+/// request and the message each cross the link, and both nodes flush.
+pub(super) fn lag(source: &Source) -> Duration {
+    let Source::Cluster(
+        _,
+        Setup {
+            conditions: Some(conditions),
+            ..
+        },
+    ) = source
+    else {
+        return Duration::ZERO;
+    };
+    let transfer =
+        Duration::from_micros(u64::from(LARGE_BODY_BYTES) * 8) / conditions.megabits_per_second;
+    transfer + 2 * (conditions.delay + conditions.flush)
+}
+
+/// In every third script, gives `field` the size of a large body in a fifth of the steps `verb`.
+fn enlarge_bodies(script: &mut Script, seed: u64, verb: &str, field: &str) {
+    if seed % 3 != 2 {
+        return;
+    }
+
+    let mut rng = Rng::with_seed(seed);
+    for step in &mut script.steps {
+        // A long burst would take the link from all other scripts.
+        let is_short = step["count"].as_u64().unwrap_or(1) <= 3;
+        if step["do"] == verb && is_short && rng.u8(..5) == 0 {
+            step[field] = LARGE_BODY_BYTES.into();
+        }
+    }
+}
+
 /// Returns the sources of the cluster and of the single broker.
 pub(super) fn sources(source: &Source) -> Result<(Source, Source), String> {
-    let (binary, store) = match source {
-        Source::Binary(binary) => (binary, Store::Journal),
-        Source::Cluster(binary, store) => (binary, *store),
+    let (binary, setup) = match source {
+        Source::Binary(binary) => (binary, Setup::JOURNAL),
+        Source::Cluster(binary, setup) => (binary, *setup),
         Source::Running { .. } => return Err("a cluster needs the broker's binary".into()),
     };
     Ok((
-        Source::Cluster(binary.clone(), store),
+        Source::Cluster(binary.clone(), setup),
         Source::Binary(binary.clone()),
     ))
 }
 
 fn amqp091_script(seed: u64, node_count: u8) -> Script {
     let mut script = (rabbitmq::SUITE.generate)(seed);
+    enlarge_bodies(&mut script, seed, "publish", "size");
     let mut rng = Rng::with_seed(!seed);
 
     let nodes = Json::from_iter(["a", "b", "c"].map(|name| (name, rng.u8(..node_count))));
@@ -113,6 +163,7 @@ fn amqp091_script(seed: u64, node_count: u8) -> Script {
 
 fn core_script(seed: u64, node_count: u8) -> Script {
     let mut script = (artemis::SUITE.generate)(seed);
+    enlarge_bodies(&mut script, seed, "send", "padding");
     let mut rng = Rng::with_seed(!seed);
 
     for step in &mut script.steps {

@@ -8,7 +8,7 @@ mod restarts;
 mod topology;
 
 use super::intended::{Intended, avoided, explained};
-use super::{Reference, Suite};
+use super::{CONFIRMATIONS, Reference, Suite};
 use crate::install;
 
 pub(super) const SUITE: Suite = Suite {
@@ -19,6 +19,7 @@ pub(super) const SUITE: Suite = Suite {
     broker_environment: &[],
     install_client: install::differential_pika,
     generate: generator::generate,
+    confirmations: CONFIRMATIONS,
     importer: None,
     intended: INTENDED,
 };

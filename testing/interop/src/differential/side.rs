@@ -1,7 +1,7 @@
 //! Runs a batch of scripts on both brokers, each through its own process of the client program.
 //!
 //! The client program answers two commands, each a line of JSON with the `ports` of the running nodes, the `http`
-//! port and the `pace`:
+//! port, the `pace`, and the `lagMs` that it adds to its waits on a slow cluster:
 //!
 //! - `{"do": "run", "scripts": [{"name": …, "steps": […]}, …]}` runs one phase of each script, concurrently, and leaves the
 //!   connections open. The answer's `observations` has a list for each script, with one value per step. A script's
@@ -13,6 +13,7 @@
 
 use std::path::Path;
 use std::thread;
+use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
@@ -27,6 +28,10 @@ use crate::client::{Client, Recipe};
 
 /// Scripts per command, which bounds the client's threads and connections at work.
 const CONCURRENCY: usize = 25;
+
+/// A command may take this many times the lag longer: a script has up to 100 steps, and each waits
+/// several times at the slow pace.
+const LAGS_PER_COMMAND: u32 = 2_000;
 
 /// The factor by which the client lengthens its waits for a broker to become quiet.
 #[derive(Clone, Copy)]
@@ -49,6 +54,8 @@ struct Side {
     server: Server,
     /// See [`Suite::listener`].
     listener: &'static str,
+    /// See [`cluster::lag`].
+    lag: Duration,
 }
 
 enum Server {
@@ -89,16 +96,19 @@ impl Sides {
             }
         };
 
+        let lag = cluster::lag(source);
         Ok(Sides {
             peer: Side {
                 client: Client::start(client)?,
                 server: peer,
                 listener: suite.listener,
+                lag: Duration::ZERO,
             },
             ours: Side {
-                client: Client::start(client)?,
+                client: Client::start(client)?.allow(lag * LAGS_PER_COMMAND),
                 server: Server::Packhorse(Box::new(ours)),
                 listener: suite.listener,
+                lag,
             },
             scripts_run: 0,
             importer: suite.importer,
@@ -240,7 +250,14 @@ impl Side {
         let count = scripts.len();
         let ports = self.server.ports(self.listener)?;
         let http = self.server.http_port();
-        let command = json!({"do": verb, "ports": ports, "http": http, "pace": pace as u32, "scripts": scripts});
+        let command = json!({
+            "do": verb,
+            "ports": ports,
+            "http": http,
+            "pace": pace as u32,
+            "lagMs": self.lag.as_millis() as u64,
+            "scripts": scripts,
+        });
 
         let mut answer = self
             .client

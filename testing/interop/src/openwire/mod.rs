@@ -8,7 +8,7 @@ mod transit;
 
 use crate::broker::{Broker, Source};
 use crate::client::Recipe;
-use crate::cluster::Store;
+use crate::cluster::Setup;
 use packhorse_test_support::Wait;
 use std::error::Error;
 use std::fs::{self, File};
@@ -175,7 +175,7 @@ fn run_java(mut java: Recipe, broker: &Broker, arguments: &[&str]) -> Result<Str
 /// Each connection of this check reaches the next of three nodes.
 fn balanced(rig: &Rig<'_>) -> Outcome {
     let source = match &rig.source {
-        Source::Binary(binary) => Source::Cluster(binary.clone(), Store::Journal),
+        Source::Binary(binary) => Source::Cluster(binary.clone(), Setup::JOURNAL),
         source => source.clone(),
     };
     rig.java(&Broker::start(&source)?, &["balanced"]).map(Some)

@@ -57,6 +57,8 @@ abstract class Application implements Branches.Provider {
     /** The node of a cluster that the latest connection went to. A single broker stands for every node. */
     private int node;
     private int pace;
+    /** How much longer a slow cluster takes for work that no response waits for. */
+    private int lagMilliseconds;
 
     Application(String script) {
         this.script = script;
@@ -102,9 +104,10 @@ abstract class Application implements Branches.Provider {
         return newXaSession(connection).resource();
     }
 
-    void setBroker(JsonArray ports, int pace) {
+    void setBroker(JsonArray ports, int pace, int lagMilliseconds) {
         this.ports = ports;
         this.pace = pace;
+        this.lagMilliseconds = lagMilliseconds;
     }
 
     JsonElement run(Step step) throws InterruptedException {
@@ -180,7 +183,7 @@ abstract class Application implements Branches.Provider {
     }
 
     int quietMilliseconds() {
-        return QUIET_MILLISECONDS * pace;
+        return (QUIET_MILLISECONDS + lagMilliseconds) * pace;
     }
 
     void awaitQuiet() throws InterruptedException {
@@ -300,7 +303,7 @@ abstract class Application implements Branches.Provider {
     }
 
     private void send(Step step, OpenSession session) throws JMSException {
-        Message message = session.jms().createTextMessage(step.text("body"));
+        Message message = session.jms().createTextMessage(step.text("body") + ".".repeat(step.number("padding", 0)));
         message.setStringProperty("script", script);
         message.setStringProperty("name", step.text("body"));
         if (step.text("color") != null) {

@@ -56,7 +56,7 @@ final class Commands {
     private JsonElement run(JsonObject command, JsonObject script) throws Exception {
         String name = script.get("name").getAsString();
         Application application = APPLICATIONS.computeIfAbsent(name, newApplication);
-        application.setBroker(command.getAsJsonArray("ports"), command.get("pace").getAsInt());
+        application.setBroker(command.getAsJsonArray("ports"), command.get("pace").getAsInt(), command.get("lagMs").getAsInt());
 
         if (command.get("do").getAsString().equals("finish")) {
             APPLICATIONS.remove(name);

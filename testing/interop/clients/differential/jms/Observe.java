@@ -16,7 +16,12 @@ final class Observe {
 
     static JsonObject message(Message message) throws JMSException {
         JsonObject seen = new JsonObject();
-        seen.addProperty("body", message.getBody(String.class));
+        String body = message.getBody(String.class);
+        if (body != null && body.endsWith(".")) {
+            seen.addProperty("length", body.length());
+            body = body.replace(".", "");
+        }
+        seen.addProperty("body", body);
         seen.addProperty("priority", message.getJMSPriority());
         seen.addProperty("persistent", message.getJMSDeliveryMode() == DeliveryMode.PERSISTENT);
         seen.addProperty("redelivered", message.getJMSRedelivered());

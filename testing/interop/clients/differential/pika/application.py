@@ -127,7 +127,7 @@ class Application:
 
     async def await_quiet(self) -> None:
         """Waits until two looks at the broker in a row find the same state."""
-        deadline = time.monotonic() + OVERDUE_SECONDS * self.broker.pace
+        deadline = time.monotonic() + self.broker.timeout(OVERDUE_SECONDS)
         previous = None
 
         while True:

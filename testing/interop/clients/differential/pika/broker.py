@@ -5,10 +5,13 @@ import os
 
 import pika
 
-from wrappers import Channel, Connection, Login
+from wrappers import Channel, Connection, Json, Login
 
 # The pause between two looks at a broker that may still be working.
 QUIET_SECONDS = 0.005
+
+# A timeout allows for this many steps of a slow cluster.
+LAGS_PER_TIMEOUT = 10
 
 BARRIER_QUEUE = f"barrier-{os.getpid()}"
 
@@ -46,16 +49,18 @@ class Node:
 class Broker:
     """The broker or cluster of one command, which all its scripts share."""
 
-    def __init__(self, nodes: list[Node], http_port: int, pace: int) -> None:
-        self.http_port = http_port
-        self.pace = pace
+    def __init__(self, nodes: list[Node], command: Json) -> None:
+        self.http_port: int = command["http"]
+        self.pace: int = command["pace"]
+        # How much longer a slow cluster takes for work that no reply waits for.
+        self.lag_seconds: float = command["lagMs"] * self.pace / 1000
         self._nodes = nodes
         self._flushing = asyncio.Lock()
         self._flushes_begun = 0
 
     @classmethod
-    async def connect(cls, ports: list[int], http_port: int, pace: int) -> "Broker":
-        return cls([await Node.connect(port) for port in ports], http_port, pace)
+    async def connect(cls, command: Json) -> "Broker":
+        return cls([await Node.connect(port) for port in command["ports"]], command)
 
     def port_of(self, node: int) -> int:
         """Returns a node's port. A single broker stands for every node."""
@@ -65,8 +70,12 @@ class Broker:
         for node in self._nodes:
             await node.connection.close()
 
+    def timeout(self, seconds: float) -> float:
+        """Lengthens a timeout for the pace, and for a slow cluster."""
+        return seconds * self.pace + LAGS_PER_TIMEOUT * self.lag_seconds
+
     async def pause(self) -> None:
-        await asyncio.sleep(QUIET_SECONDS * self.pace * self.pace)
+        await asyncio.sleep(QUIET_SECONDS * self.pace * self.pace + self.lag_seconds)
 
     async def flush(self) -> None:
         """Waits until the writes that the broker has begun are on disk.

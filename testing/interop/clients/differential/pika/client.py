@@ -19,7 +19,7 @@ SCRIPT_CLASS = HostedScript if "--own-hosts" in sys.argv else Script
 
 
 async def execute(command: Json, scripts: dict[str, Script]) -> list[Any]:
-    broker = await Broker.connect(command["ports"], command["http"], command["pace"])
+    broker = await Broker.connect(command)
 
     tasks: list[Any] = []
     for request in command["scripts"]:

@@ -11,6 +11,7 @@ from typing import Any
 
 import pika
 
+import workers
 from application import Application, Queue
 from broker import Broker
 from wrappers import Channel, Closed, Delivery, Json
@@ -18,6 +19,9 @@ from wrappers import Channel, Closed, Delivery, Json
 # A time to live below this many milliseconds ends within the step that starts it.
 # It is multiplied by the pace. Longer ones outlast the script.
 SHORT_TTL_LIMIT_MS = 1000
+
+# How long workers wait for the next message. It exceeds the time for which one is busy.
+WORKER_TIMEOUT_SECONDS = 15
 
 UNKNOWN_DELIVERY_TAG = 9999
 
@@ -31,6 +35,7 @@ class Script:
         self.prefix = f"{name}-"
         self.application = Application(broker)
         self.exchanges: set[str] = set()
+        self.workers: list[workers.Worker] = []
         self.default_queue_type = "classic"
         self.short_ttl_ms = 0
         self.has_published = False
@@ -48,6 +53,7 @@ class Script:
         """Returns the messages that are left in each queue, and deletes everything."""
         application = self.application
         application.broker = broker
+        await workers.join(self.workers, 0, 0)
         for name in sorted(application.connections, reverse=True):
             await application.close_connection(name)
             await application.await_quiet()
@@ -333,6 +339,20 @@ class Script:
 
     do_nack = do_ack
     do_reject = do_ack
+
+    # Workers
+
+    async def do_start_worker(self, step: Json) -> None:
+        worker = workers.Worker(self.application.broker.port_of(step["node"]), step)
+        self.workers.append(worker)
+        await worker.start()
+        await self.application.await_quiet()
+
+    async def do_join_workers(self, step: Json) -> list[Json]:
+        timeout = self.application.broker.timeout(WORKER_TIMEOUT_SECONDS)
+        messages = await workers.join(self.workers, step["count"], timeout)
+        self.workers = []
+        return messages if step["ordered"] else sorted(messages, key=json.dumps)
 
 
 def settle(channel: Channel, step: Json, delivery: Delivery, multiple: bool) -> None:

@@ -13,6 +13,9 @@ Json = dict[str, Any]
 # Bounds a broker that hangs. No correct run comes near it.
 REPLY_TIMEOUT_SECONDS = 40
 
+# An observation has the length of a body from this size on.
+LARGE_BODY_BYTES = 1000
+
 
 class Closed(Exception):
     """The channel or its connection ended before the reply."""
@@ -77,6 +80,8 @@ def describe(method: Any, properties: Any, body: bytes) -> Json:
         "exchange": method.exchange,
         "key": method.routing_key,
     }
+    if len(body) >= LARGE_BODY_BYTES:
+        message["bytes"] = len(body)
     if getattr(method, "redelivered", False):
         message["redelivered"] = True
 
