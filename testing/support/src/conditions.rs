@@ -44,7 +44,7 @@ impl FromStr for Conditions {
 
     fn from_str(text: &str) -> Result<Conditions, String> {
         let numbers: Result<Vec<u32>, _> = text.split(',').map(str::parse).collect();
-        let Ok(&[megabits_per_second @ 1.., delay_ms, flush_ms]) = numbers.as_deref() else {
+        let Ok(&[megabits_per_second @ (1..), delay_ms, flush_ms]) = numbers.as_deref() else {
             return Err(format!(
                 "conditions must be MBIT_PER_S,DELAY_MS,FLUSH_MS, such as 20,30,400, got '{text}'"
             ));

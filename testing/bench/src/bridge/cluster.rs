@@ -2,8 +2,11 @@
 
 use super::{Options, await_cluster, words};
 use crate::system::{Running, System};
-use packhorse_test_support::{Link, Relay};
-use std::net::SocketAddr;
+use packhorse_test_support::{Link, Relay, Wait};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, thread};
 use tempfile::TempDir;
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -38,11 +41,13 @@ impl Cluster {
             }
 
             let binary = options.broker.clone();
-            let address = cluster.add(options, &System::Ours { binary, arguments })?;
+            let dir = options.temporary()?;
+            let (node, _) = System::Ours { binary, arguments }.start(dir.path(), &[])?;
             if let Some(relay) = relay {
-                relay.redirect(address);
+                relay.redirect(&node.amqp);
                 cluster.relays.push(relay);
             }
+            cluster.add(node, dir);
         }
 
         cluster.nodes.iter().try_for_each(await_cluster)?;
@@ -58,36 +63,37 @@ impl Cluster {
         }
 
         for index in 0..NAMES.len() {
-            let node = System::Peer {
+            let system = System::Peer {
                 script: options.peers.join("rabbitmq"),
                 name: "rabbitmq".into(),
                 settings: settings.clone(),
             };
-            let port = cluster.add(options, &node)?.port();
-            if index == 0 {
-                settings.push(("RABBITMQ_JOIN", port.to_string()));
-            }
+            system.install()?;
 
-            // A node does not start if its port is taken on any address, so the relay comes second.
-            if let Some(link) = link {
-                let relay = Relay::unconnected(port + 1, link);
-                relay.redirect(format!("{BEHIND_RELAY}:{}", port + 1));
-                cluster.relays.push(relay);
+            let dir = options.temporary()?;
+            let (started, relay) = thread::scope(|scope| {
+                let start = scope.spawn(|| system.start(dir.path(), &[]));
+                let relay = link.map(|link| front_rabbitmq(dir.path(), link));
+                (start.join().expect("a start does not panic"), relay)
+            });
+            let (node, _) = started?;
+            cluster.relays.extend(relay.transpose()?);
+
+            if index == 0 {
+                let (_, port) = node
+                    .amqp
+                    .rsplit_once(':')
+                    .ok_or("the address of RabbitMQ has no port")?;
+                settings.push(("RABBITMQ_JOIN", port.into()));
             }
+            cluster.add(node, dir);
         }
         Ok(cluster)
     }
 
-    /// Starts a node, and returns its address for clients.
-    fn add(&mut self, options: &Options, system: &System) -> Result<SocketAddr, String> {
-        let dir = options.temporary()?;
-        let (node, _) = system.start(dir.path(), &[])?;
-        let address = node.amqp.parse();
-        let address = address.map_err(|error| format!("{}: {error}", node.amqp))?;
-
+    fn add(&mut self, node: Running, dir: TempDir) {
         self.nodes.push(node);
         self.dirs.push(dir);
-        Ok(address)
     }
 
     /// Returns the index of the node of Packhorse that leads the log. No node may have been removed.
@@ -98,4 +104,24 @@ impl Cluster {
             .position(|name| status["log"]["leader"] == *name);
         leader.ok_or_else(|| format!("there is no leader: {status}"))
     }
+}
+
+/// Puts a relay before the RabbitMQ node that is starting in `dir`. It cannot be there earlier or
+/// later: the node first checks that its port is free on all addresses, and then dials itself.
+fn front_rabbitmq(dir: &Path, link: &Link) -> Result<Relay, String> {
+    let port = Wait::up_to(Duration::from_secs(90)).until_some(|| {
+        let first_port: u16 = fs::read_to_string(dir.join("data/port"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        let port = first_port + 1;
+        TcpStream::connect((BEHIND_RELAY, port)).ok()?;
+        Some(port)
+    });
+    let port = port.ok_or("RabbitMQ does not listen for other nodes")?;
+
+    let relay = Relay::unconnected(port, link);
+    relay.redirect(format!("{BEHIND_RELAY}:{port}"));
+    Ok(relay)
 }

@@ -40,6 +40,8 @@ const CALM_TIME: Duration = Duration::from_secs(30);
 /// At 20 Mbit/s, these take 15 s and 5 s.
 const CALM_BACKLOG_BYTES: usize = 37_000_000;
 const FAULT_BACKLOG_BYTES: usize = 12_000_000;
+/// Beyond this flush time the disk is slower than the link, and backlogs shrink in proportion.
+const DISK_BOUND_FLUSH: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -198,6 +200,8 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
     }
     if plan.is_slow {
         cluster.install_slow_disk(dir);
+        // The default. A new segment takes several flushes, so small ones would throttle a backlog.
+        cluster.set("data.segment_bytes=64MiB");
     }
     for node in &mut cluster.nodes {
         node.binary = plan.binary.map(Path::to_owned);
@@ -254,7 +258,7 @@ impl Round<'_> {
 
         let refusals = self.take_refusals();
         if let Some(first) = refusals.first() {
-            fs::write(dir.join("refusals.txt"), refusals.join("\n"))
+            fs::write(dir.join("refusals.txt"), refusals.join("\n") + "\n")
                 .expect("the directory is writable");
             figures.found.push(format!(
                 "refused: {} times without a fault, first at {first}",
@@ -265,6 +269,10 @@ impl Round<'_> {
     }
 
     fn start_backlog(&mut self, from: usize, to: usize, bytes: usize) -> Backlog {
+        let flush = self.conditions.expect("the round is slow").flush;
+        let share = DISK_BOUND_FLUSH.div_duration_f64(flush).min(1.0);
+        let bytes = (bytes as f64 * share) as usize;
+
         let queue = format!("backlog-{}", self.scene.now_ms());
         let mut backlog = None;
         self.cluster.nodes[from].until("the confirms of a backlog", || {
