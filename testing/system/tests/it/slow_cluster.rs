@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// Checks that the nodes stay ready until `is_done`. The tenth that may be missing allows for a
 /// machine that other tests keep busy.
 #[track_caller]
-fn assert_ready_until(nodes: &[Broker], mut is_done: impl FnMut() -> bool) {
+pub(crate) fn assert_ready_until(nodes: &[Broker], mut is_done: impl FnMut() -> bool) {
     let mut samples = 0;
     let mut failures = 0;
     let start = Instant::now();

@@ -30,6 +30,7 @@ mod healthy;
 mod long;
 mod node_down;
 mod protocols;
+mod slow;
 
 use super::clients::{Channel, Stomp};
 use super::cluster::Cluster;

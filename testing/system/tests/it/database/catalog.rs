@@ -3,10 +3,12 @@
 use super::nodes::{start, start_at, stop};
 use super::{Site, receive, runtime, until};
 use crate::common::{Broker, get, get_text, packhorse};
+use crate::slow_cluster::assert_ready_until;
 use packhorse_client::{ConnectOptions, Message};
 use packhorse_postgres::url_at;
+use packhorse_test_support::SlowFlush;
 use rustix::process::Signal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Longer than a lease on the catalog and its claims last with the default settings.
 const OUTAGE: Duration = Duration::from_secs(11);
@@ -180,4 +182,24 @@ fn a_cluster_keeps_its_latest_definitions_through_migrations_whichever_node_star
     let a = start_at(&site, &target, "a");
     until_ready(&a);
     assert_eq!(max_deliveries(&a, "q"), 3);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn five_nodes_stay_ready_although_each_commit_takes_400_ms() {
+    let site = Site::new();
+    let disk = SlowFlush::build_for_postgres(site.server.dir()).unwrap();
+    let (variable, library) = disk.variable();
+    site.server.stop();
+    site.server.launch_with(&[(variable, &library)]);
+
+    let nodes = ["a", "b", "c", "d", "e"].map(|node| start(&site, node));
+    nodes.iter().for_each(until_ready);
+    disk.set_delay(Duration::from_millis(400));
+
+    let start = Instant::now();
+    assert_ready_until(&nodes, || start.elapsed() > Duration::from_secs(30));
+    nodes[0].done(&["queue", "create", "q", "--max-deliveries", "2"]);
+    assert_eq!(max_deliveries(&nodes[4], "q"), 2);
+    assert!(disk.count() > 0);
 }
