@@ -351,7 +351,7 @@ impl<S: Store> Shard<S> {
         // Links renew their credit between rounds of dispatch.
         for _ in 0..ROUNDS {
             owners.deliver_all(connections);
-            if owners.cx.withholds_deliveries() {
+            if owners.cx.is_unsure_of_claims() {
                 break;
             }
             owners.queues.dispatch(&mut owners.cx, &owners.topology);
@@ -380,7 +380,7 @@ impl<S: Store> Shard<S> {
             queues,
         });
         lanes.end_turn(cx, topology, queues);
-        if !cx.withholds_deliveries() {
+        if !cx.is_unsure_of_claims() {
             queues.consumers(cx).answer_drains();
         }
         owners.deliver_all(connections);

@@ -172,12 +172,17 @@ impl Participant {
         self.grace_ms = grace_ms;
     }
 
-    /// Returns for how long a request waits now. That allows for the longest lease in the cluster.
+    /// Returns for how long a request waits now.
     pub fn request_timeout_ms(&self) -> u64 {
+        REQUEST_TIMEOUT_MS * self.lease.pace.scale + self.slowness_ms()
+    }
+
+    /// Returns by how much measurements have lengthened the longest lease in the cluster.
+    pub fn slowness_ms(&self) -> u64 {
         let pace = &self.lease.pace;
         let longest_ms = self.others.longest_current_ms().max(pace.current_ms());
         let measured_ms = longest_ms.min(MAX_MEASURED_MS);
-        REQUEST_TIMEOUT_MS * pace.scale + measured_ms.saturating_sub(Lease::CURRENT_MS * pace.scale)
+        measured_ms.saturating_sub(Lease::CURRENT_MS * pace.scale)
     }
 
     fn outage_ms(&self) -> u64 {

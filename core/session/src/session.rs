@@ -299,6 +299,30 @@ impl Session {
         self.heartbeats.on_received(broker.mono_ms());
     }
 
+    /// Keeps input back while another node may have granted the connection's client id. Returns
+    /// whether it has done so.
+    #[inline]
+    pub fn withhold(&mut self, broker: &Broker<'_>, bytes: &[u8]) -> bool {
+        let must_wait = !self.reading.withheld.is_empty() || self.may_have_lost_client_id(broker);
+        if must_wait {
+            self.reading.withheld.extend_from_slice(bytes);
+        }
+        must_wait
+    }
+
+    /// Takes the input that was kept back, once it need not wait any longer.
+    pub fn take_withheld(&mut self, broker: &Broker<'_>) -> Option<Vec<u8>> {
+        if self.reading.withheld.is_empty() || self.may_have_lost_client_id(broker) {
+            return None;
+        }
+        Some(std::mem::take(&mut self.reading.withheld))
+    }
+
+    #[inline]
+    fn may_have_lost_client_id(&self, broker: &Broker<'_>) -> bool {
+        broker.cx.is_unsure_of_claims() && self.admission.has_chosen_id && !self.peer.is_lost
+    }
+
     /// Handles the part of an event that concerns the session. If this returns a notice, the front
     /// end gets that in place of the event.
     pub fn on_event(&mut self, broker: &mut Broker<'_>, event: &mut Event) -> Option<Notice> {

@@ -264,13 +264,21 @@ impl Coordinator<'_> {
 
     fn on_agreement(&mut self, token: u64, mut task: Task) {
         let state = self.cx.catalog.state();
+        let now_ms = self.cx.now.mono_ms();
         let is_alive = |node: &&BrokerId| {
-            **node == self.cx.storage.broker_id() || state.lease(**node) != Lease::None
+            let is_awaited = task.is_automatic() && self.cx.log.is_within_grace(**node, now_ms);
+            **node == self.cx.storage.broker_id()
+                || state.lease(**node) != Lease::None
+                || is_awaited
         };
         if task.is_conditional()
             && let Some(&node) = task.silent.iter().find(is_alive)
         {
-            self.cx.want_claims_of(node);
+            // No client waits for an automatic deletion, so it takes nothing from that node's.
+            if !task.is_automatic() {
+                self.cx.want_claims_of(node);
+            }
+
             let why = format!(
                 "node {} does not answer, and may be using it",
                 node_name(self.cx, node)

@@ -76,7 +76,15 @@ impl AnyFrontend {
 
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
         self.session_mut().on_received(broker);
-        dispatch!(self, connection => connection.receive(broker, bytes));
+        if !self.session_mut().withhold(broker, bytes) {
+            dispatch!(self, connection => connection.receive(broker, bytes));
+        }
+    }
+
+    fn receive_withheld(&mut self, broker: &mut Broker<'_>) {
+        if let Some(bytes) = self.session_mut().take_withheld(broker) {
+            dispatch!(self, connection => connection.receive(broker, &bytes));
+        }
     }
 
     #[inline]
@@ -108,6 +116,7 @@ impl AnyFrontend {
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        self.receive_withheld(broker);
         while let Some(notice) = self.session_mut().poll_timeout(broker) {
             self.on_notice(broker, notice);
         }
@@ -133,6 +142,7 @@ impl AnyFrontend {
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         self.session_mut().peer.is_lost |= matches!(why, Closing::Lost(_));
+        self.receive_withheld(broker);
         dispatch!(self, connection => connection.close(broker, why));
     }
 

@@ -329,7 +329,7 @@ impl Owners {
         let Context {
             outbox, storage, ..
         } = &self.cx;
-        (self.queues.has_ready() && !self.cx.withholds_deliveries())
+        (self.queues.has_ready() && !self.cx.is_unsure_of_claims())
             || self.queues.has_unsent()
             || outbox.has_events()
             || outbox.has_answers()

@@ -20,6 +20,8 @@ pub struct Currency {
     pub has_never_joined: bool,
     /// Changes when the log ends the node's claims.
     pub lease_end_revision: u64,
+    /// How much longer requests wait, because the slowest node has a long lease.
+    pub slowness_ms: u64,
 }
 
 impl Currency {
@@ -30,6 +32,7 @@ impl Currency {
         is_in_doubt: false,
         has_never_joined: false,
         lease_end_revision: 0,
+        slowness_ms: 0,
     };
 
     fn of(lease: Lease, start_ms: u64) -> Currency {

@@ -15,7 +15,7 @@ const RECOVERY_MS: u64 = Lease::CLAIMS_MS - Lease::CURRENT_MS;
 const CLOSING_MS: u64 = 500;
 
 /// The time from a pause until the node is current again. Its claims may have run out, but they end
-/// only if another node has needed them. So their holders stay connected, and get no messages yet.
+/// only if another node has needed them. So their holders stay connected, and are not served yet.
 #[derive(Clone, Copy, Debug)]
 struct Recovery {
     ends_ms: u64,
@@ -80,7 +80,7 @@ impl ShardCurrency {
         let late_ms = now_ms.saturating_sub(self.deadlines.current_until_ms);
         if self.was_current && late_ms >= PAUSE_MS {
             self.recovery = Some(Recovery {
-                ends_ms: now_ms + RECOVERY_MS * time_scale,
+                ends_ms: now_ms + RECOVERY_MS * time_scale + self.deadlines.slowness_ms,
                 lease_end_revision: self.deadlines.lease_end_revision,
                 has_lapsed: false,
             });
@@ -127,7 +127,7 @@ impl Context {
 
     /// Returns how long a client's request waits for the cluster.
     pub fn request_timeout_ms(&self) -> u64 {
-        REQUEST_TIMEOUT_MS * self.time_scale()
+        REQUEST_TIMEOUT_MS * self.time_scale() + self.currency.deadlines.slowness_ms
     }
 
     /// Returns whether every acknowledged change is in force on this node.
@@ -154,10 +154,10 @@ impl Context {
         self.now.mono_ms() < self.currency.deadlines.claims_until_ms
     }
 
-    /// Returns whether consumers must wait, because the node has been paused, and another node may
-    /// have been given its claims.
+    /// Returns whether the node has been paused, and another may have been given its claims.
+    /// Consumers and the holders of client ids must then wait.
     #[inline]
-    pub fn withholds_deliveries(&self) -> bool {
+    pub fn is_unsure_of_claims(&self) -> bool {
         let recovery = self.currency.recovery.as_ref();
         recovery.is_some_and(|recovery| recovery.has_lapsed)
     }
@@ -239,6 +239,7 @@ impl Context {
         let is_new = self.catalog.state().log_id() == 0 || self.has_never_joined();
         deadlines.has_never_joined =
             mode == Mode::Log && is_new && deadlines.current_until_ms <= self.now.mono_ms();
+        deadlines.slowness_ms = self.log.slowness_ms();
         if let Some(node) = self.catalog.state().node(self.log.holder().node) {
             deadlines.lease_end_revision = node.lease_end_revision;
         }

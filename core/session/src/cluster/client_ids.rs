@@ -12,7 +12,7 @@ mod tenure;
 mod wire;
 
 pub(crate) use process::process_of;
-pub(crate) use tenure::{claim_name, claimed_id};
+pub(crate) use tenure::{claim_name, claimed_id, is_generated};
 
 use crate::links::{Broker, Links};
 use claims::Claims;

@@ -5,7 +5,7 @@ mod renewal;
 
 use super::login::refusal;
 use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
-use crate::cluster::client_ids::{claim_name, claimed_id};
+use crate::cluster::client_ids::{claim_name, claimed_id, is_generated};
 use crate::links::{Broker, XaMode};
 use packhorse_access::{Permit, Resource, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -74,6 +74,8 @@ pub(super) struct Admission {
     renewal: Option<Box<Renewal>>,
     /// The ids that the connection holds or waits for, oldest first.
     claims: Vec<Arc<str>>,
+    /// One of them is exclusive, and the application has chosen it.
+    pub(super) has_chosen_id: bool,
     /// The connection has asked to enter its virtual host, and so must leave it.
     has_entered_host: bool,
     is_logged_out: bool,
@@ -87,6 +89,7 @@ impl Admission {
             expires_ms: None,
             renewal: None,
             claims: Vec::new(),
+            has_chosen_id: false,
             has_entered_host: false,
             is_logged_out: false,
         }
@@ -337,6 +340,8 @@ impl Session {
         id: Arc<str>,
         exclusivity: Option<Exclusivity>,
     ) {
+        self.admission.has_chosen_id |= exclusivity.is_some() && !is_generated(&id);
+
         let id = claim_name(id, self.peer.user.user().map(|name| &**name));
         broker.claim_client_id(
             self.peer.origin.connection,
@@ -359,6 +364,7 @@ impl Session {
         for id in self.admission.claims.drain(..).rev() {
             broker.release_client_id(connection, id);
         }
+        self.admission.has_chosen_id = false;
         self.admission.end_handshake();
     }
 

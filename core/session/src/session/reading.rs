@@ -5,8 +5,8 @@ use crate::links::{Broker, Producer};
 use packhorse_engine::mail::LinkRef;
 use packhorse_model::{ConnectionId, SortedSet};
 
-/// How often a paused connection checks whether there is memory again for unflushed messages.
-const MEMORY_RETRY_MS: u64 = 5;
+/// How often a paused connection checks for a cause whose end no event announces.
+const RETRY_MS: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Reading {
@@ -15,6 +15,8 @@ pub(super) struct Reading {
     credited_producers: u32,
     /// The connection has published without credit, so only a pause can slow it down.
     is_uncredited: bool,
+    /// Input that waits until the node knows whether the connection still has its client id.
+    pub(super) withheld: Vec<u8>,
 }
 
 impl Reading {
@@ -38,8 +40,8 @@ impl Reading {
         }
     }
 
-    /// Returns why reading must pause, if it must. Also returns a time to decide again if the cause
-    /// is a lack of memory, whose end no event announces.
+    /// Returns why reading must pause, if it must. Also returns a time to decide again, if no event
+    /// will end the pause.
     pub(super) fn decide(
         &mut self,
         broker: &mut Broker<'_>,
@@ -47,7 +49,8 @@ impl Reading {
         turn: &Turn,
     ) -> (Option<Pause>, Option<u64>) {
         let lacks_memory = self.is_uncredited && broker.pressure().withholds_credit;
-        let by_broker = lacks_memory
+        let must_retry = lacks_memory || !self.withheld.is_empty();
+        let by_broker = must_retry
             || broker.is_spooling_behind(connection)
             || !self.congested.is_empty()
             || (self.credited_producers > 0 && broker.pressure().pauses_reading)
@@ -58,7 +61,7 @@ impl Reading {
         } else {
             turn.pause
         };
-        let retry_ms = lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS);
+        let retry_ms = must_retry.then(|| broker.mono_ms() + RETRY_MS);
         (pause, retry_ms)
     }
 }

@@ -225,3 +225,30 @@ fn a_short_outage_of_the_log_only_delays_a_client() {
         expect(mesh, A, "other", 0, OPENED);
     });
 }
+
+#[test]
+fn a_paused_holder_is_served_only_if_no_other_client_has_taken_its_id() {
+    for is_taken in [false, true] {
+        clusters(3, |mesh| {
+            let holder = mesh[A].stomp_socket(true, Security::default());
+            holder.write(&mut mesh[A], "CONNECT client-id:app accept-version:1.2");
+            mesh.pass(1_000);
+            holder.expect(&mut mesh[A], "", "CONNECTED");
+
+            mesh.pause(A);
+            if is_taken {
+                expect(mesh, B, "app", 11_000, OPENED);
+            }
+            mesh.pass(15_000);
+
+            holder.write(&mut mesh[A], "SEND destination:q receipt:r");
+            mesh.resume();
+            mesh.pass(10_000);
+
+            let answers = holder.exchange(&mut mesh[A], "");
+            let answers = Vec::from_iter(answers.iter().map(|answer| answer.get("receipt-id")));
+            assert_eq!(answers, [if is_taken { "" } else { "r" }]);
+            assert_eq!(mesh.depths("q")[A], u64::from(!is_taken));
+        });
+    }
+}

@@ -195,7 +195,9 @@ fn an_idle_queue_returns_with_the_messages_of_a_node_that_was_down() {
         );
         mesh[C].fill("q", [1]);
         isolate(mesh, C);
-        mesh.pass(20_000);
+        mesh.pass(50_000);
+        assert_eq!(exists(mesh, "q"), [true; 3]);
+        mesh.pass(25_000);
         assert_eq!(exists(mesh, "q"), [false, false, true]);
 
         heal(mesh);

@@ -67,7 +67,7 @@ impl Tenure {
         Tenure {
             id,
             token,
-            deadline_ms: cx.now.mono_ms() + cx.log.request_timeout_ms() + EXTRA_WAIT_MS,
+            deadline_ms: cx.now.mono_ms() + cx.request_timeout_ms() + EXTRA_WAIT_MS,
             claim: Claim::NeverProposed,
             round: None,
             next_round_ms: 0,
@@ -320,7 +320,7 @@ pub(crate) fn claimed_id(name: &str) -> &str {
 
 /// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's
 /// clients generate.
-pub(super) fn is_generated(id: &str) -> bool {
+pub(crate) fn is_generated(id: &str) -> bool {
     // An OpenWire connection id has a NUL in front of it, as does the claim of any generated id.
     if id.starts_with('\0') {
         return true;

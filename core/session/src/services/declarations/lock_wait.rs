@@ -22,7 +22,7 @@ impl LockWait {
     /// Returns whether the time is up. The first call starts it.
     fn has_timed_out(&mut self, broker: &Broker<'_>) -> bool {
         let now_ms = broker.mono_ms();
-        let timeout_ms = broker.cx.log.request_timeout_ms();
+        let timeout_ms = broker.cx.request_timeout_ms();
         now_ms >= *self.deadline_ms.get_or_insert(now_ms + timeout_ms)
     }
 
@@ -46,7 +46,8 @@ impl LockWait {
             if owners.contains(connection) {
                 return Err(locked);
             }
-            let command = records::deletion(broker.cx, request.name.as_str(), Disposal::Discard);
+            let disposal = owners.disposal(Some(connection));
+            let command = records::deletion(broker.cx, request.name.as_str(), disposal);
             return Ok(propose(Purpose::Unlock, command));
         }
 

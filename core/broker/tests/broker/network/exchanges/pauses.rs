@@ -1,6 +1,7 @@
 //! What the clients of a silent node hold stays, unless another client asks for it.
 
 use super::{A, B, Client, cluster, heal, isolate, run};
+use crate::address_settings::declaration;
 
 #[test]
 fn the_holders_on_a_paused_node_keep_their_names_and_messages() {
@@ -81,4 +82,43 @@ fn the_messages_of_an_exclusive_queue_that_is_cut_off_become_dead_letters() {
             assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 2, "{outage_ms}");
         });
     }
+}
+
+#[test]
+fn an_idle_queue_elsewhere_takes_nothing_from_a_paused_holder() {
+    cluster(|mesh| {
+        let idle = declaration("idle", "auto_delete=true auto_delete_delay_ms=1000");
+        mesh.execute(B, idle);
+        let mut holder = Client::connect(mesh, A);
+        holder.expect(mesh, "consume idle; queue q +exclusive; consume q", "");
+
+        mesh.pause(A);
+        mesh.pass(15_000);
+        mesh.resume();
+        mesh.pass(10_000);
+
+        run(mesh, B, "send - q x; send - idle y", "");
+        let mut received = Vec::from_iter(holder.read(mesh).split(' ').map(str::to_owned));
+        received.sort();
+        assert_eq!(received, ["x", "y"]);
+    });
+}
+
+#[test]
+fn an_owner_that_returns_to_its_node_discards_none_of_its_old_messages() {
+    cluster(|mesh| {
+        let mut holder = Client::connect(mesh, A);
+        holder.expect(mesh, "queue q +exclusive; send - q x; count q", "1/0");
+
+        isolate(mesh, A);
+        mesh.pass(7_500);
+        assert_eq!(holder.read(mesh), "320");
+
+        let mut successor = Client::connect(mesh, A);
+        successor.write(mesh, "queue q +exclusive; count q");
+        mesh.pass(500);
+        heal(mesh);
+        assert_eq!(successor.read(mesh), "0/0");
+        assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 1);
+    });
 }
