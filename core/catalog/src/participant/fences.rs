@@ -88,6 +88,17 @@ impl Fences {
         }
     }
 
+    /// Returns whether a node's proposal has been under way for twice as long as it is trusted. The
+    /// node may still be current, because an extension of its lease needs no proposal.
+    pub(super) fn is_stalled(&self, node: BrokerId, now_ms: u64) -> bool {
+        let Some(watch) = self.others.get(&node) else {
+            return false;
+        };
+        watch
+            .begins_after_ms
+            .is_some_and(|after_ms| after_ms + 2 * watch.trust_ms <= now_ms)
+    }
+
     /// Returns the members whose commands may still apply although nobody waits for them.
     pub(super) fn suspects(&self, state: &State, now_ms: u64) -> impl Iterator<Item = BrokerId> {
         self.others

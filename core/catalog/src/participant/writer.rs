@@ -114,7 +114,10 @@ impl Writer<'_> {
 
         // A fence is a change, so while its node may be current it would delay other answers.
         for node in self.fences.suspects(catalog.state(), now_ms) {
-            if self.requests.needs_fences() || !self.others.may_be_current(node, now_ms) {
+            if self.requests.needs_fences()
+                || !self.others.may_be_current(node, now_ms)
+                || self.fences.is_stalled(node, now_ms)
+            {
                 draft.push(Origin::Participant, &fence::set(node));
             }
         }
