@@ -155,7 +155,7 @@ impl QueueLanes {
             (
                 self.obstacle(env, pairing),
                 hands_over && self.is_stalled(env, pairing),
-                hands_over && !pairing.has_reported(|report| report.holds),
+                hands_over && !self.has_lent_to(pairing),
                 !pairing.has_demand(),
                 !pairing.evacuates,
                 pairing.session.peer(),
@@ -171,12 +171,17 @@ impl QueueLanes {
         let is_job_target = || env.cx.job_targets.values().any(|id| *id == env.id);
         let drains = env.shared.draining && !is_retained() && !is_job_target();
         let nodes = self.pairings.iter().filter(|pairing| {
+            let flow = pairing.restrictions.flow;
+            let is_awaited = hands_over && flow == Flow::Withheld && self.has_lent_to(pairing);
             (drains || hands_over)
                 && pairing.session.is_cluster()
-                && pairing.restrictions.flow == Flow::Usual
+                && (flow == Flow::Usual || is_awaited)
                 && !pairing.restrictions.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
+        let has_groups = env.queue().is_some_and(Queue::has_groups);
+        let excludes_others = hands_over && has_groups && chosen.is_some();
+
         for pairing in &mut self.pairings {
             let is_chosen = chosen == Some(pairing.session.id);
             pairing.evacuates = is_chosen || pairing.restrictions.flow == Flow::Pushed;
@@ -184,6 +189,9 @@ impl QueueLanes {
             if is_chosen {
                 // A lent message would have to come back to this node.
                 pairing.restrictions.send_policy.lending = Lending::Nothing;
+            } else if excludes_others && pairing.restrictions.flow == Flow::Usual {
+                // A push releases the groups, so another node could claim a part of one.
+                pairing.restrictions.flow = Flow::Withheld;
             }
         }
     }
@@ -201,6 +209,12 @@ impl QueueLanes {
             Shortage::Full | Shortage::Disk => Some(Obstacle::Full),
             Shortage::NoDemand => None,
         }
+    }
+
+    fn has_lent_to(&self, pairing: &Pairing) -> bool {
+        let node = pairing.session.peer();
+        let ordering = self.ordering.as_ref();
+        ordering.is_some_and(|ordering| ordering.loans.is_open(node) == Some(true))
     }
 
     /// Returns whether a node has refused the latest message, or is paused or cut off.

@@ -146,6 +146,8 @@ fn the_rest_of_a_group_follows_the_messages_that_were_lent() {
             mesh.pass(2_000);
         }
 
+        assert_eq!(mesh.depths("q")[B], 0);
+
         stop(mesh, &[A], 5_100);
         assert_eq!(mesh[B].queue("q").counters.depth, 0);
         assert_eq!(mesh[C].queue("q").counters.depth, 10);

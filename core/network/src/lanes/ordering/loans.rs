@@ -165,9 +165,11 @@ impl Loans {
             let is_open = self.is_open(node) == Some(true);
 
             // A group that has lost its consumer on the borrower can be reassigned only when the
-            // borrower holds no messages. So they are recalled, and no more are sent.
-            let has_orphans =
-                is_open && queue.is_some_and(|queue| queue.orphaned_groups_ms(node).is_some());
+            // borrower holds no messages. So they are recalled, and no more are sent. The node that
+            // a shutdown pushes to gets the groups whatever its consumers are.
+            let has_orphans = is_open
+                && !pairing.keeps_persistent
+                && queue.is_some_and(|queue| queue.orphaned_groups_ms(node).is_some());
             pairing.restrictions.report.recalls |= has_orphans;
             if returns {
                 pairing.restrictions.intake = Intake::Returned;
