@@ -1307,7 +1307,8 @@ fn consecutive_relocations_are_written_and_read() {
     }
 
     // The second relocation repeats the first, and the third differs in every field.
-    let moved = [(4, 0, None), (4, 0, None), (7, 2, Some(overlay()))];
+    let plain = (4, 0, Box::default());
+    let moved = [plain.clone(), plain, (7, 2, overlay())];
     for (sequence, (priority, deliveries, overlay)) in (0..).zip(moved.clone()) {
         batch.push(Op::Relocate {
             from: EntryKey { queue: A, sequence },
@@ -1315,7 +1316,7 @@ fn consecutive_relocations_are_written_and_read() {
             head: head(priority),
             deliveries,
             attempts: 0,
-            overlay: overlay.unwrap_or_default(),
+            overlay,
         });
     }
 
@@ -1332,7 +1333,8 @@ fn consecutive_relocations_are_written_and_read() {
     for item in recovered {
         if let Recovered::Entry(entry) = item {
             assert_eq!(entry.key.queue, B);
-            found.push((entry.head.priority, entry.deliveries, entry.overlay));
+            let overlay = entry.overlay.expect("a relocated entry has an overlay");
+            found.push((entry.head.priority, entry.deliveries, overlay));
         }
     }
     assert_eq!(found, moved);

@@ -164,9 +164,10 @@ mod tests {
         max_delay_ms: u64,
     }
 
-    /// Lets `shards` send as much as they may over one link, for 20 s.
+    /// Lets `shards` send as much as they may over one link, for a minute. On the longest and fastest
+    /// link, the window takes 5 s of that to grow.
     fn saturate(shards: usize, bytes_per_ms: u64, round_trip_ms: u64) -> Outcome {
-        const DURATION_MS: u64 = 20_000;
+        const DURATION_MS: u64 = 60_000;
         let mut pacers = Vec::from_iter((0..shards).map(|_| Pacer::new()));
         let mut echoes = VecDeque::new();
         let mut buffered = 0;

@@ -245,9 +245,8 @@ fn a_paused_holder_is_served_only_if_no_other_client_has_taken_its_id() {
             mesh.resume();
             mesh.pass(10_000);
 
-            let answers = holder.exchange(&mut mesh[A], "");
-            let answers = Vec::from_iter(answers.iter().map(|answer| answer.get("receipt-id")));
-            assert_eq!(answers, [if is_taken { "" } else { "r" }]);
+            let answer = if is_taken { "ERROR" } else { "RECEIPT r" };
+            holder.expect(&mut mesh[A], "", answer);
             assert_eq!(mesh.depths("q")[A], u64::from(!is_taken));
         });
     }

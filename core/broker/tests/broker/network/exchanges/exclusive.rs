@@ -87,7 +87,7 @@ fn a_server_named_queue_needs_no_log_and_its_owner_learns_of_a_gap() {
         run(mesh, B, "exchange e fanout +auto-delete", "");
         early.expect(mesh, SUBSCRIBE, "0/0");
         isolate(mesh, A);
-        mesh.pass(13_000);
+        mesh.pass(65_000);
 
         late.expect(mesh, SUBSCRIBE, "0/0");
         run(mesh, A, "send e - x", "");
@@ -159,7 +159,7 @@ fn a_stomp_subscriber_of_an_exchange_learns_of_a_gap() {
         mesh.run();
 
         isolate(mesh, A);
-        mesh.pass(13_000);
+        mesh.pass(65_000);
         client.expect(&mut mesh[A], "", "");
 
         heal(mesh);

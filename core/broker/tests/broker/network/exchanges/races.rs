@@ -14,7 +14,11 @@ fn position(mesh: &Mesh) -> u64 {
 #[test]
 fn a_creation_costs_one_entry_of_the_log_a_deletion_two_and_a_repetition_none() {
     clusters(|mesh| {
+        // Each node reports the deletions that it has applied, but at most twice a second.
         let mut client = Client::connect(mesh, B);
+        client.write(mesh, "queue first; delete first");
+        mesh.run();
+
         for (command, entries) in [
             ("exchange e direct", [1, 0]),
             ("queue q", [1, 0]),
