@@ -83,6 +83,18 @@ const PARTS: &[Part] = &[
         "crash --definitions 200 --store postgres",
         true,
     ),
+    ("slow", "crash --definitions 100 --slow", true),
+    (
+        "slow",
+        "crash --definitions 100 --slow --store postgres",
+        false,
+    ),
+    ("slow", "test ledger -- --slow --seeds 100", false),
+    (
+        "slow",
+        "test differential -- --peer slow-consumers --cluster journal --conditions 20,30,100 --seeds 20",
+        false,
+    ),
     ("upgrade", "crash --upgrade 6", true),
     ("upgrade", "crash --upgrade 6 --store postgres", false),
     ("catalog", "bench bridge catalog --profile release", false),
