@@ -243,7 +243,7 @@ impl Worker {
         }
 
         let snapshot = self.table.snapshot().await?;
-        self.table.confirm(&snapshot).await?;
+        self.table.make_durable(snapshot.cursor).await?;
         self.follower = Some(Follower::new(&snapshot)?);
         self.founding = None;
         self.phase = Phase::Open;

@@ -1,7 +1,7 @@
 //! The statements that read, extend and compact the log.
 
 use crate::fence::replica::{ReplicaCheck, Verdict, sees_commit_wait};
-use crate::{Connection, Error, Lease, Param, Replication};
+use crate::{Connection, Error, ErrorKind, Lease, Param, Replication};
 use std::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -10,8 +10,17 @@ use uuid::Uuid;
 /// The most entries that one statement returns.
 pub(super) const PAGE_ENTRIES: usize = 512;
 
-/// Changes nothing. Its clean commit proves that all entries before it are replicated.
-const EMPTY_PROPOSAL: &[u8] = &[];
+/// Appends and reads. The first row is the entry at the cursor. The commit does not wait for its
+/// flush, because it holds the log's lock, and the nodes would wait for their flushes in turn.
+const ADVANCE: &str = "
+    SELECT number, id, CASE WHEN number > $4 THEN proposal END AS proposal, set_config('synchronous_commit', 'off', true)
+    FROM packhorse.advance_catalog($1, $2, $3, $4, $5, $6, $7)";
+
+/// Flushes the entry `$1` with the id `$2`, and returns a row if this server has it. The row's lock
+/// goes to the write-ahead log, so the commit waits for all that precedes it there.
+const FLUSH: &str = "
+    SELECT packhorse.commit_durably()
+    FROM (SELECT FROM packhorse.catalog_entry WHERE number = $1 AND id = $2 FOR KEY SHARE) AS entry";
 
 /// Reads the state of the replicas, and whether this server has the entry `$1` with the id `$2`.
 const REPLICA_STATE: &str = "
@@ -127,77 +136,58 @@ impl Table {
 
     /// Appends `proposal`, and returns the durable entries after `cursor`. If the log no longer has
     /// that entry, it appends nothing and returns `None`.
-    ///
-    /// An entry can be visible without being replicated, if its commit was canceled or its server
-    /// has restarted. With synchronous replication, a reader therefore commits something itself.
     pub(super) async fn advance(
         &mut self,
         cursor: Cursor,
         proposal: Option<&[u8]>,
     ) -> Result<Option<Page>, Error> {
-        if self.lease.replication() != Replication::Sync {
-            return self.advance_once(cursor, proposal).await;
-        }
-
-        if proposal.is_none() {
-            let page = self.advance_once(cursor, None).await?;
-            let has_proposals = |page: &Page| page.proposals.iter().any(|bytes| !bytes.is_empty());
-            match page {
-                None => return Ok(None),
-                Some(page) if page.proposals.len() < PAGE_ENTRIES && !has_proposals(&page) => {
-                    // The cursor stays, because a failover may still lose these entries.
-                    return Ok(Some(Page {
-                        proposals: Vec::new(),
-                        end: cursor,
-                    }));
-                }
-                Some(_) => {}
-            }
-        }
-
-        let sent = Instant::now();
-        let proposal = proposal.unwrap_or(EMPTY_PROPOSAL);
-        let page = self.advance_once(cursor, Some(proposal)).await?;
-        if let Some(page) = &page {
-            self.await_replica(page.end, sent).await?;
-        }
-        Ok(page)
-    }
-
-    /// Returns when a snapshot that was just read is durable, as [`Table::advance`] does for
-    /// entries.
-    pub(super) async fn confirm(&mut self, snapshot: &Snapshot) -> Result<(), Error> {
-        if self.lease.replication() != Replication::Sync {
-            return Ok(());
-        }
-
-        let sent = Instant::now();
-        self.advance_once(snapshot.cursor, Some(EMPTY_PROPOSAL))
-            .await?;
-        self.await_replica(snapshot.cursor, sent).await
-    }
-
-    async fn advance_once(
-        &mut self,
-        cursor: Cursor,
-        proposal: Option<&[u8]>,
-    ) -> Result<Option<Page>, Error> {
-        // The first row is the entry at the cursor.
-        let sql = "SELECT number, id, CASE WHEN number > $4 THEN proposal END AS proposal
-                   FROM packhorse.advance_catalog($1, $2, $3, $4, $5, $6, $7)";
         let limit = PAGE_ENTRIES as i64 + 1;
         let [number, id] = cursor.params();
         let params = [number, id, (&proposal, Type::BYTEA), (&limit, Type::INT8)];
-        let rows = self.query_as_holder(sql, &params).await?;
+        let rows = self.query_as_holder(ADVANCE, &params).await?;
 
-        Ok(rows.last().map(|last| Page {
+        let Some(last) = rows.last() else {
+            return Ok(None);
+        };
+        let page = Page {
             proposals: rows[1..].iter().map(|row| row.get("proposal")).collect(),
             end: Cursor::of(last),
-        }))
+        };
+
+        if !page.proposals.is_empty() {
+            self.make_durable(page.end).await?;
+        }
+        Ok(Some(page))
+    }
+
+    /// Returns when an entry that was just read is durable, and with it all before it.
+    ///
+    /// An entry is visible before it is flushed. It can also be visible without being replicated,
+    /// if its server has restarted. Each reader therefore commits something itself.
+    pub(super) async fn make_durable(&mut self, entry: Cursor) -> Result<(), Error> {
+        let sent = Instant::now();
+        self.flush(entry).await?;
+
+        if self.lease.replication() == Replication::Sync {
+            self.await_replica(entry, sent).await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self, entry: Cursor) -> Result<(), Error> {
+        let params = entry.params();
+        self.connection.prepare(FLUSH, &params).await?;
+        let rows = self.connection.query(FLUSH, &params).await?;
+
+        if rows.is_empty() {
+            let why = "an entry of the catalog's log has gone since it was read";
+            return Err(ErrorKind::Unavailable.error(why));
+        }
+        Ok(())
     }
 
     /// Checks that the clean commit that was sent at `sent` has waited for a replica. While that is
-    /// uncertain, it commits empty proposals and checks those.
+    /// uncertain, it commits again and checks that.
     async fn await_replica(&mut self, entry: Cursor, mut sent: Instant) -> Result<(), Error> {
         let mut check = ReplicaCheck::default();
         loop {
@@ -211,21 +201,16 @@ impl Table {
             }
 
             sent = Instant::now();
-            self.advance_once(entry, Some(EMPTY_PROPOSAL)).await?;
+            self.flush(entry).await?;
         }
     }
 
-    /// Commits empty proposals while another session looks for a commit that waits for a replica.
+    /// Keeps committing while another session looks for a commit that waits for a replica.
     async fn watch_commits(&mut self, entry: Cursor) -> Result<(), Error> {
         let database = self.lease.database().clone();
         let started = Instant::now();
-        let commit = async || {
-            self.advance_once(entry, Some(EMPTY_PROPOSAL))
-                .await
-                .map(drop)
-        };
 
-        if sees_commit_wait(&database, commit).await? {
+        if sees_commit_wait(&database, async || self.flush(entry).await).await? {
             self.wait_seen = Some(started);
         }
         Ok(())
