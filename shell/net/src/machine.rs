@@ -75,7 +75,7 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Returns whether peers may be served. If not, listeners and connections are closed. Checked
-    /// before any output.
+    /// before any output. It may block until the answer is known.
     fn may_serve(&self) -> bool {
         true
     }

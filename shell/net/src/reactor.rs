@@ -159,6 +159,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 self.on_event(event);
             }
 
+            // If this blocks, it should do so before the turn has its time.
+            self.host.may_serve();
+
             // The clock is read second, so that no post carries a time later than the turn's.
             self.mailboxes[usize::from(self.shard.0)].take(&mut self.posts);
             let now = self.host.now();

@@ -5,6 +5,7 @@ mod adoption;
 mod cluster;
 mod holder;
 mod launch;
+mod pauses;
 mod redundancy;
 mod standby;
 mod users;

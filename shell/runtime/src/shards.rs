@@ -117,7 +117,7 @@ impl Host for Process {
     fn may_serve(&self) -> bool {
         self.holder
             .as_ref()
-            .is_none_or(|holder| holder.lease.is_valid())
+            .is_none_or(|holder| holder.await_valid_lease())
     }
 
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {

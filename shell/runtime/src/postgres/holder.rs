@@ -2,6 +2,7 @@
 //! with other nodes.
 
 use super::launch::{Launcher, Start};
+use super::pauses::Pauses;
 use super::{pause, spawn};
 use crate::backend::Services;
 use crate::exit::ExitReason;
@@ -19,10 +20,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Holder {
     pub(crate) lease: Lease,
     relay: Relay,
+    pauses: Pauses,
     pub(super) store_alarms: OnceLock<Alarms>,
     launcher: Arc<Launcher>,
 }
@@ -41,15 +44,29 @@ impl Holder {
         let holder = Arc::new(Holder {
             lease: lease.clone(),
             relay,
+            pauses: Pauses::new(),
             store_alarms: OnceLock::new(),
             launcher,
         });
         services.node.set_holder(holder.clone());
 
-        let lease = lease.clone();
+        let watched = Arc::clone(&holder);
         let services = services.clone();
-        spawn("holder", move || watch(&lease, &services))?;
+        spawn("holder", move || watch(&watched, &services))?;
         Ok(holder)
+    }
+
+    /// Returns whether the lease is valid. After a pause of the process, it first waits a few
+    /// seconds for a renewal.
+    #[inline]
+    pub(crate) fn await_valid_lease(&self) -> bool {
+        while !self.lease.is_valid() {
+            if !self.pauses.check() || self.lease.end().is_some() {
+                return false;
+            }
+            pause(RENEWAL_POLL_INTERVAL);
+        }
+        true
     }
 
     pub(crate) fn is_adopter(&self) -> bool {
@@ -187,9 +204,10 @@ async fn answer(Services { gateway, node, .. }: Services, request: String) -> St
 }
 
 /// Watches the lease until it ends, and then makes the process exit. Meanwhile it tells the lease
-/// that the shards are alive, and hands an adopted node back when that is wanted. It never waits
-/// for the database.
-fn watch(lease: &Lease, services: &Services) {
+/// that the shards are alive, and hands an adopted node back when that is wanted. Except after
+/// a pause, it never waits for the database.
+fn watch(holder: &Holder, services: &Services) {
+    let lease = &holder.lease;
     let Services {
         node,
         mailboxes,
@@ -205,7 +223,8 @@ fn watch(lease: &Lease, services: &Services) {
             break cause.clone();
         }
 
-        let is_valid = lease.is_valid();
+        holder.pauses.check();
+        let is_valid = holder.await_valid_lease();
         let is_ready = node.phase() == Phase::Ready;
         match (was_valid, is_valid) {
             (true, false) if is_ready => {
