@@ -519,7 +519,7 @@ impl Participant {
         }
 
         if let Some(began_ms) = self.extender.advance(state, self.own, &mut self.log) {
-            self.lease.extend(lease, began_ms, catalog.mark().version);
+            self.lease.extend(lease, began_ms, catalog.needed_version());
             self.fences.on_log_read(began_ms);
         }
 

@@ -46,6 +46,8 @@ pub struct Catalog {
     pub(crate) stored: Stored,
     /// Counts the changes of this run, including those of own records.
     version: u64,
+    /// The latest version that has changed more than the nodes' leases and runs.
+    needed_version: u64,
     /// What is durable here, and in force on all shards.
     in_force: Mark,
     /// Changes that their service has not been told of.
@@ -71,6 +73,7 @@ impl Catalog {
             stored: Stored::default(),
             // Recovery is the first change.
             version: 1,
+            needed_version: 1,
             in_force: Mark::default(),
             unapplied: SortedSet::new(),
             holds: 0,
@@ -307,7 +310,11 @@ impl Catalog {
         }
 
         self.spare_restored_messages(&mut applied.changes);
-        self.store(batch, &applied.changes);
+        if applied.changes.is_empty() {
+            self.next_version();
+        } else {
+            self.store(batch, &applied.changes);
+        }
         if applied.has_changed_nodes {
             self.store_header(batch);
         }
@@ -369,6 +376,11 @@ impl Catalog {
 
     /// Begins a new version. When it is in force, all that was written before it is durable.
     pub(crate) fn advance(&mut self) -> u64 {
+        self.needed_version = self.next_version();
+        self.needed_version
+    }
+
+    fn next_version(&mut self) -> u64 {
         self.has_changed = true;
         self.version += 1;
         self.version
@@ -443,6 +455,12 @@ impl Catalog {
     /// Records that everything up to `mark` is durable, and in force on all shards.
     pub fn set_in_force(&mut self, mark: Mark) {
         self.in_force = mark;
+    }
+
+    /// Returns the version that must be in force before a renewal counts. On a slow disk, waiting
+    /// for the changes of leases too would let the lease run out just when it has to grow.
+    pub(crate) fn needed_version(&self) -> u64 {
+        self.needed_version
     }
 
     pub(crate) fn version_in_force(&self) -> u64 {

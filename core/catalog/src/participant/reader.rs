@@ -131,7 +131,7 @@ impl Reader<'_> {
             self.on_outcomes(catalog, outcomes);
 
             let sent_ms = self.proposer.sent_ms();
-            let version = catalog.mark().version;
+            let version = catalog.needed_version();
             self.lease.renew(lease, sent_ms, version);
             self.lease.doubt.on_own_proposal(sent_ms, version);
         }
