@@ -102,11 +102,12 @@ async fn renew_until_ended(shared: Weak<Shared>, mut connection: Connection) {
         && lease.end().is_none()
     {
         let interval = (lease.0.claim.duration / 5).min(MAX_RENEWAL_INTERVAL);
+        let began_ms = now_ms();
         let result = lease.renew(&mut connection).await;
+
+        let elapsed = Duration::from_millis(now_ms() - began_ms);
         let pause = match &result {
-            // A renewal that has waited for a replica can be out of date when it returns.
-            Ok(()) if lease.is_valid() => interval,
-            Ok(()) => Duration::ZERO,
+            Ok(()) => interval.saturating_sub(elapsed),
             Err(error) if error.is_transient() && lease.0.failure.get().is_none() => RETRY_INTERVAL,
             Err(error) => return lease.finish(&mut connection, error.clone()).await,
         };
