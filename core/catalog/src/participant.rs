@@ -42,7 +42,9 @@ use writer::Writer;
 /// After this long without the log, requests that can do without it stop waiting.
 const OUTAGE_MS: u64 = 3_000;
 /// The most that slow nodes add to [`REQUEST_TIMEOUT_MS`].
-pub const MAX_SLOWNESS_MS: u64 = MAX_MEASURED_MS - Lease::CURRENT_MS;
+pub const MAX_SLOWNESS_MS: u64 = LEASES_PER_REQUEST * (MAX_MEASURED_MS - Lease::CURRENT_MS);
+/// A request can need three proposals, and then the flushes of the other nodes.
+const LEASES_PER_REQUEST: u64 = 2;
 /// What is left of a lease on the way into another log. Clients keep their claims meanwhile.
 const BETWEEN_LOGS: Lease = Lease::Limited {
     current_ms: 0,
@@ -172,17 +174,12 @@ impl Participant {
         self.grace_ms = grace_ms;
     }
 
-    /// Returns for how long a request waits now.
-    pub fn request_timeout_ms(&self) -> u64 {
-        REQUEST_TIMEOUT_MS * self.lease.pace.scale + self.slowness_ms()
-    }
-
-    /// Returns by how much measurements have lengthened the longest lease in the cluster.
+    /// Returns how much longer requests wait, because this node or another is slow.
     pub fn slowness_ms(&self) -> u64 {
         let pace = &self.lease.pace;
-        let longest_ms = self.others.longest_current_ms().max(pace.current_ms());
+        let longest_ms = self.others.longest_current_ms().max(pace.expected_ms());
         let measured_ms = longest_ms.min(MAX_MEASURED_MS);
-        measured_ms.saturating_sub(Lease::CURRENT_MS * pace.scale)
+        LEASES_PER_REQUEST * measured_ms.saturating_sub(Lease::CURRENT_MS * pace.scale)
     }
 
     fn outage_ms(&self) -> u64 {
@@ -496,7 +493,7 @@ impl Participant {
             self.unavailable_since_ms.get_or_insert(now_ms);
         }
 
-        self.requests.extra_timeout_ms = self.request_timeout_ms() - REQUEST_TIMEOUT_MS;
+        self.requests.timeout_ms = REQUEST_TIMEOUT_MS * self.lease.pace.scale + self.slowness_ms();
         self.requests.time_out(now_ms, self.proposer.overdue_ms());
         if self.is_stopping {
             self.continue_stop(catalog);

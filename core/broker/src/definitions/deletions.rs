@@ -47,8 +47,8 @@ struct Task {
     deletion: Deletion,
     key: Key,
     name: QueueName,
-    /// When the task stops trying again, in monotonic milliseconds.
-    deadline_ms: u64,
+    /// In monotonic milliseconds.
+    began_ms: u64,
     generation: u64,
     round: Round,
     unanswered: usize,
@@ -176,7 +176,7 @@ impl Coordinator<'_> {
             deletion,
             key,
             name: queue.name.clone(),
-            deadline_ms: self.cx.now.mono_ms() + self.cx.request_timeout_ms(),
+            began_ms: self.cx.now.mono_ms(),
             generation: 0,
             round: Round::Count,
             unanswered: 0,
@@ -422,7 +422,7 @@ impl Coordinator<'_> {
 
     fn retry(&mut self, token: u64, mut task: Task, why: &str) {
         let at_ms = self.cx.now.mono_ms() + RETRY_MS;
-        if at_ms > task.deadline_ms || task.is_automatic() {
+        if at_ms > task.began_ms + self.cx.request_timeout_ms() || task.is_automatic() {
             return self.give_up(token, task, why);
         }
 

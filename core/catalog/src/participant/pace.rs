@@ -62,6 +62,16 @@ impl Pace {
         measured_ms.max(Lease::CURRENT_MS * self.scale)
     }
 
+    /// Returns the lease that further renewals like the latest one would lead to.
+    pub(super) fn expected_ms(&self) -> u64 {
+        let latest_ms = self.renewal_times.back().copied().unwrap_or(0);
+        let mut lease_ms = self.current_ms();
+        while lease_ms < MAX_MEASURED_MS && latest_ms > lease_ms / RENEWALS_PER_LEASE {
+            lease_ms *= 2;
+        }
+        lease_ms
+    }
+
     /// Returns for how long the next lease keeps the node's claims.
     pub(super) fn claims_ms(&self) -> u64 {
         self.current_ms() + (Lease::CLAIMS_MS - Lease::CURRENT_MS) * self.scale
@@ -91,6 +101,9 @@ mod tests {
         assert_eq!(lease_after(&mut pace, &[700]), (4_800, 9_400));
         assert_eq!(lease_after(&mut pace, &[30_000]), (9_600, 14_200));
         assert_eq!(lease_after(&mut pace, &[5; SAMPLES]), (2_400, 7_000));
+
+        assert_eq!(lease_after(&mut pace, &[3_000]), (2_400, 7_000));
+        assert_eq!(pace.expected_ms(), 9_600);
 
         pace.scale = 3;
         assert_eq!(lease_after(&mut pace, &[]), (7_200, 21_000));

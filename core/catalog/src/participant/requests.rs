@@ -121,11 +121,11 @@ pub(super) struct Requests {
     barriers: SortedMap<RequestId, u64>,
     reads: SortedMap<RequestId, Read>,
     waits: SortedMap<RequestId, Wait>,
-    /// Ascending, like the ids.
-    deadlines: SortedMap<RequestId, u64>,
+    /// When the requests that can time out were made. Ascending, like the ids.
+    start_times: SortedMap<RequestId, u64>,
     decisions: Vec<(RequestId, Decision)>,
-    /// What the operator's time scale and slow nodes add to [`REQUEST_TIMEOUT_MS`].
-    pub(super) extra_timeout_ms: u64,
+    /// Also applies to the requests that are waiting, which may be the first to meet a slow disk.
+    pub(super) timeout_ms: u64,
 }
 
 impl Requests {
@@ -137,10 +137,7 @@ impl Requests {
     pub(super) fn next_id(&mut self, start_ms: Option<u64>) -> RequestId {
         self.last_id += 1;
         if let Some(start_ms) = start_ms {
-            let deadline_ms = start_ms + REQUEST_TIMEOUT_MS + self.extra_timeout_ms;
-            let latest_ms = self.deadlines.values().next_back().copied().unwrap_or(0);
-            self.deadlines
-                .insert(self.last_id, deadline_ms.max(latest_ms));
+            self.start_times.insert(self.last_id, start_ms);
         }
         self.last_id
     }
@@ -294,9 +291,9 @@ impl Requests {
     pub(super) fn time_out(&mut self, now_ms: u64, overdue_ms: Option<u64>) {
         let is_overdue = overdue_ms.is_none_or(|at_ms| at_ms <= now_ms);
         let due = self
-            .deadlines
+            .start_times
             .iter()
-            .take_while(|(_, at_ms)| **at_ms <= now_ms);
+            .take_while(|(_, start_ms)| **start_ms + self.timeout_ms <= now_ms);
 
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             if self.is_unsent(id) {
@@ -309,7 +306,7 @@ impl Requests {
 
     /// Fails the clients' commands that were not sent.
     pub(super) fn refuse_commands(&mut self, why: Unavailable) {
-        for id in Vec::from_iter(self.deadlines.keys().copied()) {
+        for id in Vec::from_iter(self.start_times.keys().copied()) {
             if self.is_unsent(id) {
                 self.finish(id, Decision::Unavailable(why));
             }
@@ -319,7 +316,7 @@ impl Requests {
     /// Fails the clients' commands that went to a log which the node has left. Registrations are
     /// proposed again.
     pub(super) fn leave_log(&mut self) {
-        for id in Vec::from_iter(self.deadlines.keys().copied()) {
+        for id in Vec::from_iter(self.start_times.keys().copied()) {
             let was_sent = self.queued.get(&id).is_some_and(|queued| queued.was_sent);
             let relies_on_log = self
                 .waits
@@ -344,14 +341,14 @@ impl Requests {
         self.barriers.remove(&id);
         self.reads.remove(&id);
         self.waits.remove(&id);
-        self.deadlines.remove(&id);
+        self.start_times.remove(&id);
         self.decisions.push((id, decision));
     }
 
     pub(super) fn next_deadline(&self, now_ms: u64) -> Option<u64> {
-        self.deadlines
+        self.start_times
             .values()
-            .copied()
+            .map(|start_ms| start_ms + self.timeout_ms)
             .find(|at_ms| now_ms < *at_ms)
     }
 

@@ -253,6 +253,18 @@ impl Context {
 
     /// Replaces this shard's copy of the node's mode and deadlines.
     pub fn set_currency(&mut self, mode: Mode, deadlines: Currency) {
+        // The requests that are waiting get the longer time too.
+        let added_ms = deadlines
+            .slowness_ms
+            .saturating_sub(self.currency.deadlines.slowness_ms);
+        let may_await = self.may_await_currency();
+        if may_await && let Some(timeout_ms) = &mut self.currency.timeout_ms {
+            *timeout_ms += added_ms;
+        }
+        if let Some(recovery) = &mut self.currency.recovery {
+            recovery.ends_ms += added_ms;
+        }
+
         self.currency.mode = mode;
         self.currency.deadlines = deadlines;
         self.report_currency();

@@ -31,7 +31,7 @@ const GRANTED_RETRY_MS: u64 = 1_000;
 pub(super) struct Tenure {
     id: Arc<str>,
     pub(super) token: u64,
-    deadline_ms: u64,
+    began_ms: u64,
     claim: Claim,
     round: Option<Round>,
     next_round_ms: u64,
@@ -67,7 +67,7 @@ impl Tenure {
         Tenure {
             id,
             token,
-            deadline_ms: cx.now.mono_ms() + cx.request_timeout_ms() + EXTRA_WAIT_MS,
+            began_ms: cx.now.mono_ms(),
             claim: Claim::NeverProposed,
             round: None,
             next_round_ms: 0,
@@ -125,7 +125,9 @@ impl Tenure {
         if cx.mode() != Mode::Log {
             return grant(cx, rivals);
         }
-        if !rivals.is_granted() && now_ms >= self.deadline_ms {
+
+        let deadline_ms = self.began_ms + cx.request_timeout_ms() + EXTRA_WAIT_MS;
+        if !rivals.is_granted() && now_ms >= deadline_ms {
             return reject(cx, rivals);
         }
 
@@ -141,7 +143,7 @@ impl Tenure {
         } else if rivals.is_granted() {
             None
         } else {
-            Some(self.deadline_ms)
+            Some(deadline_ms)
         };
         cx.set_timer(Service::ClientIds, self.token, due_ms);
     }

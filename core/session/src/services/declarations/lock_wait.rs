@@ -14,8 +14,8 @@ use packhorse_engine::topology::check_current;
 
 #[derive(Default)]
 pub(super) struct LockWait {
-    /// The monotonic time at which the request stops waiting.
-    deadline_ms: Option<u64>,
+    /// The monotonic time at which the request began to wait.
+    began_ms: Option<u64>,
 }
 
 impl LockWait {
@@ -23,7 +23,7 @@ impl LockWait {
     fn has_timed_out(&mut self, broker: &Broker<'_>) -> bool {
         let now_ms = broker.mono_ms();
         let timeout_ms = broker.cx.request_timeout_ms();
-        now_ms >= *self.deadline_ms.get_or_insert(now_ms + timeout_ms)
+        now_ms >= *self.began_ms.get_or_insert(now_ms) + timeout_ms
     }
 
     /// Returns the first step for a queue that is exclusive to another connection. That connection
