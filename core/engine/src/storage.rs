@@ -160,6 +160,14 @@ impl Storage {
         }
     }
 
+    /// As [`Storage::last_written`], and makes sure that the ticket becomes durable soon.
+    pub fn require_flush(&mut self) -> Ticket {
+        if !self.batch.is_empty() {
+            self.batch.require_flush();
+        }
+        self.last_written()
+    }
+
     /// Returns the latest durable ticket.
     pub fn durable(&self) -> Ticket {
         self.waiters.durable()

@@ -11,11 +11,21 @@ use packhorse_engine::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, Sess
 use packhorse_lane::wire::{Frame, LaneRefusal, PACING_VERSION, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted};
 use packhorse_store::Ticket;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it
 /// holds none of them.
 const IN_FLIGHT_BYTES: u64 = 24 << 20;
+/// Only a peer that does not echo reaches this. Its frames then go to the connection, which has a limit.
+const MAX_HELD_BYTES: u64 = 2 * IN_FLIGHT_BYTES;
+
+/// The frames of an earlier turn, which wait for their batch and for the pacer's window.
+#[derive(Debug)]
+struct Held {
+    frames: Vec<u8>,
+    ticket: Ticket,
+}
 
 #[derive(Debug)]
 pub(super) struct Outlet {
@@ -29,6 +39,8 @@ pub(super) struct Outlet {
     pub(super) in_flight_bytes: u64,
     /// `None` if the peer answers no probes.
     pacer: Option<Pacer>,
+    held: VecDeque<Held>,
+    held_bytes: u64,
     /// Queues that wait for [`Outlet::link_capacity`].
     paced: UniqueFifo,
     /// Queues that wait for `in_flight_bytes` to fall.
@@ -62,10 +74,12 @@ impl Outlet {
         capacity
     }
 
-    /// Returns how many more bytes the link takes without a long delay.
+    /// Returns how many more bytes this turn may add without delaying later frames for long.
     fn link_capacity(&self) -> u64 {
         match &self.pacer {
-            Some(pacer) => pacer.capacity().saturating_sub(self.frames.len() as u64),
+            Some(pacer) => pacer
+                .allowance(self.held_bytes)
+                .saturating_sub(self.frames.len() as u64),
             None => u64::MAX,
         }
     }
@@ -99,7 +113,7 @@ impl Outlet {
     }
 
     /// Sends the turn's frames: at once if they are only flow control and overtake nothing, or else
-    /// when the turn's batch is durable.
+    /// when the turn's batch is durable. Frames beyond the window are held.
     fn send_frames(&mut self, cx: &mut Context) {
         let must_wait =
             std::mem::take(&mut self.needs_flush) || cx.storage.durable() < self.held_until;
@@ -107,23 +121,59 @@ impl Outlet {
         let leaves_at_once = !must_wait
             || std::mem::take(&mut self.has_transfers) && planted(Planted::SendBeforeLeave);
         if !leaves_at_once {
-            self.held_until = cx.storage.last_written();
+            self.held_until = cx.storage.require_flush();
+            if let Some(pacer) = &mut self.pacer {
+                pacer.time_flush(self.held_until, cx.now.mono_ms());
+            }
         }
 
+        let frames = std::mem::take(&mut self.frames);
+        let ticket = self.held_until;
+        if !self.held.is_empty() || !self.has_window() {
+            self.held_bytes += frames.len() as u64;
+            return self.held.push_back(Held { frames, ticket });
+        }
+
+        let mail = self.add_probe(cx, frames, ticket);
+        if leaves_at_once {
+            cx.outbox.send(self.session.id.shard, mail);
+        } else {
+            cx.send_when_durable(self.session.id.shard, mail);
+        }
+    }
+
+    fn has_window(&self) -> bool {
+        self.pacer.as_ref().is_none_or(|pacer| pacer.capacity() > 0)
+    }
+
+    /// Sends the held frames that are durable, as far as the window allows.
+    fn send_held(&mut self, cx: &mut Context) {
+        let durable = cx.storage.durable();
+        while self.has_window() || self.held_bytes > MAX_HELD_BYTES {
+            let Some(held) = self.held.pop_front_if(|held| held.ticket <= durable) else {
+                return;
+            };
+
+            self.held_bytes -= held.frames.len() as u64;
+            let mail = self.add_probe(cx, held.frames, held.ticket);
+            cx.outbox.send(self.session.id.shard, mail);
+        }
+    }
+
+    /// Counts frames against the window, and returns the mail for their connection.
+    fn add_probe(&mut self, cx: &Context, mut frames: Vec<u8>, ticket: Ticket) -> Body {
         if let Some(pacer) = &mut self.pacer
-            && let Some(offset) = pacer.on_written(self.frames.len() as u64, self.held_until)
+            && let Some(offset) = pacer.on_written(frames.len() as u64, ticket)
         {
             let shard = cx.shard().0;
-            Frame::Probe { shard, offset }.write(&mut self.frames);
+            Frame::Probe { shard, offset }.write(&mut frames);
         }
+        self.session.id.event(PeerEvent::Send(frames.into()))
+    }
 
-        let id = self.session.id;
-        let frames = id.event(PeerEvent::Send(std::mem::take(&mut self.frames).into()));
-        if leaves_at_once {
-            cx.outbox.send(id.shard, frames);
-        } else {
-            cx.send_when_durable(id.shard, frames);
-        }
+    /// Returns whether the session is ending, and has neither lanes nor held frames left.
+    fn is_quiet(&self) -> bool {
+        self.unfinished.as_ref().is_some_and(SortedSet::is_empty) && self.held.is_empty()
     }
 }
 
@@ -134,6 +184,8 @@ impl Outlets {
     pub(super) fn insert(&mut self, session: Arc<Session>) {
         let outlet = Outlet {
             pacer: (session.lane_version >= PACING_VERSION).then(Pacer::new),
+            held: VecDeque::new(),
+            held_bytes: 0,
             paced: UniqueFifo::default(),
             session,
             frames: Vec::new(),
@@ -248,11 +300,9 @@ impl Outlets {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_quiet =
-            |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty);
         self.0
             .values()
-            .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
+            .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || outlet.is_quiet())
     }
 
     /// Sends each session's frames, and reports the ending sessions that have no lanes left.
@@ -261,11 +311,12 @@ impl Outlets {
             if !outlet.frames.is_empty() {
                 outlet.send_frames(cx);
             }
+            outlet.send_held(cx);
             if let Some(pacer) = &mut outlet.pacer {
                 pacer.on_durable(cx.storage.durable(), cx.now.mono_ms());
             }
 
-            if outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty) {
+            if outlet.is_quiet() {
                 outlet.unfinished = None;
                 cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
             }

@@ -52,6 +52,9 @@ pub(super) struct Pacer {
     /// Since when all echoes have been late, with the smallest window.
     late_since_ms: Option<u64>,
     last_echo_ms: u64,
+    /// The flush that is being timed, and when it began.
+    timed_flush: Option<(Ticket, u64)>,
+    flush_ms: u64,
 }
 
 impl Pacer {
@@ -65,12 +68,31 @@ impl Pacer {
             min_round_trip_ms: None,
             late_since_ms: None,
             last_echo_ms: 0,
+            timed_flush: None,
+            flush_ms: 0,
         }
     }
 
     /// Returns how many more bytes may be written.
     pub(super) fn capacity(&self) -> u64 {
         self.window.saturating_sub(self.written - self.received)
+    }
+
+    /// Returns how many bytes one turn may prepare, beside `held` ones that wait for the window.
+    /// Together they fill the link for the time of a flush.
+    pub(super) fn allowance(&self, held: u64) -> u64 {
+        let allowed_ms = self.min_round_trip_ms.unwrap_or(0) + TARGET_DELAY_MS;
+        let per_flush = self.window.saturating_mul(self.flush_ms) / allowed_ms;
+        let total = (self.window + per_flush).saturating_sub(self.written - self.received + held);
+
+        // A turn's frames leave together, so they must not exceed the window by much.
+        let capacity = if held == 0 { self.capacity() } else { 0 };
+        total.min(capacity.max(self.window / 4))
+    }
+
+    /// Notes that frames begin to wait for a flush.
+    pub(super) fn time_flush(&mut self, ticket: Ticket, now_ms: u64) {
+        self.timed_flush.get_or_insert((ticket, now_ms));
     }
 
     /// Forgets a measurement that is too old to rely on.
@@ -100,6 +122,10 @@ impl Pacer {
 
     /// Notes which probes have left. Their wait for the disk says nothing about the link.
     pub(super) fn on_durable(&mut self, durable: Ticket, now_ms: u64) {
+        if let Some((_, began_ms)) = self.timed_flush.take_if(|(ticket, _)| *ticket <= durable) {
+            self.flush_ms = now_ms - began_ms;
+        }
+
         let first_waiting = self
             .probes
             .partition_point(|probe| probe.departure.is_some());
@@ -233,6 +259,19 @@ mod tests {
             pacer.on_echo(offset, now_ms);
         }
         assert!(pacer.capacity() > 2 * MIN_WINDOW_BYTES);
+    }
+
+    #[test]
+    fn a_slow_flush_allows_as_many_windows_as_it_lasts() {
+        let mut pacer = Pacer::new();
+        let window = pacer.capacity();
+        pacer.on_written(window, Ticket(1));
+        assert_eq!(pacer.allowance(0), 0);
+
+        pacer.time_flush(Ticket(1), 0);
+        pacer.on_durable(Ticket(1), 10 * TARGET_DELAY_MS);
+        assert_eq!(pacer.allowance(9 * window), window / 4);
+        assert_eq!(pacer.allowance(10 * window), 0);
     }
 
     #[test]
