@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 pub(super) const USER: &str = "admin";
 pub(super) const PASSWORD: &str = "secret";
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than a slow node lets two requests wait, one after the other.
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CHANNEL: u16 = 1;
 const FRAME_BYTES: usize = 4096;
 /// The reply code for another connection's exclusive queue.

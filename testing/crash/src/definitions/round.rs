@@ -193,10 +193,12 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
     if plan.on_postgres {
         // A long fault outlasts the lease, so that the node is suspended and may be adopted.
         // The longer faults of a slow round outlast the default.
-        if !plan.is_slow {
+        if plan.is_slow {
+            cluster.set("store.adopt_after_ms=10s");
+        } else {
             cluster.set("store.lease_ms=5s");
+            cluster.set("store.adopt_after_ms=3s");
         }
-        cluster.set("store.adopt_after_ms=3s");
     }
     if plan.is_slow {
         cluster.install_slow_disk(dir);

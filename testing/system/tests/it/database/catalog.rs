@@ -198,7 +198,7 @@ fn five_nodes_stay_ready_although_each_commit_takes_400_ms() {
     disk.set_delay(Duration::from_millis(400));
 
     let start = Instant::now();
-    assert_ready_until(&nodes, || start.elapsed() > Duration::from_secs(30));
+    assert_ready_until(&nodes, || start.elapsed() > Duration::from_secs(40));
     nodes[0].done(&["queue", "create", "q", "--max-deliveries", "2"]);
     assert_eq!(max_deliveries(&nodes[4], "q"), 2);
     assert!(disk.count() > 0);
