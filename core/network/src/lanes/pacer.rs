@@ -20,6 +20,9 @@ const PROBE_BYTES: u64 = 16 << 10;
 const IDLE_MS: u64 = 2_000;
 /// If even the smallest window is late for this long, the round trip itself has become longer.
 const LATE_MS: u64 = 2_000;
+/// By how much at most. Two senders on one link would otherwise take each other's frames for a
+/// longer route, again and again.
+const MAX_DETOUR_MS: u64 = 200;
 /// Only a peer that reads without echoing reaches this limit.
 const MAX_PROBES: usize = 4096;
 
@@ -47,8 +50,10 @@ pub(super) struct Pacer {
     probed: u64,
     received: u64,
     probes: VecDeque<Probe>,
-    /// The shortest round trip so far.
+    /// The shortest round trip on the present route.
     min_round_trip_ms: Option<u64>,
+    /// The shortest on any route.
+    record_round_trip_ms: u64,
     /// Since when all echoes have been late, with the smallest window.
     late_since_ms: Option<u64>,
     last_echo_ms: u64,
@@ -66,6 +71,7 @@ impl Pacer {
             received: 0,
             probes: VecDeque::new(),
             min_round_trip_ms: None,
+            record_round_trip_ms: u64::MAX,
             late_since_ms: None,
             last_echo_ms: 0,
             timed_flush: None,
@@ -153,11 +159,14 @@ impl Pacer {
     }
 
     fn follow_longer_route(&mut self, round_trip_ms: u64, now_ms: u64) {
+        self.record_round_trip_ms = self.record_round_trip_ms.min(round_trip_ms);
+
         let allowed_ms = self.min_round_trip_ms.unwrap_or(0) + TARGET_DELAY_MS;
         if self.window > MIN_WINDOW_BYTES || round_trip_ms <= allowed_ms {
             self.late_since_ms = None;
         } else if *self.late_since_ms.get_or_insert(now_ms) + LATE_MS <= now_ms {
-            self.min_round_trip_ms = Some(round_trip_ms);
+            let limit_ms = self.record_round_trip_ms + MAX_DETOUR_MS;
+            self.min_round_trip_ms = Some(round_trip_ms.min(limit_ms));
         }
     }
 
@@ -199,6 +208,13 @@ mod tests {
         let mut buffered = 0;
         let mut carried = 0;
         let mut max_delay_ms = 0;
+
+        // The first frames of a session meet an idle link.
+        for pacer in &mut pacers {
+            let offset = pacer.on_written(100, Ticket(0)).unwrap();
+            pacer.on_durable(Ticket(0), 0);
+            pacer.on_echo(offset, round_trip_ms);
+        }
 
         for now_ms in 0..DURATION_MS {
             for (shard, pacer) in pacers.iter_mut().enumerate() {
@@ -252,13 +268,26 @@ mod tests {
     fn the_window_recovers_after_the_round_trip_has_grown() {
         let mut pacer = Pacer::new();
         let mut now_ms = 0;
-        for round_trip_ms in [1].into_iter().chain([500; 12]) {
+        for round_trip_ms in [1].into_iter().chain([250; 24]) {
             let offset = pacer.on_written(pacer.capacity(), Ticket(0)).unwrap();
             pacer.on_durable(Ticket(0), now_ms);
             now_ms += round_trip_ms;
             pacer.on_echo(offset, now_ms);
         }
         assert!(pacer.capacity() > 2 * MIN_WINDOW_BYTES);
+    }
+
+    #[test]
+    fn a_crowded_link_is_not_taken_for_an_ever_longer_route() {
+        let mut pacer = Pacer::new();
+        let mut now_ms = 0;
+        for round_trip_ms in [1].into_iter().chain([500; 24]) {
+            let offset = pacer.on_written(pacer.capacity(), Ticket(0)).unwrap();
+            pacer.on_durable(Ticket(0), now_ms);
+            now_ms += round_trip_ms;
+            pacer.on_echo(offset, now_ms);
+        }
+        assert_eq!(pacer.capacity(), MIN_WINDOW_BYTES);
     }
 
     #[test]
