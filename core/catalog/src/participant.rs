@@ -43,8 +43,8 @@ use writer::Writer;
 const OUTAGE_MS: u64 = 3_000;
 /// The most that slow nodes add to [`REQUEST_TIMEOUT_MS`].
 pub const MAX_SLOWNESS_MS: u64 = LEASES_PER_REQUEST * (MAX_MEASURED_MS - Lease::CURRENT_MS);
-/// A request can need three proposals, and then the flushes of the other nodes.
-const LEASES_PER_REQUEST: u64 = 2;
+/// A request can need three proposals, and can wait behind changes of users, which take several flushes.
+const LEASES_PER_REQUEST: u64 = 4;
 /// What is left of a lease on the way into another log. Clients keep their claims meanwhile.
 const BETWEEN_LOGS: Lease = Lease::Limited {
     current_ms: 0,
@@ -486,7 +486,12 @@ impl Participant {
 
         self.fences.on_reports(reports, now_ms);
         self.extend_lease(catalog, now_ms);
-        self.lease.on_in_force(catalog.version_in_force(), now_ms);
+        let in_force = catalog.version_in_force();
+        self.lease.on_in_force(in_force, now_ms);
+        self.lease
+            .pace
+            .on_progress(catalog.needed_version(), in_force, now_ms);
+
         if self.mode != Mode::Log || self.is_available(now_ms) {
             self.unavailable_since_ms = None;
         } else {

@@ -18,6 +18,10 @@ pub(super) struct Pace {
     pub(super) scale: u64,
     /// The milliseconds from sending each of the latest proposals until it was in force.
     renewal_times: VecDeque<u64>,
+    /// A version of the catalog that is not in force yet, and when it was applied.
+    awaited: Option<(u64, u64)>,
+    /// For how long that version has been awaited.
+    lag_ms: u64,
 }
 
 impl Default for Pace {
@@ -25,6 +29,8 @@ impl Default for Pace {
         Pace {
             scale: 1,
             renewal_times: VecDeque::new(),
+            awaited: None,
+            lag_ms: 0,
         }
     }
 }
@@ -42,6 +48,15 @@ impl Pace {
         if elapsed_ms > self.current_ms() / RENEWALS_PER_LEASE {
             self.on_renewal(elapsed_ms);
         }
+    }
+
+    /// Notes how far the node is with its changes. That shows a slow disk before a renewal has ended.
+    pub(super) fn on_progress(&mut self, needed: u64, in_force: u64, now_ms: u64) {
+        self.awaited.take_if(|(version, _)| *version <= in_force);
+        if in_force < needed {
+            self.awaited.get_or_insert((needed, now_ms));
+        }
+        self.lag_ms = self.awaited.map_or(0, |(_, since_ms)| now_ms - since_ms);
     }
 
     /// Returns whether further renewals like the latest one would lead to a shorter lease.
@@ -65,6 +80,8 @@ impl Pace {
     /// Returns the lease that further renewals like the latest one would lead to.
     pub(super) fn expected_ms(&self) -> u64 {
         let latest_ms = self.renewal_times.back().copied().unwrap_or(0);
+        let latest_ms = latest_ms.max(self.lag_ms);
+
         let mut lease_ms = self.current_ms();
         while lease_ms < MAX_MEASURED_MS && latest_ms > lease_ms / RENEWALS_PER_LEASE {
             lease_ms *= 2;

@@ -69,6 +69,8 @@ pub(super) struct Admission {
     wait: Wait,
     /// The monotonic time at which the wait fails.
     deadline_ms: Option<u64>,
+    /// The monotonic time of the latest step of the login.
+    login_step_ms: u64,
     /// The monotonic time at which the token of the login expires.
     expires_ms: Option<u64>,
     renewal: Option<Box<Renewal>>,
@@ -86,6 +88,7 @@ impl Admission {
         Admission {
             wait: Wait::Handshake,
             deadline_ms,
+            login_step_ms: 0,
             expires_ms: None,
             renewal: None,
             claims: Vec::new(),
@@ -219,6 +222,7 @@ impl Session {
         if std::mem::take(&mut self.admission.is_logged_out) {
             self.txns.reset();
         }
+        self.admission.login_step_ms = broker.mono_ms();
         self.advance_login(step)
     }
 
@@ -235,6 +239,13 @@ impl Session {
         }
 
         let step = self.login.finish_login(broker, verdict);
+
+        // A slow node has kept the client waiting, which is not the client's time.
+        if let Ok(LoginStep::Accepted(..)) = &step
+            && let Some(deadline_ms) = &mut self.admission.deadline_ms
+        {
+            *deadline_ms += broker.mono_ms() - self.admission.login_step_ms;
+        }
         Some(Notice::Login(self.advance_login(step)))
     }
 

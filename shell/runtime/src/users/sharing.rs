@@ -14,7 +14,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 /// How long to wait for the catalog's reply. It is longer than the broker waits for its log.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) struct Sharing {
     pub(super) file: UsersFile,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub(super) const USER: &str = "admin";
 pub(super) const PASSWORD: &str = "secret";
 /// Longer than a slow node lets two requests wait, one after the other.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const CHANNEL: u16 = 1;
 const FRAME_BYTES: usize = 4096;
 /// The reply code for another connection's exclusive queue.
