@@ -14,14 +14,14 @@ const RECOVERY_MS: u64 = Lease::CLAIMS_MS - Lease::CURRENT_MS;
 /// The time for closing the connections whose claims are lost.
 const CLOSING_MS: u64 = 500;
 
-/// The time from a pause until the node is current again. Its claims may have run out, but they end
+/// The time from a pause or a slow renewal until the node is current again. Its claims may have run out, but they end
 /// only if another node has needed them. So their holders stay connected, and are not served yet.
 #[derive(Clone, Copy, Debug)]
 struct Recovery {
     ends_ms: u64,
     /// As it was before the pause.
     lease_end_revision: u64,
-    /// The claims have run out.
+    /// The claims have run out or ended.
     has_lapsed: bool,
 }
 
@@ -75,13 +75,21 @@ impl ShardCurrency {
         self.waiters.len()
     }
 
-    /// Begins a recovery if the currency has run out while the shard did not run.
-    fn notice_pause(&mut self, now_ms: u64, time_scale: u64) {
-        let late_ms = now_ms.saturating_sub(self.deadlines.current_until_ms);
-        if self.was_current && late_ms >= PAUSE_MS {
+    /// Begins a recovery if the currency has run out while the shard did not run, or if the claims
+    /// have run out only because disks are slow.
+    fn begin_recovery_if_due(&mut self, now_ms: u64, time_scale: u64) {
+        let deadlines = &self.deadlines;
+        let late_ms = now_ms.saturating_sub(deadlines.current_until_ms);
+        let was_paused = self.was_current && late_ms >= PAUSE_MS;
+
+        let has_lapsed = self.recovery.is_some_and(|recovery| recovery.has_lapsed);
+        let is_lapsing = self.held_claims && !has_lapsed && deadlines.claims_until_ms <= now_ms;
+        let is_only_slow = deadlines.slowness_ms > 0 && !deadlines.is_in_doubt;
+
+        if was_paused || (is_lapsing && is_only_slow) {
             self.recovery = Some(Recovery {
-                ends_ms: now_ms + RECOVERY_MS * time_scale + self.deadlines.slowness_ms,
-                lease_end_revision: self.deadlines.lease_end_revision,
+                ends_ms: now_ms + RECOVERY_MS * time_scale + deadlines.slowness_ms,
+                lease_end_revision: deadlines.lease_end_revision,
                 has_lapsed: false,
             });
         }
@@ -91,8 +99,8 @@ impl ShardCurrency {
     fn update_claims(&mut self, now_ms: u64) -> bool {
         let mut keeps_claims = now_ms < self.deadlines.claims_until_ms;
         if let Some(recovery) = &mut self.recovery {
-            recovery.has_lapsed |= !keeps_claims;
             let has_expired = recovery.lease_end_revision != self.deadlines.lease_end_revision;
+            recovery.has_lapsed = has_expired || !keeps_claims;
             keeps_claims = !has_expired && (keeps_claims || now_ms < recovery.ends_ms);
 
             let is_current = now_ms < self.deadlines.current_until_ms;
@@ -154,7 +162,7 @@ impl Context {
         self.now.mono_ms() < self.currency.deadlines.claims_until_ms
     }
 
-    /// Returns whether the node has been paused, and another may have been given its claims.
+    /// Returns whether the node has been paused or slow, and another may have been given its claims.
     /// Consumers and the holders of client ids must then wait.
     #[inline]
     pub fn is_unsure_of_claims(&self) -> bool {
@@ -276,7 +284,8 @@ impl Context {
         let is_due = self.currency.due_us <= self.now.mono_us;
         if is_due {
             let time_scale = self.time_scale();
-            self.currency.notice_pause(self.now.mono_ms(), time_scale);
+            self.currency
+                .begin_recovery_if_due(self.now.mono_ms(), time_scale);
             self.report_currency();
         }
         is_due
