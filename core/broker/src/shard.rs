@@ -252,13 +252,16 @@ impl<S: Store> Shard<S> {
                     .on_connect_failed(&mut owners.cx, token, &error)
             }
             Input::Lost { connection, how } => {
-                let how = if let Lost::Error(text) = &how {
-                    text
-                } else {
-                    "the peer closed its socket"
+                let text = match &how {
+                    Lost::Eof => "the peer closed its socket",
+                    Lost::Error(text) => text,
+                    Lost::Suspended => "the broker is suspended",
                 };
                 if let Some(frontend) = connections.by_id(connection) {
-                    frontend.close(&mut owners.broker(), Closing::Lost(how));
+                    if how == Lost::Suspended {
+                        frontend.keep_messages(&mut owners.broker(), text);
+                    }
+                    frontend.close(&mut owners.broker(), Closing::Lost(text));
                 }
             }
             Input::Admin { id, command } => self.run_command(id, command),

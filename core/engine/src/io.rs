@@ -84,6 +84,8 @@ pub enum Lost {
     Eof,
     /// The socket failed, with the operating system's description.
     Error(String),
+    /// The shell has closed the socket, because the broker may not serve.
+    Suspended,
 }
 
 /// An event that the shell gives to a shard.

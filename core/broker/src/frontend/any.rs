@@ -5,8 +5,9 @@
 #[cfg(test)]
 use super::test;
 use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
+use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::greeting::Greeting;
-use packhorse_engine::mail::{Answer, LinkRef};
+use packhorse_engine::mail::{Answer, Declaration, LinkRef};
 use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
 use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
 use packhorse_session::links::{Broker, Event, ProducerConnection};
@@ -138,6 +139,21 @@ impl AnyFrontend {
 
     pub(crate) fn discarded(&mut self, count: usize) {
         self.session_mut().txns.transmission.on_discarded(count);
+    }
+
+    /// Ends a connection whose queues can end with it, so that its client does not count as having
+    /// given up their messages.
+    pub(crate) fn keep_messages(&mut self, broker: &mut Broker<'_>, why: &str) {
+        let has_own_queues = matches!(self, AnyFrontend::Amqp091(_) | AnyFrontend::Stomp(_));
+        if !has_own_queues || !self.is_authenticated() {
+            return;
+        }
+
+        let peer = &self.session().peer;
+        broker.declare(peer.origin, &peer.user, Declaration::Dismiss);
+
+        let error = Error::new(ErrorKind::NotJoined, why.to_owned());
+        self.on_notice(broker, Notice::Revoked(error));
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {

@@ -64,7 +64,7 @@ impl Execution<'_> {
         node.run = proposer.run;
         node.is_stopped = false;
         self.applied.has_changed_nodes = true;
-        self.end_claims(proposer.node, Disposal::Discard);
+        self.end_claims(proposer.node, Disposal::DeadLetter);
     }
 
     fn renew(&mut self, proposal: &Proposal, outcomes: Vec<Outcome>) {
@@ -166,7 +166,7 @@ impl Execution<'_> {
                     let node = self.state.nodes.entry(proposer.node).or_default();
                     node.is_stopped = true;
                     node.has_prepared_branches = *has_prepared_branches;
-                    self.end_lease(proposer.node, Disposal::Discard);
+                    self.end_lease(proposer.node, Disposal::DeadLetter);
                 }
             }
         }

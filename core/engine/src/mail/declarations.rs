@@ -96,6 +96,9 @@ pub enum Declaration {
     /// Deletes the exclusive queues of the asking connection. Later requests wait for the
     /// deletions, and in a cluster so does the answer.
     Release,
+    /// Precedes a `Release` that the client has not caused, and makes dead letters of the messages.
+    /// There is no answer.
+    Dismiss,
     /// Admits the connection to the virtual host with this prefix. If the host is deleted later,
     /// the connection gets `Answer::Ended`.
     Enter(String),

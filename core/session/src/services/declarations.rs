@@ -254,6 +254,7 @@ impl Declarations {
                 self.release_exclusive_queues(broker, link);
                 self.await_cleanups(broker, link);
             }
+            Declaration::Dismiss => self.owners.dismiss(broker, link),
             Declaration::Withdraw(consumer) => self.admissions.remove(broker.cx, consumer),
             Declaration::AwaitCollection => self.await_cleanups(broker, link),
 

@@ -12,6 +12,8 @@ const MIN_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone, Copy, Default)]
 struct Lease {
     used_at: u64,
+    /// When a client was last known to use the queue.
+    seen_at: u64,
     duration_ms: u64,
     /// When to check next whether the queue has expired.
     examined_at: u64,
@@ -53,6 +55,7 @@ impl Leases {
         let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
         let lease = duration.map(|duration_ms| Lease {
             used_at: now,
+            seen_at: now,
             duration_ms,
             examined_at: now + duration_ms.max(least),
             had_consumers,
@@ -72,10 +75,22 @@ impl Leases {
             return false;
         };
         // The consumers that the previous check found may have left only just now.
+        let seen_at = lease.seen_at;
         if has_consumers || lease.had_consumers {
             self.restart(broker, name, has_consumers);
         }
+        if !has_consumers && let Some(lease) = self.by_name.get_mut(name) {
+            lease.seen_at = seen_at;
+        }
         !self.is_recent(broker, name)
+    }
+
+    /// Returns whether a node has failed since the queue's last known use, so that its consumer may
+    /// not have left by itself.
+    pub(super) fn was_interrupted(&self, name: &QueueName) -> bool {
+        self.by_name
+            .get(name)
+            .is_some_and(|lease| lease.seen_at < self.all_used_at)
     }
 
     pub(super) fn is_recent(&self, broker: &Broker<'_>, name: &QueueName) -> bool {

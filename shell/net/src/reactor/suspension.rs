@@ -13,11 +13,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
         for (id, connection) in self.connections.drain() {
             if connection.is_open() && !self.ending.iter().any(|ending| ending.id == id) {
-                self.machine.handle(
-                    lost(id, Lost::Error("the broker is suspended".into())),
-                    now,
-                    &mut self.effects,
-                );
+                self.machine
+                    .handle(lost(id, Lost::Suspended), now, &mut self.effects);
             }
         }
 

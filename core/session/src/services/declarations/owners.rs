@@ -1,5 +1,6 @@
 //! The connections of this node that have declared exclusive queues.
 
+use super::is_clustered;
 use crate::links::Broker;
 use packhorse_catalog::{Disposal, ExchangeBinding, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -12,8 +13,8 @@ use packhorse_model::{SortedMap, SortedSet};
 pub(super) struct Owners {
     /// The open connections, by their numbers.
     open: SortedMap<u64, LinkRef>,
-    /// The connections that this node has closed after losing its cluster, and that may still have
-    /// queues. Their clients have not given up the messages.
+    /// The connections that this node has closed after losing its cluster or database, and that may
+    /// still have queues. Their clients have not given up the messages.
     dismissed: SortedSet<u64>,
 }
 
@@ -41,9 +42,27 @@ impl Owners {
         self.open.contains_key(&connection)
     }
 
-    /// Returns what becomes of the messages in the exclusive queues of a closed connection.
-    pub(super) fn disposal(&self, connection: Option<u64>) -> Disposal {
-        if connection.is_some_and(|connection| self.dismissed.contains(&connection)) {
+    pub(super) fn dismiss(&mut self, broker: &Broker<'_>, link: LinkRef) {
+        let connection = link.connection.0;
+        if !self.contains(connection) {
+            return;
+        }
+
+        // All owners are dismissed at once, so this must not run for each of them.
+        if self.dismissed.len() > 2 * broker.topology.exchanges().queues().len() {
+            self.forget_released(broker);
+        }
+        self.dismissed.insert(connection);
+    }
+
+    /// Returns what becomes of the messages in the exclusive queues of a closed connection. `None`
+    /// stands for those of the previous run, which may have been taken over while it was only silent.
+    pub(super) fn disposal(&self, broker: &Broker<'_>, connection: Option<u64>) -> Disposal {
+        let is_involuntary = match connection {
+            Some(connection) => self.dismissed.contains(&connection),
+            None => is_clustered(broker),
+        };
+        if is_involuntary {
             Disposal::DeadLetter
         } else {
             Disposal::Discard

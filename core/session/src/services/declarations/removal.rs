@@ -150,8 +150,11 @@ impl QueueRemoval {
             return Err(may_be_in_use(request));
         }
 
-        let has_lost_consumer =
-            matches!(request.action, QueueAction::Collect) && !self.is_abandoned;
+        let has_lost_consumer = match request.action {
+            QueueAction::Collect => !self.is_abandoned,
+            QueueAction::Expire => leases.was_interrupted(&request.name),
+            _ => false,
+        };
         if has_lost_consumer || !awaited.is_empty() {
             self.delete_queue(request, broker, &round.silent, Disposal::DeadLetter)
         } else if force {

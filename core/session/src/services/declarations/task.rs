@@ -87,7 +87,7 @@ impl Task {
             return Ok(Step::Wait(Wait::Reconciliation));
         }
         if let QueueAction::Release(closed) = request.action {
-            let disposal = owners.disposal(closed);
+            let disposal = owners.disposal(broker, closed);
             return self
                 .removal
                 .begin_release(request, broker, closed, disposal);
