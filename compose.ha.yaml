@@ -26,7 +26,7 @@ x-broker: &broker
     - ALL
   security_opt:
     - no-new-privileges:true
-  stop_grace_period: 15s
+  stop_grace_period: 30s
 
 services:
   database:

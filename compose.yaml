@@ -23,7 +23,7 @@ services:
       - ALL
     security_opt:
       - no-new-privileges:true
-    stop_grace_period: 15s
+    stop_grace_period: 30s
 
 secrets:
   admin-password:

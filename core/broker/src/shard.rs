@@ -41,7 +41,7 @@ const ROUNDS: usize = 64;
 const CLOSE_TIMEOUT_US: u64 = 2_000_000;
 /// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node hands over messages and leaves the log
 /// before it closes lanes.
-const CLUSTER_CLOSE_TIMEOUT_US: u64 = 8_500_000;
+const CLUSTER_CLOSE_TIMEOUT_US: u64 = 18_500_000;
 /// Items recovered per step.
 const RECOVER_PAGE: usize = 4096;
 

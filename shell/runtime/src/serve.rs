@@ -167,10 +167,12 @@ fn supervise(
         }
         Ok(Notice::Finished(reason)) => return reason,
         Ok(Notice::Signal(name)) => {
-            tracing::info!("{name} again: stopping immediately; confirmed messages are kept")
+            tracing::info!(
+                "{name} again: stopping immediately; confirmed persistent messages are kept"
+            )
         }
         _ => tracing::warn!(
-            "shutdown took longer than broker.shutdown_timeout_ms = {}: stopping immediately; confirmed messages are kept",
+            "shutdown took longer than broker.shutdown_timeout_ms = {}: stopping immediately; confirmed persistent messages are kept",
             shutdown_timeout.as_millis()
         ),
     }

@@ -15,8 +15,8 @@ use packhorse_queue::Queue;
 
 /// How long a shutdown waits for a queue's home and borrowed messages to move.
 const HOMES_MS: u64 = 1_000;
-/// Replaces [`HOMES_MS`] for a queue with non-persistent messages. It allows for several slow flushes.
-pub(crate) const HAND_OVER_MS: u64 = 5_000;
+/// Replaces [`HOMES_MS`] for a queue with non-persistent messages. A home needs about ten flushes to move.
+pub(crate) const HAND_OVER_MS: u64 = 15_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
@@ -86,10 +86,21 @@ impl QueueLanes {
             return;
         }
 
-        let shutdown = &mut env.shared.shutdown;
-        if shutdown.unfinished.remove(&env.id) {
-            shutdown.report_if_finished(env.cx);
+        if !env.shared.shutdown.unfinished.remove(&env.id) {
+            return;
         }
+
+        if is_busy
+            && env.hands_over_messages()
+            && let Some(name) = &self.name
+        {
+            env.cx.outbox.warn(format!(
+                "queue {:?} was not handed over within {} s, so non-persistent messages are lost; drain a node before its shutdown",
+                name.as_str(),
+                HAND_OVER_MS / 1000
+            ));
+        }
+        env.shared.shutdown.report_if_finished(env.cx);
     }
 
     /// Returns whether messages are on their way to another node, or have yet to go to one that can

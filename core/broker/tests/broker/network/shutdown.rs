@@ -172,7 +172,7 @@ fn a_node_that_shuts_down_too_takes_no_messages() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         send(mesh, B, "q", non_persistent(5..10));
-        restart(mesh, &[A, B], 9_000);
+        restart(mesh, &[A, B], 19_000);
         assert_eq!(mesh.depths("q"), [0, 0, 10]);
     });
 }
@@ -194,7 +194,7 @@ fn a_shutdown_ends_although_no_node_answers() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         mesh.muted = vec![B, C];
-        restart(mesh, &[A], 9_000);
+        restart(mesh, &[A], 19_000);
         mesh.muted.clear();
     });
 }
