@@ -2,6 +2,7 @@
 
 use super::{A, B, Client, cluster, heal, isolate, run};
 use crate::address_settings::declaration;
+use packhorse_broker::Lost;
 
 #[test]
 fn the_holders_on_a_paused_node_keep_their_names_and_messages() {
@@ -121,4 +122,39 @@ fn an_owner_that_returns_to_its_node_discards_none_of_its_old_messages() {
         assert_eq!(successor.read(mesh), "0/0");
         assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 1);
     });
+}
+
+#[test]
+fn a_suspension_discards_no_message_of_the_clients_that_it_closes() {
+    for (queue, depths) in [("+exclusive", [0, 2]), ("+auto-delete", [2, 0])] {
+        cluster(|mesh| {
+            let mut holder = Client::connect(mesh, A);
+            holder.expect(mesh, &format!("queue q {queue}; consume q"), "");
+            run(mesh, B, "send - q x y", "");
+
+            mesh[A].cut_pipe(holder.rabbit.pipe, Lost::Suspended);
+            mesh.pass(10_000);
+            let found = ["q", "DLQ"].map(|name| mesh.depths(name).iter().sum::<u64>());
+            assert_eq!(found, depths, "{queue}");
+        });
+    }
+}
+
+#[test]
+fn a_new_run_of_a_node_makes_dead_letters_of_what_its_clients_had() {
+    for queue in ["+exclusive", "x-expires=5000"] {
+        cluster(|mesh| {
+            let mut holder = Client::connect(mesh, A);
+            holder.expect(mesh, &format!("queue q {queue}; consume q"), "");
+
+            mesh.pause(A);
+            mesh.pass(5_000);
+            run(mesh, B, "send - q x y", "");
+            mesh.resume();
+            mesh.crash(A);
+
+            mesh.pass(30_000);
+            assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 2, "{queue}");
+        });
+    }
 }
