@@ -23,8 +23,8 @@ pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
 pub use guests::Interleaving;
 pub(crate) use guests::{Guests, Verdict};
-pub(crate) use leave::Departures;
 pub use leave::{Departed, Departure};
+pub(crate) use leave::{Departures, has_delayed_non_persistent};
 pub use resolve::{Reclaim, Resolved};
 
 use crate::entry::{Event, State};

@@ -1626,6 +1626,11 @@ impl Queue {
         self.entries.base.may_have_non_persistent
     }
 
+    /// Returns whether a non-persistent entry is delayed. It looks at all delayed entries in memory.
+    pub fn has_delayed_non_persistent(&self) -> bool {
+        crate::lanes::has_delayed_non_persistent(&self.entries)
+    }
+
     /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {

@@ -659,11 +659,16 @@ fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
 
 /// Returns how many messages go to a peer although they are not due.
 fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
-    if takes_delayed(env, pairing) {
-        env.queue().map_or(0, |queue| queue.stats().scheduled)
-    } else {
-        0
+    let Some(queue) = env.queue() else {
+        return 0;
+    };
+    if !takes_delayed(env, pairing) {
+        return 0;
     }
+
+    let (paged, _) = queue.paged();
+    let all_stay = pairing.keeps_persistent && paged == 0 && !queue.has_delayed_non_persistent();
+    if all_stay { 0 } else { queue.stats().scheduled }
 }
 
 /// Returns whether demand comes from a node that is paused or cut off. Its session ends only later,

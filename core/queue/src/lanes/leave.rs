@@ -318,6 +318,21 @@ impl Departures<'_, '_> {
     }
 }
 
+/// Returns whether a non-persistent entry in memory waits for a delay or a back-off.
+pub(crate) fn has_delayed_non_persistent(entries: &IndexedEntries) -> bool {
+    let mut cursor = Timer::default();
+    while let Some((sequence, level)) = entries.timers().delayed_below(Sequence::MAX, &mut cursor) {
+        let place = entries
+            .find(level, sequence)
+            .expect("a scheduled entry is in its list");
+        if !entries.slot(level, place).packed.persistent() {
+            return true;
+        }
+        cursor.sequence += 1;
+    }
+    false
+}
+
 /// Makes a moving entry wait for its due time again if it is reclaimed.
 pub(super) fn keep_delay(entries: &mut IndexedEntries, level: u8, place: Place) {
     entries.slot_mut(level, place).packed.set_delayed(true);

@@ -162,7 +162,7 @@ fn delayed_persistent_messages_stay_on_their_node() {
         let messages = (0..10).map(|number| Msg::new(number).durable(number < 6));
         send(mesh, A, "q", messages);
 
-        restart(mesh, &[A], 5_100);
+        restart(mesh, &[A], 1_100);
         assert_eq!(mesh.depths("q"), [6, 4, 0]);
     });
 }
