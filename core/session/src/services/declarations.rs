@@ -171,7 +171,7 @@ impl Declarations {
         let declared = broker.topology.exchanges().queues().keys();
         let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
         for name in names {
-            self.leases.renew(broker, &name);
+            self.leases.resume(broker, &name);
             self.quorum_warnings.check(broker, &name);
             self.add(broker, Task::of_broker(name, QueueAction::Release(None)));
         }

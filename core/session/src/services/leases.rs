@@ -38,6 +38,14 @@ impl Leases {
         self.restart(broker, name, had_consumers);
     }
 
+    /// Begins a queue's lease at the broker's start, which is no use by a client.
+    pub(super) fn resume(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
+        self.renew(broker, name);
+        if let Some(lease) = self.by_name.get_mut(name) {
+            lease.seen_at = 0;
+        }
+    }
+
     /// Restarts all leases, because a node may have ended whose latest uses only it knew.
     pub(super) fn renew_all(&mut self, broker: &Broker<'_>) {
         self.all_used_at = broker.mono_ms();

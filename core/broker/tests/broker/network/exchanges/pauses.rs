@@ -148,7 +148,7 @@ fn a_new_run_of_a_node_makes_dead_letters_of_what_its_clients_had() {
             holder.expect(mesh, &format!("queue q {queue}; consume q"), "");
 
             mesh.pause(A);
-            mesh.pass(5_000);
+            mesh.pass(20_000);
             run(mesh, B, "send - q x y", "");
             mesh.resume();
             mesh.crash(A);
