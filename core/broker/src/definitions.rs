@@ -428,7 +428,7 @@ impl Reconciler<'_> {
             return None;
         }
         if stored.is_own {
-            return Some(Disposal::Discard);
+            return Some(self.disposal_of_own(key));
         }
 
         match self.cx.catalog.disposal(key.kind, &key.name, stored.number) {
@@ -437,6 +437,22 @@ impl Reconciler<'_> {
                 Some(Disposal::DeadLetter)
             }
             disposal => Some(disposal),
+        }
+    }
+
+    /// Returns what becomes of the messages of an outdated server-named queue.
+    fn disposal_of_own(&self, key: &Key) -> Disposal {
+        if let Some(disposal) = self.cx.catalog.own_removal(key) {
+            return disposal;
+        }
+
+        let declared = self.topology.exchanges().queues().get(key.name.as_str());
+        let owner = declared.and_then(|queue| queue.owner);
+        let is_of_this_run = owner.is_some_and(|(_, (run, _))| run == self.cx.incarnation);
+        if is_of_this_run {
+            Disposal::Discard
+        } else {
+            Disposal::DeadLetter
         }
     }
 

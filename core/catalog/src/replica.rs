@@ -207,6 +207,11 @@ impl Catalog {
         self.reapply(kind, name);
     }
 
+    /// Returns the disposal of an own record whose removal is on its way to the log.
+    pub fn own_removal(&self, key: &Key) -> Option<Disposal> {
+        self.own.removal(key)
+    }
+
     /// Returns whether this is an own record. Its generation changes with each registration.
     pub fn is_own(&self, kind: Kind, name: &str) -> bool {
         self.own.overlay(kind, name, None).is_some()

@@ -89,7 +89,9 @@ impl OwnRecords {
 
     pub(super) fn remove(&mut self, key: &Key, disposal: Disposal) {
         let was_proposed = self.take(key).is_some_and(|old| old.was_proposed);
-        if was_proposed {
+
+        // The command also tells this node what to do with its messages.
+        if was_proposed || disposal == Disposal::DeadLetter {
             let command = Command::new()
                 .require(Condition::Claimable(key.clone()))
                 .delete(key.kind, &key.name, disposal);

@@ -76,7 +76,7 @@ impl Execution<'_> {
 
         if !is_member || node.is_stopped {
             // Without a lease, nothing would ever end what this proposal has claimed.
-            self.end_claims(proposal.node, Disposal::Discard);
+            self.end_claims(proposal.node, Disposal::DeadLetter);
         } else if node.lease != proposal.lease {
             node.lease = proposal.lease;
             self.applied.has_changed_nodes = true;
@@ -211,7 +211,7 @@ impl Execution<'_> {
             if key.kind == Kind::Node
                 && let Some(node) = parse_hex(&key.name)
             {
-                self.end_lease(node, Disposal::Discard);
+                self.end_lease(node, Disposal::DeadLetter);
                 self.state.deletions.forget(node, u64::MAX);
             }
             self.applied.changes.push(Change {

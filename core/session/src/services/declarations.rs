@@ -245,11 +245,18 @@ impl Declarations {
                 answer(from, result).send(&mut broker.cx.outbox);
             }
             Declaration::Leave(prefix) => {
+                // Only a shutdown ends an owner without a release.
+                self.owners.dismiss(broker, link);
                 self.owners.remove(link);
                 self.connections.leave(link, &prefix);
             }
 
             Declaration::Release => {
+                // A node that is being removed has closed its clients.
+                if broker.cx.closure.is_some() {
+                    self.owners.dismiss(broker, link);
+                }
+
                 self.owners.remove(link);
                 self.release_exclusive_queues(broker, link);
                 self.await_cleanups(broker, link);

@@ -12,8 +12,8 @@ const MIN_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone, Copy, Default)]
 struct Lease {
     used_at: u64,
-    /// When a client was last known to use the queue.
-    seen_at: u64,
+    /// When a client was last known to use the queue, if that was in this run.
+    seen_at: Option<u64>,
     duration_ms: u64,
     /// When to check next whether the queue has expired.
     examined_at: u64,
@@ -42,7 +42,7 @@ impl Leases {
     pub(super) fn resume(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
         self.renew(broker, name);
         if let Some(lease) = self.by_name.get_mut(name) {
-            lease.seen_at = 0;
+            lease.seen_at = None;
         }
     }
 
@@ -63,7 +63,7 @@ impl Leases {
         let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
         let lease = duration.map(|duration_ms| Lease {
             used_at: now,
-            seen_at: now,
+            seen_at: Some(now),
             duration_ms,
             examined_at: now + duration_ms.max(least),
             had_consumers,
@@ -98,7 +98,7 @@ impl Leases {
     pub(super) fn was_interrupted(&self, name: &QueueName) -> bool {
         self.by_name
             .get(name)
-            .is_some_and(|lease| lease.seen_at < self.all_used_at)
+            .is_some_and(|lease| lease.seen_at < Some(self.all_used_at))
     }
 
     pub(super) fn is_recent(&self, broker: &Broker<'_>, name: &QueueName) -> bool {

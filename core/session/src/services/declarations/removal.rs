@@ -152,7 +152,7 @@ impl QueueRemoval {
 
         let has_lost_consumer = match request.action {
             QueueAction::Collect => !self.is_abandoned,
-            QueueAction::Expire => leases.was_interrupted(&request.name),
+            QueueAction::Expire => is_clustered(broker) && leases.was_interrupted(&request.name),
             _ => false,
         };
         if has_lost_consumer || !awaited.is_empty() {

@@ -123,8 +123,12 @@ fn a_server_named_queue_that_the_log_never_knew_ends_with_its_node() {
 
         mesh.crash(A);
         heal(mesh);
+        assert_eq!(mesh.depths("DLQ"), [1, 0, 0]);
         let log = mesh.log();
-        assert_eq!(log.state(B).unwrap().list(Kind::Queue, "").count(), 0);
+        assert_eq!(
+            log.state(B).unwrap().list(Kind::Queue, "amq.gen").count(),
+            0
+        );
     });
 }
 

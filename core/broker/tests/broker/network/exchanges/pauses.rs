@@ -2,7 +2,8 @@
 
 use super::{A, B, Client, cluster, heal, isolate, run};
 use crate::address_settings::declaration;
-use packhorse_broker::Lost;
+use crate::world::Mesh;
+use packhorse_broker::{Lost, NetworkCommand};
 
 #[test]
 fn the_holders_on_a_paused_node_keep_their_names_and_messages() {
@@ -157,4 +158,42 @@ fn a_new_run_of_a_node_makes_dead_letters_of_what_its_clients_had() {
             assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 2, "{queue}");
         });
     }
+}
+
+#[test]
+fn a_server_named_queue_leaves_dead_letters_unless_its_client_has_left() {
+    let hang_up = |mesh: &mut Mesh, pipe| mesh[A].cut_pipe(pipe, Lost::Eof);
+    let suspend = |mesh: &mut Mesh, pipe| mesh[A].cut_pipe(pipe, Lost::Suspended);
+    let restart = |mesh: &mut Mesh, _| {
+        mesh[A].stop();
+        mesh.pass(20_000);
+        mesh.crash(A);
+    };
+    let ends: [(fn(&mut Mesh, usize), u64); 3] = [(hang_up, 0), (suspend, 2), (restart, 2)];
+
+    for (end, dead_letters) in ends {
+        cluster(|mesh| {
+            let mut holder = Client::connect(mesh, A);
+            holder.expect(mesh, "queue - +exclusive; bind amq.direct - k", "");
+            run(mesh, A, "send amq.direct k x", "");
+            run(mesh, B, "send amq.direct k y", "");
+
+            end(mesh, holder.rabbit.pipe);
+            mesh.pass(20_000);
+            assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), dead_letters);
+        });
+    }
+}
+
+#[test]
+fn the_removal_of_a_node_makes_dead_letters_of_its_exclusive_queues() {
+    cluster(|mesh| {
+        let mut holder = Client::connect(mesh, A);
+        holder.expect(mesh, "queue q +exclusive; send - q x", "");
+        run(mesh, B, "send - q y", "");
+
+        mesh.ask(B, NetworkCommand::RemoveNode("a".into())).unwrap();
+        mesh.pass(20_000);
+        assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 2);
+    });
 }
