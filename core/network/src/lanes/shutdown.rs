@@ -58,13 +58,21 @@ impl Lanes {
 
 impl Env<'_> {
     /// Returns whether the node shuts down, and must give the queue's non-persistent messages to
-    /// another. Temporary and exclusive queues end with their connection instead.
+    /// another. A queue that ends with a connection of this node needs none of that.
     pub(super) fn hands_over_messages(&self) -> bool {
         let has_some = |queue: &Queue| queue.may_have_non_persistent() && !queue.is_paused();
         self.shared.shutdown.has_begun()
             && self.queue().is_some_and(has_some)
             && !self.id.is_transient()
-            && !self.queues.is_exclusive(self.id)
+            && (!self.queues.is_exclusive(self.id) || self.has_owner_elsewhere())
+    }
+
+    fn has_owner_elsewhere(&self) -> bool {
+        let declared = self.topology.exchanges().queues();
+        let owner = self
+            .queue()
+            .and_then(|queue| declared.get(queue.name().as_str())?.owner);
+        owner.is_some_and(|(node, _)| node != self.broker())
     }
 }
 

@@ -198,3 +198,21 @@ fn a_shutdown_ends_although_no_node_answers() {
         mesh.muted.clear();
     });
 }
+
+#[test]
+fn the_exclusive_queue_of_another_node_keeps_its_non_persistent_messages() {
+    clusters(|mesh| {
+        let mut owner = Rabbit::connect(&mut mesh[B]);
+        owner.write(&mut mesh[B], "queue q +exclusive; bind amq.direct q k");
+        mesh.pass(1_000);
+        assert_eq!(owner.exchange(&mut mesh[B], ""), "");
+
+        let publisher = Rabbit::connect(&mut mesh[A]);
+        publisher.write(&mut mesh[A], "send amq.direct k x y z mode=1");
+        mesh.pass(1_000);
+        assert_eq!(mesh.depths("q"), [3, 0, 0]);
+
+        restart(mesh, &[A], 1_100);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 3);
+    });
+}
