@@ -169,7 +169,8 @@ fn a_server_named_queue_leaves_dead_letters_unless_its_client_has_left() {
         mesh.pass(20_000);
         mesh.crash(A);
     };
-    let ends: [(fn(&mut Mesh, usize), u64); 3] = [(hang_up, 0), (suspend, 2), (restart, 2)];
+    type End = fn(&mut Mesh, usize);
+    let ends: [(End, u64); 3] = [(hang_up, 0), (suspend, 2), (restart, 2)];
 
     for (end, dead_letters) in ends {
         cluster(|mesh| {
