@@ -320,7 +320,7 @@ impl Session {
 
     #[inline]
     fn may_have_lost_client_id(&self, broker: &Broker<'_>) -> bool {
-        broker.cx.is_unsure_of_claims() && self.admission.has_chosen_id && !self.peer.is_lost
+        broker.cx.is_unsure_of_claims() && self.admission.has_chosen_id
     }
 
     /// Handles the part of an event that concerns the session. If this returns a notice, the front

@@ -33,6 +33,8 @@ pub struct ShardCurrency {
     was_current: bool,
     held_claims: bool,
     recovery: Option<Recovery>,
+    /// The highest [`Currency::slowness_ms`] since the node was last current.
+    peak_slowness_ms: u64,
     /// While the node is not current: when requests stop waiting for it to be.
     timeout_ms: Option<u64>,
     waiters: Vec<Due>,
@@ -57,6 +59,7 @@ impl ShardCurrency {
             was_current: is_current,
             held_claims: is_current,
             recovery: None,
+            peak_slowness_ms: 0,
             timeout_ms: None,
             waiters: Vec::new(),
             routing_hold: None,
@@ -84,15 +87,34 @@ impl ShardCurrency {
 
         let has_lapsed = self.recovery.is_some_and(|recovery| recovery.has_lapsed);
         let is_lapsing = self.held_claims && !has_lapsed && deadlines.claims_until_ms <= now_ms;
-        let is_only_slow = deadlines.slowness_ms > 0 && !deadlines.is_in_doubt;
 
-        if was_paused || (is_lapsing && is_only_slow) {
-            self.recovery = Some(Recovery {
-                ends_ms: now_ms + RECOVERY_MS * time_scale + deadlines.slowness_ms,
-                lease_end_revision: deadlines.lease_end_revision,
-                has_lapsed: false,
-            });
+        if was_paused || (is_lapsing && self.is_only_slow()) {
+            self.begin_recovery(now_ms, time_scale);
         }
+    }
+
+    /// Begins the recovery that the registry may have begun, if its reason has arrived here just
+    /// after the claims ran out.
+    fn follow_recovery(&mut self, now_ms: u64, time_scale: u64) {
+        let claims_until_ms = self.deadlines.claims_until_ms;
+        let has_just_lapsed =
+            (claims_until_ms..claims_until_ms.saturating_add(CLOSING_MS)).contains(&now_ms);
+
+        if has_just_lapsed && !self.held_claims && self.recovery.is_none() && self.is_only_slow() {
+            self.begin_recovery(now_ms, time_scale);
+        }
+    }
+
+    fn is_only_slow(&self) -> bool {
+        self.deadlines.slowness_ms > 0 && !self.deadlines.is_in_doubt
+    }
+
+    fn begin_recovery(&mut self, now_ms: u64, time_scale: u64) {
+        self.recovery = Some(Recovery {
+            ends_ms: now_ms + RECOVERY_MS * time_scale + self.peak_slowness_ms,
+            lease_end_revision: self.deadlines.lease_end_revision,
+            has_lapsed: false,
+        });
     }
 
     /// Continues any recovery. Returns whether the claims count as lost from now on.
@@ -264,7 +286,8 @@ impl Context {
         // The requests that are waiting get the longer time too.
         let added_ms = deadlines
             .slowness_ms
-            .saturating_sub(self.currency.deadlines.slowness_ms);
+            .saturating_sub(self.currency.peak_slowness_ms);
+        self.currency.peak_slowness_ms += added_ms;
         let may_await = self.may_await_currency();
         if may_await && let Some(timeout_ms) = &mut self.currency.timeout_ms {
             *timeout_ms += added_ms;
@@ -273,8 +296,17 @@ impl Context {
             recovery.ends_ms += added_ms;
         }
 
+        let has_same_claims = deadlines.claims_until_ms == self.currency.deadlines.claims_until_ms;
         self.currency.mode = mode;
         self.currency.deadlines = deadlines;
+        if self.is_current() {
+            self.currency.peak_slowness_ms = deadlines.slowness_ms;
+        } else if has_same_claims && self.shard() != REGISTRY {
+            let time_scale = self.time_scale();
+            self.currency
+                .follow_recovery(self.now.mono_ms(), time_scale);
+        }
+
         self.report_currency();
     }
 
