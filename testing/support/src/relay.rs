@@ -87,7 +87,10 @@ impl Drop for Relay {
 
 impl State {
     fn connect(&mut self, client: TcpStream, link: &Link) -> io::Result<()> {
-        let Some(target) = self.target.as_ref().filter(|_| !self.is_cut) else {
+        if self.is_cut {
+            return Ok(());
+        }
+        let Some(target) = &self.target else {
             return Ok(());
         };
         let server = TcpStream::connect(target)?;

@@ -99,7 +99,10 @@ impl Proposer {
 
     /// Returns the number of the last proposal, unless one is in flight.
     pub(super) fn idle_after(&self) -> Option<u64> {
-        self.applied_sequence.filter(|_| self.in_flight.is_none())
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.applied_sequence
     }
 
     pub(super) fn lease_in_flight(&self) -> Option<Lease> {
