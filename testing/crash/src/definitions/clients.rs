@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 pub(super) const USER: &str = "admin";
 pub(super) const PASSWORD: &str = "secret";
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than a slow node lets two requests wait, one after the other.
-const TIMEOUT: Duration = Duration::from_secs(90);
+const SLOW_TIMEOUT: Duration = Duration::from_secs(90);
 const CHANNEL: u16 = 1;
 const FRAME_BYTES: usize = 4096;
 /// The reply code for another connection's exclusive queue.
@@ -46,6 +47,8 @@ pub(super) struct Ports {
     pub(super) stomp: ReservedPort,
     pub(super) http: ReservedPort,
     pub(super) refusals: Refusals,
+    /// How long clients wait for an answer.
+    timeout: Duration,
 }
 
 impl Ports {
@@ -55,7 +58,12 @@ impl Ports {
             stomp: ReservedPort::any(),
             http: ReservedPort::any(),
             refusals: Refusals::default(),
+            timeout: TIMEOUT,
         }
+    }
+
+    pub(super) fn allow_for_slow_disk(&mut self) {
+        self.timeout = SLOW_TIMEOUT;
     }
 
     /// Returns whether the node is ready, if it answers.
@@ -96,7 +104,7 @@ impl Ports {
     }
 
     fn request_with_token(&self, token: &str) -> Option<u16> {
-        let mut socket = connect(self.http.address())?;
+        let mut socket = connect_with_timeout(self.http.address(), self.timeout)?;
         let request = format!(
             "GET /api/v1/listeners HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\r\n"
         );
@@ -108,7 +116,7 @@ impl Ports {
     }
 
     fn connect(&self, port: &ReservedPort) -> Option<BufReader<TcpStream>> {
-        let socket = connect(port.address());
+        let socket = connect_with_timeout(port.address(), self.timeout);
         if socket.is_none() {
             self.refusals
                 .add(format!("no connection to {}", port.address()));
@@ -124,8 +132,12 @@ impl Ports {
 }
 
 pub(super) fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
+    connect_with_timeout(address, TIMEOUT)
+}
+
+fn connect_with_timeout(address: SocketAddr, timeout: Duration) -> Option<BufReader<TcpStream>> {
     let socket = TcpStream::connect(address).ok()?;
-    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
+    socket.set_read_timeout(Some(timeout)).ok()?;
     socket.set_nodelay(true).ok()?;
     Some(BufReader::new(socket))
 }

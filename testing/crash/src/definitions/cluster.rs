@@ -104,6 +104,9 @@ impl Cluster {
 
     /// Prepares for [`Cluster::slow_down`], before the nodes start.
     pub(super) fn install_slow_disk(&mut self, dir: &Path) {
+        let ports = Arc::get_mut(&mut self.ports).expect("no client has started");
+        ports.iter_mut().for_each(Ports::allow_for_slow_disk);
+
         if let Some(database) = &self.database {
             let disk = SlowFlush::build_for_postgres(database.dir()).expect("needs cc");
             database.stop();
