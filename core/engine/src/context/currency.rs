@@ -78,6 +78,32 @@ impl ShardCurrency {
         self.waiters.len()
     }
 
+    fn may_await(&self, now_ms: u64) -> bool {
+        self.deadlines.current_until_ms <= now_ms
+            && self.timeout_ms.is_none_or(|at_ms| now_ms < at_ms)
+    }
+
+    /// Takes new deadlines. If the node is slower than before, waiting requests and a recovery get
+    /// the longer time too.
+    fn replace_deadlines(&mut self, deadlines: Currency, now_ms: u64) {
+        let added_ms = deadlines.slowness_ms.saturating_sub(self.peak_slowness_ms);
+        self.peak_slowness_ms += added_ms;
+
+        if self.may_await(now_ms)
+            && let Some(timeout_ms) = &mut self.timeout_ms
+        {
+            *timeout_ms += added_ms;
+        }
+        if let Some(recovery) = &mut self.recovery {
+            recovery.ends_ms += added_ms;
+        }
+
+        self.deadlines = deadlines;
+        if now_ms < deadlines.current_until_ms {
+            self.peak_slowness_ms = deadlines.slowness_ms;
+        }
+    }
+
     /// Begins a recovery if the currency has run out while the shard did not run, or if the claims
     /// have run out only because disks are slow.
     fn begin_recovery_if_due(&mut self, now_ms: u64, time_scale: u64) {
@@ -202,11 +228,7 @@ impl Context {
     /// Returns whether the node is not current, but has been so recently that a request should wait
     /// instead of failing.
     pub fn may_await_currency(&self) -> bool {
-        !self.is_current()
-            && self
-                .currency
-                .timeout_ms
-                .is_none_or(|at_ms| self.now.mono_ms() < at_ms)
+        self.currency.may_await(self.now.mono_ms())
     }
 
     /// Sends `due` as soon as [`Context::may_await_currency`] is false.
@@ -283,28 +305,14 @@ impl Context {
 
     /// Replaces this shard's copy of the node's mode and deadlines.
     pub fn set_currency(&mut self, mode: Mode, deadlines: Currency) {
-        // The requests that are waiting get the longer time too.
-        let added_ms = deadlines
-            .slowness_ms
-            .saturating_sub(self.currency.peak_slowness_ms);
-        self.currency.peak_slowness_ms += added_ms;
-        let may_await = self.may_await_currency();
-        if may_await && let Some(timeout_ms) = &mut self.currency.timeout_ms {
-            *timeout_ms += added_ms;
-        }
-        if let Some(recovery) = &mut self.currency.recovery {
-            recovery.ends_ms += added_ms;
-        }
-
+        let now_ms = self.now.mono_ms();
         let has_same_claims = deadlines.claims_until_ms == self.currency.deadlines.claims_until_ms;
         self.currency.mode = mode;
-        self.currency.deadlines = deadlines;
-        if self.is_current() {
-            self.currency.peak_slowness_ms = deadlines.slowness_ms;
-        } else if has_same_claims && self.shard() != REGISTRY {
+        self.currency.replace_deadlines(deadlines, now_ms);
+
+        if !self.is_current() && has_same_claims && self.shard() != REGISTRY {
             let time_scale = self.time_scale();
-            self.currency
-                .follow_recovery(self.now.mono_ms(), time_scale);
+            self.currency.follow_recovery(now_ms, time_scale);
         }
 
         self.report_currency();
@@ -365,6 +373,82 @@ impl Context {
     pub fn tell_services(&mut self, event: impl Fn() -> ServiceEvent) {
         for service in Service::ALL {
             self.outbox.post(service.event(event()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLAIMS_END_MS: u64 = 8_000;
+
+    fn lease(slowness_ms: u64) -> Currency {
+        Currency {
+            current_until_ms: 3_000,
+            claims_until_ms: CLAIMS_END_MS,
+            slowness_ms,
+            ..Currency::default()
+        }
+    }
+
+    fn holder(deadlines: Currency) -> ShardCurrency {
+        let mut currency = ShardCurrency::new(Mode::Log);
+        currency.replace_deadlines(deadlines, 0);
+        assert!(!loses_claims(&mut currency, 0));
+        currency
+    }
+
+    fn loses_claims(currency: &mut ShardCurrency, now_ms: u64) -> bool {
+        currency.begin_recovery_if_due(now_ms, 1);
+        currency.update_claims(now_ms)
+    }
+
+    #[test]
+    fn a_slow_node_keeps_its_holders_until_its_recovery_ends() {
+        let mut currency = holder(lease(4_000));
+        let end_ms = CLAIMS_END_MS + RECOVERY_MS + 4_000;
+
+        assert!(!loses_claims(&mut currency, CLAIMS_END_MS));
+        assert!(!loses_claims(&mut currency, end_ms - 1));
+        assert!(loses_claims(&mut currency, end_ms));
+    }
+
+    #[test]
+    fn a_fast_node_or_one_without_a_majority_has_no_recovery() {
+        let in_doubt = Currency {
+            is_in_doubt: true,
+            ..lease(4_000)
+        };
+        for deadlines in [lease(0), in_doubt] {
+            assert!(loses_claims(&mut holder(deadlines), CLAIMS_END_MS));
+        }
+    }
+
+    #[test]
+    fn a_slowness_that_falls_and_rises_lengthens_a_recovery_only_to_its_peak() {
+        let mut currency = holder(lease(4_000));
+        assert!(!loses_claims(&mut currency, CLAIMS_END_MS));
+
+        for slowness_ms in [1_000, 5_000, 1_000, 5_000] {
+            currency.replace_deadlines(lease(slowness_ms), CLAIMS_END_MS);
+        }
+
+        let end_ms = CLAIMS_END_MS + RECOVERY_MS + 5_000;
+        assert!(!loses_claims(&mut currency, end_ms - 1));
+        assert!(loses_claims(&mut currency, end_ms));
+    }
+
+    #[test]
+    fn a_shard_follows_a_recovery_only_just_after_its_claims_ran_out() {
+        for (delay_ms, follows) in [(1, true), (CLOSING_MS, false)] {
+            let mut currency = holder(lease(0));
+            assert!(loses_claims(&mut currency, CLAIMS_END_MS));
+
+            let now_ms = CLAIMS_END_MS + delay_ms;
+            currency.replace_deadlines(lease(4_000), now_ms);
+            currency.follow_recovery(now_ms, 1);
+            assert_eq!(currency.recovery.is_some(), follows, "{delay_ms}");
         }
     }
 }
