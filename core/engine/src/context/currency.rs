@@ -119,25 +119,29 @@ impl ShardCurrency {
         }
     }
 
-    /// Begins the recovery that the registry may have begun, if its reason has arrived here just
+    /// Joins the recovery that the registry may have begun, if its reason has arrived here only
     /// after the claims ran out.
     fn follow_recovery(&mut self, now_ms: u64, time_scale: u64) {
-        let claims_until_ms = self.deadlines.claims_until_ms;
-        let has_just_lapsed =
-            (claims_until_ms..claims_until_ms.saturating_add(CLOSING_MS)).contains(&now_ms);
+        let lapsed_ms = self.deadlines.claims_until_ms;
+        let ends_ms = lapsed_ms.saturating_add(self.recovery_ms(time_scale));
+        let may_be_running = lapsed_ms > 0 && (lapsed_ms..ends_ms).contains(&now_ms);
 
-        if has_just_lapsed && !self.held_claims && self.recovery.is_none() && self.is_only_slow() {
-            self.begin_recovery(now_ms, time_scale);
+        if may_be_running && !self.held_claims && self.recovery.is_none() && self.is_only_slow() {
+            self.begin_recovery(lapsed_ms, time_scale);
         }
+    }
+
+    fn recovery_ms(&self, time_scale: u64) -> u64 {
+        RECOVERY_MS * time_scale + self.peak_slowness_ms
     }
 
     fn is_only_slow(&self) -> bool {
         self.deadlines.slowness_ms > 0 && !self.deadlines.is_in_doubt
     }
 
-    fn begin_recovery(&mut self, now_ms: u64, time_scale: u64) {
+    fn begin_recovery(&mut self, since_ms: u64, time_scale: u64) {
         self.recovery = Some(Recovery {
-            ends_ms: now_ms + RECOVERY_MS * time_scale + self.peak_slowness_ms,
+            ends_ms: since_ms + self.recovery_ms(time_scale),
             lease_end_revision: self.deadlines.lease_end_revision,
             has_lapsed: false,
         });
@@ -440,8 +444,8 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_follows_a_recovery_only_just_after_its_claims_ran_out() {
-        for (delay_ms, follows) in [(1, true), (CLOSING_MS, false)] {
+    fn a_shard_follows_a_recovery_for_as_long_as_it_can_last() {
+        for (delay_ms, follows) in [(1, true), (RECOVERY_MS, true), (RECOVERY_MS + 4_000, false)] {
             let mut currency = holder(lease(0));
             assert!(loses_claims(&mut currency, CLAIMS_END_MS));
 
