@@ -25,6 +25,7 @@ use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::io::{Effect, Endpoint, Input, Lost, Protocol, Security};
 use packhorse_engine::mail::{Body, CommandStep, ConnectionsMail, FrontendMail, REGISTRY};
 use packhorse_engine::options::Options;
+use packhorse_engine::queues::{Preservation, PreservationStep};
 use packhorse_engine::shared::SharedDefinitions;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_network::lanes::Host;
@@ -41,7 +42,7 @@ const ROUNDS: usize = 64;
 const CLOSE_TIMEOUT_US: u64 = 2_000_000;
 /// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node hands over messages and leaves the log
 /// before it closes lanes.
-const CLUSTER_CLOSE_TIMEOUT_US: u64 = 18_500_000;
+const CLUSTER_CLOSE_TIMEOUT_US: u64 = 8_500_000;
 /// Items recovered per step.
 const RECOVER_PAGE: usize = 4096;
 
@@ -70,6 +71,10 @@ enum Phase {
     Returning {
         until_us: u64,
     },
+    /// Shutting down: stores the non-persistent messages that no other node has taken.
+    Preserving {
+        is_waiting: bool,
+    },
     /// Shutting down: waits for the store.
     Flushing,
     Stopped,
@@ -86,6 +91,29 @@ pub struct Shard<S> {
     recovery: Recovery,
     phase: Phase,
     xa_clients: XaClients,
+}
+
+/// Continues [`Phase::Preserving`], and returns the phase that follows.
+#[cold]
+fn preserve(owners: &mut Owners) -> Phase {
+    let Owners {
+        cx,
+        queues,
+        preservation,
+        ..
+    } = owners;
+
+    match preservation.advance(cx, queues) {
+        PreservationStep::Continue => {
+            cx.outbox.effect(Effect::ShutdownProgress);
+            Phase::Preserving { is_waiting: false }
+        }
+        PreservationStep::Wait => Phase::Preserving { is_waiting: true },
+        PreservationStep::Done => {
+            queues.finish_shutdown(cx);
+            Phase::Flushing
+        }
+    }
 }
 
 impl<S: Store> Shard<S> {
@@ -392,6 +420,9 @@ impl<S: Store> Shard<S> {
             .cx
             .storage
             .set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
+        if let Phase::Preserving { .. } = self.phase {
+            self.phase = preserve(owners);
+        }
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);
         owners.queues.send_to_shards(&mut owners.cx);
@@ -473,6 +504,8 @@ impl<S: Store> Shard<S> {
             queues,
             transactions,
             links,
+            topology,
+            preservation,
             ..
         } = &mut self.owners;
         if let Phase::Closing { until_us } = self.phase
@@ -486,7 +519,7 @@ impl<S: Store> Shard<S> {
         // Messages may still arrive from other shards and from the backlogs of lost producers.
         if matches!(
             self.phase,
-            Phase::Returning { .. } | Phase::Flushing | Phase::Stopped
+            Phase::Returning { .. } | Phase::Preserving { .. } | Phase::Flushing | Phase::Stopped
         ) {
             queues.publisher().store_waiting(cx);
         }
@@ -502,8 +535,8 @@ impl<S: Store> Shard<S> {
             && !queues.has_ready()
             && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_dead_letters()))
         {
-            self.phase = Phase::Flushing;
-            queues.finish_shutdown(cx);
+            self.phase = Phase::Preserving { is_waiting: false };
+            *preservation = Preservation::begin(cx, topology, queues);
         }
 
         // A queue with pending work may still write to the store, for example for entries that a
@@ -529,6 +562,7 @@ impl<S: Store> Shard<S> {
         }
 
         let shutdown = match self.phase {
+            Phase::Preserving { is_waiting: false } => Some(0),
             Phase::Finishing => Some(self.xa_clients.next_check_us()),
             Phase::Closing { until_us } | Phase::Returning { until_us } => Some(until_us),
             _ => None,

@@ -20,6 +20,7 @@ mod memory;
 mod operator;
 mod overflow;
 mod paging;
+mod preservation;
 mod publish;
 mod rates;
 mod recovery;
@@ -39,6 +40,7 @@ mod unchecked_ids;
 mod waiting;
 mod watch;
 
+pub use preservation::{Preservation, PreservationStep};
 pub use relocation::Move;
 pub use reserved_ids::connection_id_of;
 pub use retention::{Retention, can_lend_together, check_retention_formats};

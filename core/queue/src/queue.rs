@@ -1626,6 +1626,12 @@ impl Queue {
         self.entries.base.may_have_non_persistent
     }
 
+    /// Uses up a sequence number, for an entry that only the store gets.
+    pub fn skip_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
+        let (sequence, _) = self.entries.base.draw(1, turn);
+        sequence
+    }
+
     /// Returns whether a non-persistent entry is delayed. It looks at all delayed entries in memory.
     pub fn has_delayed_non_persistent(&self) -> bool {
         crate::lanes::has_delayed_non_persistent(&self.entries)

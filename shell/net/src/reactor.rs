@@ -623,6 +623,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Effect::Forward(forward) => self
                     .host
                     .forward(*forward, &self.mailboxes[usize::from(self.shard.0)]),
+                Effect::ShutdownProgress => self.host.shutdown_progressed(),
                 Effect::Stopped => self.host.stopped(self.shard),
                 Effect::StoreFailed { what } => self.host.store_failed(&what),
             }

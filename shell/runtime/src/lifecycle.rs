@@ -247,10 +247,12 @@ impl Running {
     }
 
     /// Announces readiness, serves until a shutdown is requested, and shuts down gracefully.
+    /// `on_progress` is called whenever the shutdown's timeout must begin again.
     pub(crate) fn run(
         mut self,
         config: &ServeConfig,
         backend: &mut impl Backend,
+        on_progress: impl Fn(),
     ) -> Result<(), ExitReason> {
         self.serve(config)?;
 
@@ -261,7 +263,7 @@ impl Running {
         }
 
         // The last quarter of the timeout is left for the store.
-        let stopped = self.stop_shards(config.shutdown_timeout() * 3 / 4)?;
+        let stopped = self.stop_shards(config.shutdown_timeout() * 3 / 4, on_progress)?;
         for mailbox in self.mailboxes.iter() {
             mailbox.post(Post::Exit);
         }
@@ -304,23 +306,29 @@ impl Running {
         }
     }
 
-    /// Asks all shards to stop. Returns whether they did within `timeout`.
-    fn stop_shards(&self, timeout: Duration) -> Result<bool, ExitReason> {
+    /// Asks all shards to stop. Returns false if they make no progress for `timeout`.
+    fn stop_shards(&self, timeout: Duration, on_progress: impl Fn()) -> Result<bool, ExitReason> {
         for mailbox in self.mailboxes.iter() {
             mailbox.post(Post::Stop);
         }
 
-        let started = Instant::now();
+        let mut progressed = Instant::now();
         let mut running = self.shards.len();
         while running > 0 {
-            let Some(event) = self.next_event(timeout.saturating_sub(started.elapsed()))? else {
+            let Some(event) = self.next_event(timeout.saturating_sub(progressed.elapsed()))? else {
                 tracing::warn!(
                     "{running} shards did not stop within {timeout:?}: closing their connections"
                 );
                 return Ok(false);
             };
-            if let Event::ShardStopped = event {
-                running -= 1;
+
+            match event {
+                Event::ShardStopped => running -= 1,
+                Event::ShutdownProgress => {
+                    progressed = Instant::now();
+                    on_progress();
+                }
+                _ => {}
             }
         }
         Ok(true)

@@ -16,7 +16,7 @@ use packhorse_http::{Node, Phase};
 use sd_notify::NotifyState;
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// Time that the lifecycle thread gets to remove the ready file and drop the backend, once the exit
@@ -28,6 +28,8 @@ enum Notice {
     /// A shutdown signal, by name.
     Signal(&'static str),
     Started,
+    /// A graceful shutdown has stored more non-persistent messages.
+    ShutdownProgress,
     Finished(ExitReason),
 }
 
@@ -105,7 +107,9 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
             let result = Running::start(&config, &mut backend, node, sender, events, reloader)
                 .and_then(|running| {
                     let _ = supervisor.send(Notice::Started);
-                    running.run(&config, &mut backend)
+                    running.run(&config, &mut backend, || {
+                        let _ = supervisor.send(Notice::ShutdownProgress);
+                    })
                 });
             let _ = supervisor.send(Notice::Finished(
                 result.err().unwrap_or(ExitReason::Stopped),
@@ -137,6 +141,7 @@ fn supervise(
                 tracing::info!("{name} during start-up: stopping immediately");
                 return ExitReason::Stopped;
             }
+            Ok(Notice::ShutdownProgress) => unreachable!("a shutdown follows the start"),
             Err(_) if node.phase() == Phase::Standby => started = Instant::now(),
             Err(_) => {
                 tracing::info!(
@@ -154,14 +159,14 @@ fn supervise(
         Ok(Notice::Signal(name)) => {
             tracing::info!("{name}: stopping gracefully; a second signal stops immediately")
         }
-        Ok(Notice::Started) | Err(_) => {
+        Ok(Notice::Started | Notice::ShutdownProgress) | Err(_) => {
             unreachable!("the lifecycle thread starts once and reports its end")
         }
     }
 
     // Graceful shutdown: it ends early on a second signal or the timeout.
     let _ = lifecycle.send(Event::Shutdown);
-    match notices.recv_timeout(shutdown_timeout) {
+    match await_shutdown(notices, shutdown_timeout) {
         Ok(Notice::Finished(ExitReason::InUse(why))) => {
             tracing::info!("{why}: stopping immediately")
         }
@@ -177,4 +182,25 @@ fn supervise(
         ),
     }
     ExitReason::Stopped
+}
+
+/// Returns the notice that ends a graceful shutdown. The timeout begins again whenever more
+/// non-persistent messages are stored.
+fn await_shutdown(
+    notices: &Receiver<Notice>,
+    timeout: Duration,
+) -> Result<Notice, RecvTimeoutError> {
+    let mut logged = Instant::now();
+    loop {
+        match notices.recv_timeout(timeout) {
+            Ok(Notice::ShutdownProgress) => {}
+            other => return other,
+        }
+
+        if logged.elapsed() >= PROGRESS_INTERVAL {
+            logged = Instant::now();
+            tracing::info!("still storing non-persistent messages");
+            ready::notify(&[NotifyState::ExtendTimeoutUsec(60_000_000)]);
+        }
+    }
 }

@@ -71,7 +71,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "broker.shards", Kind::Count(1, 64), default_shards(), "Number of threads that own queues and connections";
     "broker.moved_connections_per_queue", Kind::Count(0, 10_000), Value::Number(12), "How many connections may move to the shard of one queue, which saves CPU time but puts them on one core; 0 leaves each on the shard that accepted it";
     "broker.busy_poll_us", Kind::Count(0, 10_000), Value::Number(0), "Microseconds that a busy thread polls before it sleeps, which trades CPU time for latency; 0 turns it off, as does a single core";
-    "broker.shutdown_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(25_000), "Time allowed for a graceful shutdown before the broker exits anyway";
+    "broker.shutdown_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(25_000), "Time allowed for a graceful shutdown before the broker exits anyway; a node of a cluster takes longer while it stores non-persistent messages";
     "broker.watch_files_ms", Kind::Millis(0, DAY_MS), Value::Number(0), "How often to look for changes to the configuration file, certificates and cluster.secret_file, and reload; 0 turns it off";
     "data.dir", Kind::Text, text("./packhorse-data"), "Data directory; only one broker can use it at a time";
     "data.io", Kind::Choice(&["auto", "io_uring", "threads", "buffered"]), text("auto"), "How small journal blocks are flushed; auto means io_uring with direct I/O on ext4 and XFS if the system allows it, else threads; buffered means threads without direct I/O";

@@ -35,6 +35,8 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Event {
     ShardRecovered,
     ShardStopped,
+    /// A graceful shutdown has stored more non-persistent messages.
+    ShutdownProgress,
     /// Shut down gracefully.
     Shutdown,
     /// Exit without a graceful shutdown.
@@ -129,6 +131,10 @@ impl Host for Process {
 
     fn request_from_log(&self, request: LogRequest) {
         (self.catalog_log)(request);
+    }
+
+    fn shutdown_progressed(&self) {
+        self.send(Event::ShutdownProgress);
     }
 
     fn stopped(&self, _shard: ShardId) {

@@ -741,6 +741,7 @@ impl World {
                     }
                     self.want_turn(host, 100);
                 }
+                Effect::ShutdownProgress => {}
                 Effect::Stopped => self.stopped(host),
                 Effect::Log {
                     level,

@@ -13,7 +13,7 @@ use packhorse_engine::mail::{
     AGENT, Answer, Body, LanesMail, LinkRef, QueuesMail, Service, ServiceEvent,
 };
 use packhorse_engine::outbox::Outbox;
-use packhorse_engine::queues::QueueSet;
+use packhorse_engine::queues::{Preservation, QueueSet};
 use packhorse_engine::storage::Storage;
 use packhorse_engine::topology::Topology;
 use packhorse_engine::transactions::Transactions;
@@ -40,6 +40,7 @@ pub(super) struct Owners {
     pub(super) links: Links,
     pub(super) admin: Admin,
     pub(super) names: LinkNames,
+    pub(super) preservation: Preservation,
 }
 
 impl Owners {
@@ -104,6 +105,7 @@ impl Owners {
             links: Links::default(),
             admin: Admin::default(),
             names: LinkNames::new(shards),
+            preservation: Preservation::default(),
             cx,
         }
     }

@@ -70,6 +70,7 @@ impl StoreEvents {
             queues,
             transactions,
             links,
+            preservation,
             ..
         } = owners;
         let previous = self.shortage(cx);
@@ -87,6 +88,7 @@ impl StoreEvents {
                 Some(Peeker::Command(id)) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
                 Some(Peeker::Promotion) => queues.on_loaded_for_promotion(cx, &loaded),
                 Some(Peeker::Retention) => queues.retention(cx).on_loaded(&loaded),
+                Some(Peeker::Preservation) => preservation.on_loaded(*loaded),
                 None => queues.on_loaded(cx, &loaded),
             },
             Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),

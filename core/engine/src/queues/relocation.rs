@@ -5,7 +5,7 @@
 //! 3. When the record is durable, the target releases the entry to its consumers.
 
 mod letter_topics;
-mod promotion;
+pub(super) mod promotion;
 
 use self::letter_topics::TopicTarget;
 use self::promotion::Promotion;

@@ -33,6 +33,8 @@ pub enum Peeker {
     Promotion,
     /// A list of retained messages.
     Retention,
+    /// A shutdown that stores non-persistent messages.
+    Preservation,
 }
 
 /// The open cache buffer that non-persistent bodies are copied into.
@@ -196,6 +198,19 @@ impl Storage {
         self.load(load);
     }
 
+    /// Loads spilled bodies from `first` on, which a shutdown stores again as persistent.
+    pub(crate) fn peek_for_preservation(&mut self, first: EntryKey, level: u8, count: u32) {
+        let load = Load {
+            queue: first.queue,
+            level,
+            from: first.sequence,
+            count,
+            bytes: PEEK_BYTES,
+        };
+        self.peeks.push((load, Peeker::Preservation));
+        self.load(load);
+    }
+
     /// Loads bodies from a companion of a queue.
     pub(crate) fn peek_retained(&mut self, companion: QueueId, from: Sequence, count: u32) {
         let load = Load {
@@ -303,14 +318,18 @@ impl Storage {
         self.cache.buffer_for(copied)
     }
 
+    /// Returns whether bodies that no producer waits for must wait for the next flush, because too
+    /// much is unflushed. That also keeps the batch well below the size of a journal segment.
+    pub(crate) fn is_throttled(&self) -> bool {
+        let in_batch = self.batch.content_bytes() as u64;
+        let limit = self.capacity.unflushed_bytes;
+        self.unflushed_bytes + in_batch > limit || in_batch > limit / 2
+    }
+
     /// Evicts what the cache can drop, and returns the next buffer of non-persistent bodies that
     /// must be written to the store to free more.
     fn next_spill(&mut self) -> Option<Spill> {
-        let in_batch = self.batch.content_bytes() as u64;
-        let limit = self.capacity.unflushed_bytes;
-        // Pause the spilling while too much is unflushed, and keep the batch well below the size of
-        // a journal segment. The next flush starts a turn, which continues the spilling.
-        let spilling = if self.unflushed_bytes + in_batch > limit || in_batch > limit / 2 {
+        let spilling = if self.is_throttled() {
             Spilling::Throttled
         } else if self.can_store(0) {
             Spilling::Allowed

@@ -3,6 +3,7 @@
 //!
 //! The non-persistent messages of a queue are pushed to one node, as in a drain. A queue with a
 //! home sends all its messages to the present or the next home instead, which keeps their order.
+//! What has not left in time is stored on this node.
 
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
@@ -15,8 +16,8 @@ use packhorse_queue::Queue;
 
 /// How long a shutdown waits for a queue's home and borrowed messages to move.
 const HOMES_MS: u64 = 1_000;
-/// Replaces [`HOMES_MS`] for a queue with non-persistent messages. A home needs about ten flushes to move.
-pub(crate) const HAND_OVER_MS: u64 = 15_000;
+/// Replaces [`HOMES_MS`] for a queue with non-persistent messages.
+pub(crate) const HAND_OVER_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
@@ -63,16 +64,7 @@ impl Env<'_> {
         let has_some = |queue: &Queue| queue.may_have_non_persistent() && !queue.is_paused();
         self.shared.shutdown.has_begun()
             && self.queue().is_some_and(has_some)
-            && !self.id.is_transient()
-            && (!self.queues.is_exclusive(self.id) || self.has_owner_elsewhere())
-    }
-
-    fn has_owner_elsewhere(&self) -> bool {
-        let declared = self.topology.exchanges().queues();
-        let owner = self
-            .queue()
-            .and_then(|queue| declared.get(queue.name().as_str())?.owner);
-        owner.is_some_and(|(node, _)| node != self.broker())
+            && self.queues.outlives_node(self.cx, self.topology, self.id)
     }
 }
 
@@ -94,21 +86,9 @@ impl QueueLanes {
             return;
         }
 
-        if !env.shared.shutdown.unfinished.remove(&env.id) {
-            return;
+        if env.shared.shutdown.unfinished.remove(&env.id) {
+            env.shared.shutdown.report_if_finished(env.cx);
         }
-
-        if is_busy
-            && env.hands_over_messages()
-            && let Some(name) = &self.name
-        {
-            env.cx.outbox.warn(format!(
-                "queue {:?} was not handed over within {} s, so non-persistent messages are lost; drain a node before its shutdown",
-                name.as_str(),
-                HAND_OVER_MS / 1000
-            ));
-        }
-        env.shared.shutdown.report_if_finished(env.cx);
     }
 
     /// Returns whether messages are on their way to another node, or have yet to go to one that can

@@ -1,12 +1,15 @@
-//! A node that shuts down gracefully hands its non-persistent messages to another.
+//! A node that shuts down gracefully hands its non-persistent messages to another, and stores
+//! those that none takes.
 
 use super::fairness::clusters;
-use super::{A, B, C, fresh, limit, send};
+use super::{A, B, C, fresh, limit, run_in_cluster, send};
 use crate::address_settings::declaration;
 use crate::amqp091::client::Rabbit;
 use crate::matching::grouped;
+use crate::repair::on;
 use crate::topics::{DURABLE, publish};
-use crate::world::{Mesh, Msg};
+use crate::world::{Mesh, Msg, mesh};
+use packhorse_broker::{Config, MessageCommand};
 use std::ops::Range;
 
 fn non_persistent(numbers: Range<u64>) -> impl Iterator<Item = Msg> {
@@ -172,7 +175,7 @@ fn a_node_that_shuts_down_too_takes_no_messages() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         send(mesh, B, "q", non_persistent(5..10));
-        restart(mesh, &[A, B], 19_000);
+        restart(mesh, &[A, B], 9_000);
         assert_eq!(mesh.depths("q"), [0, 0, 10]);
     });
 }
@@ -185,17 +188,19 @@ fn a_shutdown_does_not_wait_for_full_nodes() {
             send(mesh, node, "q", non_persistent(0..4));
         }
         restart(mesh, &[A], 100);
-        assert_eq!(mesh.depths("q"), [0, 5, 5]);
+        assert_eq!(mesh.depths("q"), [2, 5, 5]);
     });
 }
 
 #[test]
-fn a_shutdown_ends_although_no_node_answers() {
+fn messages_are_stored_if_no_node_answers() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         mesh.muted = vec![B, C];
-        restart(mesh, &[A], 19_000);
+        restart(mesh, &[A], 9_000);
         mesh.muted.clear();
+        mesh.pass(15_000);
+        assert_eq!(mesh.consume(A, "q", 2_000), fresh(0..5));
     });
 }
 
@@ -214,5 +219,97 @@ fn the_exclusive_queue_of_another_node_keeps_its_non_persistent_messages() {
 
         restart(mesh, &[A], 1_100);
         assert_eq!(mesh.depths("q").iter().sum::<u64>(), 3);
+    });
+}
+
+#[test]
+fn a_paused_queue_stores_its_non_persistent_messages_behind_the_others() {
+    for settings in ["max_deliveries=9", "delivery_delay_ms=20000", "home=a"] {
+        clusters(|mesh| {
+            mesh.execute(A, declaration("q", settings));
+            mesh.pass(1_000);
+            mesh.execute(A, on("q", MessageCommand::Pause(true)));
+            let messages = (0..6).map(|number| Msg::new(number).durable(number % 2 == 0));
+            send(mesh, A, "q", messages);
+            mesh.pass(1_000);
+
+            restart(mesh, &[A], 1_100);
+            assert_eq!(mesh.depths("q"), [6, 0, 0], "{settings}");
+
+            mesh.execute(A, on("q", MessageCommand::Pause(false)));
+            if settings.starts_with("delivery_delay") {
+                assert_eq!(mesh.consume(A, "q", 1_000), []);
+            }
+            let expected = [0, 2, 4, 1, 3, 5].map(|number| (number, 0));
+            assert_eq!(mesh.consume(A, "q", 20_000), expected, "{settings}");
+        });
+    }
+}
+
+#[test]
+fn a_backlog_is_stored_when_all_nodes_shut_down() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..3_000));
+        let producer = Rabbit::connect(&mut mesh[A]);
+        producer.write(&mut mesh[A], "queue large; send - large 2097152 mode=1");
+        mesh.pass(1_000);
+
+        restart(mesh, &[A, B, C], 9_000);
+        mesh.pass(10_000);
+        assert_eq!(mesh.consume(A, "q", 5_000), fresh(0..3_000));
+
+        let mut consumer = Rabbit::connect(&mut mesh[A]);
+        consumer.write(&mut mesh[A], "consume large");
+        mesh.pass(2_000);
+        assert_eq!(consumer.exchange(&mut mesh[A], ""), "2097152");
+    });
+}
+
+#[test]
+fn messages_that_were_on_their_way_are_stored_and_flagged() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..5));
+        mesh.pass(1_000);
+
+        mesh[A].stop();
+        while mesh[A].queue("q").counters.moving == 0 {
+            assert!(mesh.turn(), "the hand-over begins");
+        }
+        mesh.frozen_wires = mesh.wire_count();
+        mesh.pass(9_000);
+        mesh.crash(A);
+        mesh.frozen_wires = 0;
+        mesh.pass(15_000);
+
+        let received = mesh.consume(A, "q", 2_000);
+        for number in 0..5 {
+            assert!(received.contains(&(number, 1)), "{received:?}");
+        }
+    });
+}
+
+#[test]
+fn a_backlog_that_memory_does_not_hold_is_stored() {
+    const PAGED_KIND: usize = 5;
+    let little_memory = |_, config: &mut Config| config.memory_bytes = 1 << 20;
+
+    mesh(PAGED_KIND, 3, little_memory, |mesh| {
+        run_in_cluster(mesh, |mesh| {
+            mesh.execute(A, declaration("q", "max_deliveries=9"));
+            mesh.pass(1_000);
+            mesh.execute(A, on("q", MessageCommand::Pause(true)));
+            send(
+                mesh,
+                A,
+                "q",
+                non_persistent(0..600).map(|message| message.length(10_000)),
+            );
+            let written_bytes = mesh[A].body_bytes_written();
+            assert!(written_bytes > 1 << 20, "bodies are spilled");
+
+            restart(mesh, &[A], 1_100);
+            mesh.execute(A, on("q", MessageCommand::Pause(false)));
+            assert_eq!(mesh.consume(A, "q", 5_000), fresh(0..600));
+        });
     });
 }

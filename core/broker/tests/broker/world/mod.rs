@@ -792,6 +792,7 @@ impl World {
             Effect::Connect { token, address, .. } => self.dials.push((token, address)),
             Effect::Forward(_) => unreachable!("the node shares no database"),
             Effect::CheckLogin(check) => self.check_login(shard, check),
+            Effect::ShutdownProgress => {}
             Effect::Stopped => self.stopped.push(shard),
             Effect::StoreFailed { what } => self.failed = Some(what),
         }

@@ -33,7 +33,7 @@ pub(super) enum Promotion {
     },
 }
 
-pub(super) fn persistent(head: Head) -> Head {
+pub(in crate::queues) fn persistent(head: Head) -> Head {
     Head {
         flags: head.flags.with(HeadFlags::PERSISTENT),
         ..head

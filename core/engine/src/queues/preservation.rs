@@ -1,0 +1,322 @@
+//! Stores the non-persistent messages that a node of a cluster still has at the end of a graceful
+//! shutdown, because no other node has taken them.
+//!
+//! Each gets a persistent copy at the end of its queue. Only the store learns of the copies, so they
+//! count against no limit now. The originals end with the process.
+
+use super::QueueSet;
+use super::relocation::promotion::persistent;
+use crate::context::Context;
+use crate::topology::Topology;
+use bytes::Bytes;
+use packhorse_model::{Content, EntryKey, Head, HeadFlags, Overlay, QueueId, Sequence, SortedMap};
+use packhorse_queue::entry::State;
+use packhorse_queue::{EntryView, Queue};
+use packhorse_store::{Loaded, Op, Stored};
+use std::collections::VecDeque;
+
+/// Maximum entries that one turn looks at, and that are paged in at once.
+const SLICE_ENTRIES: usize = 1024;
+/// The token for pinned entries. No operator's command runs at this stage.
+const PIN: u64 = u64::MAX;
+
+/// What a [`Preservation`] needs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PreservationStep {
+    /// Another turn.
+    Continue,
+    /// An event of the store.
+    Wait,
+    /// Nothing: all copies are in a batch.
+    Done,
+}
+
+/// A queue whose entries from `next` to `end` have yet to be looked at.
+#[derive(Debug)]
+struct Remaining {
+    id: QueueId,
+    next: Sequence,
+    end: Sequence,
+    stored: u64,
+    /// The messages for which the disk has no space.
+    dropped: u64,
+}
+
+/// The progress of one shard.
+#[derive(Debug, Default)]
+pub struct Preservation {
+    queues: VecDeque<Remaining>,
+    /// The last bodies that the store has read for each priority level of the first queue.
+    loaded: SortedMap<u8, Loaded>,
+    is_loading: bool,
+}
+
+/// A message as the store is to get it.
+struct PersistentCopy {
+    sequence: Sequence,
+    head: Head,
+    content: Content,
+    deliveries: u32,
+    attempts: u32,
+    overlay: Option<Box<Overlay>>,
+}
+
+impl PersistentCopy {
+    /// Returns `None` unless the entry needs a copy. One that a prepared branch adds or removes
+    /// shares the fate of that branch's other non-persistent work.
+    fn of(queue: &Queue, entry: &EntryView<'_>) -> Option<PersistentCopy> {
+        let may_have_arrived = match entry.state {
+            _ if entry.head.persistent() => return None,
+            State::Available | State::Scheduled => false,
+            State::Acquired | State::Moving => true,
+            State::Staged | State::Removing | State::Damaged | State::Gone => return None,
+        };
+
+        let mut head = persistent(entry.head);
+        if let Some(due_ms) = queue.due_ms(head.level(), entry.sequence) {
+            // A delayed head is due one millisecond after its time of arrival.
+            head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
+            head.flags = head.flags.with(HeadFlags::DELAYED);
+        }
+
+        Some(PersistentCopy {
+            sequence: entry.sequence,
+            head,
+            content: entry.content,
+            deliveries: entry.deliveries.saturating_add(may_have_arrived.into()),
+            attempts: entry.attempts,
+            overlay: entry.overlay.cloned().map(Box::new),
+        })
+    }
+
+    fn write(self, cx: &mut Context, queues: &mut QueueSet, queue: QueueId, content: Stored) {
+        let sequence = queues.lend(cx, queue, |queue, turn, _| queue.skip_sequence(turn));
+        let Some(sequence) = sequence else { return };
+
+        let batch = cx.storage.batch();
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: self.head,
+            content,
+            volatile: false,
+        });
+        if self.deliveries > 0 || self.attempts > 0 || self.overlay.is_some() {
+            batch.push(Op::Redeliver {
+                entry: EntryKey { queue, sequence },
+                deliveries: self.deliveries,
+                attempts: self.attempts,
+                overlay: self.overlay,
+            });
+        }
+    }
+}
+
+/// The result of looking for a body.
+enum Lookup {
+    Found(Bytes),
+    Loading,
+    Unreadable,
+}
+
+impl QueueSet {
+    /// Returns whether a queue continues after this node's shutdown. One that ends with a connection
+    /// of this node does not.
+    pub fn outlives_node(&self, cx: &Context, topology: &Topology, id: QueueId) -> bool {
+        let has_owner_elsewhere = || {
+            let declared = topology.exchanges().queues();
+            let owner = self
+                .get(id)
+                .and_then(|queue| declared.get(queue.name().as_str())?.owner);
+            owner.is_some_and(|(node, _)| node != cx.storage.broker_id())
+        };
+        !id.is_transient() && (!self.is_exclusive(id) || has_owner_elsewhere())
+    }
+}
+
+impl Preservation {
+    /// Finds the queues that have something to store, and stops their deliveries.
+    pub fn begin(cx: &mut Context, topology: &Topology, queues: &mut QueueSet) -> Preservation {
+        let mut preservation = Preservation::default();
+        if cx.members.others.is_empty() {
+            return preservation;
+        }
+
+        for queue in queues.iter() {
+            let has_some = queue.may_have_non_persistent() || queue.has_delayed_non_persistent();
+            if has_some && queues.outlives_node(cx, topology, queue.id()) {
+                preservation.queues.push_back(Remaining {
+                    id: queue.id(),
+                    next: 0,
+                    end: queue.next_sequence(),
+                    stored: 0,
+                    dropped: 0,
+                });
+            }
+        }
+
+        for remaining in &preservation.queues {
+            queues.lend(cx, remaining.id, |queue, _, _| queue.set_paused(true));
+        }
+        preservation
+    }
+
+    /// Takes the bodies that [`Preservation::advance`] has asked the store for.
+    pub fn on_loaded(&mut self, loaded: Loaded) {
+        self.is_loading = false;
+        self.loaded.insert(loaded.load.level, loaded);
+    }
+
+    /// Adds the next copies to the batch.
+    pub fn advance(&mut self, cx: &mut Context, queues: &mut QueueSet) -> PreservationStep {
+        let Some(mut remaining) = self.queues.pop_front() else {
+            return PreservationStep::Done;
+        };
+
+        let step = self.advance_queue(cx, queues, &mut remaining);
+        if step != PreservationStep::Done {
+            self.queues.push_front(remaining);
+            return step;
+        }
+
+        self.loaded.clear();
+        queues.lend(cx, remaining.id, |queue, _, _| queue.unpin(PIN));
+        if let Some(queue) = queues.get(remaining.id) {
+            report(cx, queue, &remaining);
+        }
+        PreservationStep::Continue
+    }
+
+    fn advance_queue(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        remaining: &mut Remaining,
+    ) -> PreservationStep {
+        let Some(queue) = queues.get(remaining.id) else {
+            return PreservationStep::Done;
+        };
+        if self.is_loading || queue.is_loading_pins() {
+            return PreservationStep::Wait;
+        }
+
+        let paged = queue.first_paged(remaining.next);
+        let paged = paged.filter(|first| *first < remaining.end);
+        let resident_end = paged.unwrap_or(remaining.end);
+
+        let entries = queue.entries(remaining.next);
+        let entries = entries.take_while(|entry| entry.sequence < resident_end);
+        let mut copies = Vec::new();
+        let mut slice_end = None;
+        for entry in entries.take(SLICE_ENTRIES) {
+            copies.extend(PersistentCopy::of(queue, &entry));
+            slice_end = Some(entry.sequence + 1);
+        }
+
+        if let Some(slice_end) = slice_end {
+            cx.storage.seal_volatile();
+            let first = remaining.next;
+            for copy in copies {
+                let sequence = copy.sequence;
+                if !self.try_store(cx, queues, remaining, copy) {
+                    remaining.next = sequence;
+                    if sequence > first {
+                        return PreservationStep::Continue;
+                    }
+                    return PreservationStep::Wait;
+                }
+            }
+            remaining.next = slice_end;
+            return PreservationStep::Continue;
+        }
+
+        let Some(first) = paged else {
+            return PreservationStep::Done;
+        };
+        queues.change(cx, remaining.id, |queue, _, _| {
+            queue.unpin(PIN);
+            queue.pin(PIN, (first..remaining.end).take(SLICE_ENTRIES));
+        });
+        PreservationStep::Continue
+    }
+
+    /// Returns false if the copy must wait for a flush or a load.
+    fn try_store(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        remaining: &mut Remaining,
+        copy: PersistentCopy,
+    ) -> bool {
+        if cx.storage.is_batch_full() || cx.storage.is_throttled() {
+            return false;
+        }
+
+        let content = match copy.content {
+            Content::Large { id, length } => Stored::Large { id, length },
+            Content::Body(place) => {
+                let cached = cx.storage.cache().get(place).map(Lookup::Found);
+                match cached.unwrap_or_else(|| self.load(cx, remaining.id, &copy)) {
+                    Lookup::Loading => return false,
+                    Lookup::Found(body) if cx.storage.can_store(body.len() as u64) => {
+                        Stored::Body(cx.storage.batch().copy_body(&body))
+                    }
+                    Lookup::Found(_) | Lookup::Unreadable => {
+                        remaining.dropped += 1;
+                        return true;
+                    }
+                }
+            }
+        };
+
+        copy.write(cx, queues, remaining.id, content);
+        remaining.stored += 1;
+        true
+    }
+
+    /// Finds a body that was spilled among the last loaded ones, or asks the store for it.
+    fn load(&mut self, cx: &mut Context, queue: QueueId, copy: &PersistentCopy) -> Lookup {
+        let level = copy.head.level();
+        if let Some(loaded) = self.loaded.get(&level) {
+            let at = loaded
+                .bodies
+                .binary_search_by_key(&copy.sequence, |body| body.sequence);
+
+            match at.ok().and_then(|at| loaded.bodies[at].range) {
+                Some((offset, length)) => {
+                    let start = offset as usize;
+                    return Lookup::Found(loaded.buffer.slice(start..start + length as usize));
+                }
+                None if loaded.load.from == copy.sequence => return Lookup::Unreadable,
+                None => {}
+            }
+        }
+
+        let entry = EntryKey {
+            queue,
+            sequence: copy.sequence,
+        };
+        cx.storage
+            .peek_for_preservation(entry, level, SLICE_ENTRIES as u32);
+        self.is_loading = true;
+        Lookup::Loading
+    }
+}
+
+fn report(cx: &mut Context, queue: &Queue, remaining: &Remaining) {
+    let name = queue.name().as_str();
+    let Remaining {
+        stored, dropped, ..
+    } = remaining;
+
+    if *stored > 0 {
+        cx.outbox.info(format!(
+            "queue {name:?}: stored {stored} non-persistent messages that no other node has taken"
+        ));
+    }
+    if *dropped > 0 {
+        cx.outbox.warn(format!(
+            "queue {name:?}: {dropped} non-persistent messages end with this process, because the disk is full or cannot be read"
+        ));
+    }
+}
