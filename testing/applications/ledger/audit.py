@@ -48,6 +48,11 @@ def read_and_close(connection: pika.BlockingConnection, queue: str) -> Iterator[
             raise Failure(f"cannot read {queue}: {error!r}") from error
 
 
+def is_celery_event(body: bytes) -> bool:
+    """A worker's last event becomes a dead letter if it crosses the deletion of its queue."""
+    return body.startswith(b'{"hostname": "celery@')
+
+
 def number_of(body: bytes) -> int:
     # Celery wraps the text in JSON.
     found = re.search(rb"(\d+) ", body)

@@ -160,6 +160,8 @@ class Run:
 
     def audit(self) -> None:
         for body in audit.drain(self.deployment, "DLQ"):
+            if audit.is_celery_event(body):
+                continue
             number = audit.number_of(body)
             self.owner(number).record(f"dead-letter {number}")
 
