@@ -104,10 +104,7 @@ fn preserve(owners: &mut Owners) -> Phase {
     } = owners;
 
     match preservation.advance(cx, queues) {
-        PreservationStep::Continue => {
-            cx.outbox.effect(Effect::ShutdownProgress);
-            Phase::Preserving { is_waiting: false }
-        }
+        PreservationStep::Continue => Phase::Preserving { is_waiting: false },
         PreservationStep::Wait => Phase::Preserving { is_waiting: true },
         PreservationStep::Done => {
             queues.finish_shutdown(cx);
@@ -539,6 +536,10 @@ impl<S: Store> Shard<S> {
             *preservation = Preservation::begin(cx, topology, queues);
         }
 
+        if matches!(self.phase, Phase::Preserving { .. } | Phase::Flushing) {
+            preservation.report_progress(cx);
+        }
+
         // A queue with pending work may still write to the store, for example for entries that a
         // rollback has returned.
         if self.phase == Phase::Flushing
@@ -563,6 +564,7 @@ impl<S: Store> Shard<S> {
 
         let shutdown = match self.phase {
             Phase::Preserving { is_waiting: false } => Some(0),
+            Phase::Preserving { .. } | Phase::Flushing => self.owners.preservation.next_report_us(),
             Phase::Finishing => Some(self.xa_clients.next_check_us()),
             Phase::Closing { until_us } | Phase::Returning { until_us } => Some(until_us),
             _ => None,

@@ -284,7 +284,7 @@ pub enum Effect {
     CheckLogin(LoginCheck),
     /// Ask other nodes. This occurs only with [`crate::options::NetworkOptions::shares_database`].
     Forward(Box<Forward>),
-    /// The graceful shutdown has stored more non-persistent messages. Restart its timeout.
+    /// The graceful shutdown is still storing non-persistent messages. Restart its timeout.
     ShutdownProgress,
     /// The graceful shutdown is complete, and everything is flushed.
     Stopped,

@@ -93,7 +93,7 @@ pub trait Host: Send + Sync + 'static {
     /// cluster.
     fn request_from_log(&self, _request: LogRequest) {}
 
-    /// Reports that a graceful shutdown has stored more non-persistent messages.
+    /// Reports that a graceful shutdown is still storing non-persistent messages.
     fn shutdown_progressed(&self) {}
 
     /// Reports that a shard has completed its graceful shutdown.

@@ -28,7 +28,7 @@ enum Notice {
     /// A shutdown signal, by name.
     Signal(&'static str),
     Started,
-    /// A graceful shutdown has stored more non-persistent messages.
+    /// A graceful shutdown is still storing non-persistent messages.
     ShutdownProgress,
     Finished(ExitReason),
 }
@@ -184,8 +184,8 @@ fn supervise(
     ExitReason::Stopped
 }
 
-/// Returns the notice that ends a graceful shutdown. The timeout begins again whenever more
-/// non-persistent messages are stored.
+/// Returns the notice that ends a graceful shutdown. The timeout begins again for as long as
+/// non-persistent messages are being stored.
 fn await_shutdown(
     notices: &Receiver<Notice>,
     timeout: Duration,

@@ -35,7 +35,7 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Event {
     ShardRecovered,
     ShardStopped,
-    /// A graceful shutdown has stored more non-persistent messages.
+    /// A graceful shutdown is still storing non-persistent messages.
     ShutdownProgress,
     /// Shut down gracefully.
     Shutdown,

@@ -3,22 +3,32 @@
 //!
 //! Each gets a persistent copy at the end of its queue. Only the store learns of the copies, so they
 //! count against no limit now. The originals end with the process.
+//!
+//! A queue that drops its oldest must not drop a persistent message in favor of a copy. It stores only
+//! the messages that follow its last persistent one, and none that another node may have too.
 
 use super::QueueSet;
 use super::relocation::promotion::persistent;
 use crate::context::Context;
+use crate::io::Effect;
 use crate::topology::Topology;
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, HeadFlags, Overlay, QueueId, Sequence, SortedMap};
+use packhorse_model::{
+    Content, EntryKey, Head, HeadFlags, OnFull, Overlay, QueueId, Sequence, SortedMap,
+};
 use packhorse_queue::entry::State;
 use packhorse_queue::{EntryView, Queue};
-use packhorse_store::{Loaded, Op, Stored};
+use packhorse_store::{Loaded, Op, Stored, Ticket};
 use std::collections::VecDeque;
 
 /// Maximum entries that one turn looks at, and that are paged in at once.
 const SLICE_ENTRIES: usize = 1024;
 /// The token for pinned entries. No operator's command runs at this stage.
 const PIN: u64 = u64::MAX;
+/// How often the process is told to go on waiting.
+const REPORT_INTERVAL_US: u64 = 250_000;
+/// A store that has flushed nothing for this long counts as down, and the shutdown may time out.
+const MAX_STALL_US: u64 = 120_000_000;
 
 /// What a [`Preservation`] needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +50,48 @@ struct Remaining {
     stored: u64,
     /// The messages for which the disk has no space.
     dropped: u64,
+    /// Only for a queue that drops its oldest.
+    survey: Option<Survey>,
+}
+
+impl Remaining {
+    fn end_pass(&mut self) -> PreservationStep {
+        match &mut self.survey {
+            Some(survey) if !survey.is_complete => {
+                survey.is_complete = true;
+                self.next = survey.after_last_persistent;
+                PreservationStep::Continue
+            }
+            _ => PreservationStep::Done,
+        }
+    }
+
+    /// Returns how many messages were not stored, because they could displace others.
+    fn passed_over(&self) -> u64 {
+        let found = self
+            .survey
+            .as_ref()
+            .map_or(0, |survey| survey.non_persistent);
+        found.saturating_sub(self.stored + self.dropped)
+    }
+}
+
+/// A first pass over a queue's entries, which stores nothing.
+#[derive(Debug, Default)]
+struct Survey {
+    is_complete: bool,
+    after_last_persistent: Sequence,
+    non_persistent: u64,
+}
+
+impl Survey {
+    fn note(&mut self, queue: &Queue, entry: &EntryView<'_>) {
+        if entry.head.persistent() {
+            self.after_last_persistent = entry.sequence + 1;
+        } else if PersistentCopy::of(queue, entry).is_some() {
+            self.non_persistent += 1;
+        }
+    }
 }
 
 /// The progress of one shard.
@@ -49,6 +101,11 @@ pub struct Preservation {
     /// The last bodies that the store has read for each priority level of the first queue.
     loaded: SortedMap<u8, Loaded>,
     is_loading: bool,
+    has_copies: bool,
+    /// The last batch that is durable, and since when.
+    durable: Option<Ticket>,
+    durable_since_us: u64,
+    report_at_us: u64,
 }
 
 /// A message as the store is to get it.
@@ -145,12 +202,15 @@ impl Preservation {
         for queue in queues.iter() {
             let has_some = queue.may_have_non_persistent() || queue.has_delayed_non_persistent();
             if has_some && queues.outlives_node(cx, topology, queue.id()) {
+                let drops_oldest =
+                    queue.on_full() == OnFull::DropOldest && queue.settings().limits.any();
                 preservation.queues.push_back(Remaining {
                     id: queue.id(),
                     next: 0,
                     end: queue.next_sequence(),
                     stored: 0,
                     dropped: 0,
+                    survey: drops_oldest.then(Survey::default),
                 });
             }
         }
@@ -165,6 +225,32 @@ impl Preservation {
     pub fn on_loaded(&mut self, loaded: Loaded) {
         self.is_loading = false;
         self.loaded.insert(loaded.load.level, loaded);
+    }
+
+    /// Keeps the shutdown from timing out while a slow store works on the copies.
+    pub fn report_progress(&mut self, cx: &mut Context) {
+        let now_us = cx.now.mono_us;
+        if self.next_report_us().is_none_or(|at_us| now_us < at_us) {
+            return;
+        }
+        self.report_at_us = now_us + REPORT_INTERVAL_US;
+
+        let durable = Some(cx.storage.durable());
+        if durable != self.durable {
+            self.durable = durable;
+            self.durable_since_us = now_us;
+        }
+        if now_us - self.durable_since_us < MAX_STALL_US {
+            cx.outbox.effect(Effect::ShutdownProgress);
+        }
+    }
+
+    /// Returns when [`Preservation::report_progress`] is due, unless there is nothing to store.
+    pub fn next_report_us(&self) -> Option<u64> {
+        if self.queues.is_empty() && !self.has_copies {
+            return None;
+        }
+        Some(self.report_at_us)
     }
 
     /// Adds the next copies to the batch.
@@ -209,7 +295,11 @@ impl Preservation {
         let mut copies = Vec::new();
         let mut slice_end = None;
         for entry in entries.take(SLICE_ENTRIES) {
-            copies.extend(PersistentCopy::of(queue, &entry));
+            match &mut remaining.survey {
+                Some(survey) if !survey.is_complete => survey.note(queue, &entry),
+                Some(_) if matches!(entry.state, State::Acquired | State::Moving) => {}
+                _ => copies.extend(PersistentCopy::of(queue, &entry)),
+            }
             slice_end = Some(entry.sequence + 1);
         }
 
@@ -231,7 +321,7 @@ impl Preservation {
         }
 
         let Some(first) = paged else {
-            return PreservationStep::Done;
+            return remaining.end_pass();
         };
         queues.change(cx, remaining.id, |queue, _, _| {
             queue.unpin(PIN);
@@ -271,6 +361,7 @@ impl Preservation {
 
         copy.write(cx, queues, remaining.id, content);
         remaining.stored += 1;
+        self.has_copies = true;
         true
     }
 
@@ -311,7 +402,13 @@ fn report(cx: &mut Context, queue: &Queue, remaining: &Remaining) {
 
     if *stored > 0 {
         cx.outbox.info(format!(
-            "queue {name:?}: stored {stored} non-persistent messages that no other node has taken"
+            "queue {name:?}: storing {stored} non-persistent messages that no other node has taken"
+        ));
+    }
+    let passed_over = remaining.passed_over();
+    if passed_over > 0 {
+        cx.outbox.warn(format!(
+            "queue {name:?}: {passed_over} non-persistent messages are not stored, because the queue drops its oldest and they could displace persistent ones"
         ));
     }
     if *dropped > 0 {

@@ -9,7 +9,8 @@ use crate::matching::grouped;
 use crate::repair::on;
 use crate::topics::{DURABLE, publish};
 use crate::world::{Mesh, Msg, mesh};
-use packhorse_broker::{Config, MessageCommand};
+use packhorse_broker::{Command, Config, MessageCommand, QueuePatch};
+use packhorse_model::{OnFull, QueueLimits};
 use std::ops::Range;
 
 fn non_persistent(numbers: Range<u64>) -> impl Iterator<Item = Msg> {
@@ -205,6 +206,30 @@ fn messages_are_stored_if_no_node_answers() {
 }
 
 #[test]
+fn a_shutdown_waits_for_a_slow_store_until_that_has_stalled_for_two_minutes() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..5));
+        mesh.pass(1_000);
+        mesh.muted = vec![B, C];
+        mesh[A].hold_store();
+        mesh[A].stop();
+
+        let mut reports_after = |ms| {
+            mesh.pass(ms);
+            mesh[A].shutdown_reports = 0;
+            mesh.pass(1_000);
+            mesh[A].shutdown_reports
+        };
+        assert!(reports_after(60_000) > 0);
+        assert_eq!(reports_after(80_000), 0);
+
+        mesh[A].free_store();
+        mesh.pass(1_000);
+        assert_eq!(mesh[A].stopped.len(), usize::from(mesh[A].kind.shards));
+    });
+}
+
+#[test]
 fn the_exclusive_queue_of_another_node_keeps_its_non_persistent_messages() {
     clusters(|mesh| {
         let mut owner = Rabbit::connect(&mut mesh[B]);
@@ -285,6 +310,54 @@ fn messages_that_were_on_their_way_are_stored_and_flagged() {
         for number in 0..5 {
             assert!(received.contains(&(number, 1)), "{received:?}");
         }
+    });
+}
+
+/// Makes `q` a queue that drops its oldest beyond `max_messages`.
+fn drop_oldest(mesh: &mut Mesh, max_messages: u64) {
+    let limits = QueueLimits {
+        max_messages: Some(max_messages),
+        max_bytes: None,
+        on_full: OnFull::DropOldest,
+    };
+    let patch = QueuePatch {
+        limits: Some(limits),
+        ..QueuePatch::default()
+    };
+    let name = "q".into();
+    mesh.execute(A, Command::QueuePut { name, patch });
+}
+
+#[test]
+fn a_queue_that_drops_its_oldest_stores_nothing_out_of_order() {
+    clusters(|mesh| {
+        drop_oldest(mesh, 10);
+        let is_persistent = |number| (3..6).contains(&number);
+        let messages = (0..10).map(|number| Msg::new(number).durable(is_persistent(number)));
+        send(mesh, A, "q", messages);
+
+        mesh.muted = vec![B, C];
+        restart(mesh, &[A], 9_000);
+        mesh.muted.clear();
+        mesh.pass(15_000);
+        assert_eq!(mesh.consume(A, "q", 2_000), fresh(3..10));
+    });
+}
+
+#[test]
+fn a_queue_that_drops_its_oldest_stores_no_possible_duplicate() {
+    clusters(|mesh| {
+        drop_oldest(mesh, 5);
+        send(mesh, A, "q", non_persistent(0..5));
+        mesh.pass(1_000);
+
+        mesh[A].stop();
+        while mesh[A].queue("q").counters.moving < 5 {
+            assert!(mesh.turn(), "the hand-over begins");
+        }
+        mesh.frozen_wires = mesh.wire_count();
+        mesh.pass(9_000);
+        assert!(mesh[A].logged("5 non-persistent messages are not stored"));
     });
 }
 

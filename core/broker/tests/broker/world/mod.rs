@@ -276,6 +276,8 @@ pub(crate) struct World {
     pub(crate) logs: Vec<(Level, String)>,
     /// Shards that have stopped.
     pub(crate) stopped: Vec<usize>,
+    /// How often a shard has asked the process to go on waiting for its shutdown.
+    pub(crate) shutdown_reports: usize,
     pub(crate) failed: Option<String>,
     /// The test expects a log line of level error.
     pub(crate) errors_expected: bool,
@@ -358,6 +360,7 @@ impl World {
             has_output: false,
             logs: Vec::new(),
             stopped: Vec::new(),
+            shutdown_reports: 0,
             failed: None,
             errors_expected: false,
             config,
@@ -792,7 +795,7 @@ impl World {
             Effect::Connect { token, address, .. } => self.dials.push((token, address)),
             Effect::Forward(_) => unreachable!("the node shares no database"),
             Effect::CheckLogin(check) => self.check_login(shard, check),
-            Effect::ShutdownProgress => {}
+            Effect::ShutdownProgress => self.shutdown_reports += 1,
             Effect::Stopped => self.stopped.push(shard),
             Effect::StoreFailed { what } => self.failed = Some(what),
         }
