@@ -131,6 +131,7 @@ impl Ports {
     }
 }
 
+#[cfg(test)]
 pub(super) fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
     connect_with_timeout(address, TIMEOUT)
 }
