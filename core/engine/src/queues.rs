@@ -344,6 +344,19 @@ impl QueueSet {
         self.exclusive.contains(&id)
     }
 
+    /// Returns whether a queue continues after this node's shutdown. One that ends with a connection
+    /// of this node does not.
+    pub fn outlives_node(&self, cx: &Context, topology: &Topology, id: QueueId) -> bool {
+        let has_owner_elsewhere = || {
+            let declared = topology.exchanges().queues();
+            let owner = self
+                .get(id)
+                .and_then(|queue| declared.get(queue.name().as_str())?.owner);
+            owner.is_some_and(|(node, _)| node != cx.storage.broker_id())
+        };
+        !id.is_transient() && (!self.is_exclusive(id) || has_owner_elsewhere())
+    }
+
     /// Returns whether a queue takes no message until the cluster has decided on its deletion.
     #[inline]
     pub fn is_sealed(&self, id: QueueId) -> bool {

@@ -102,9 +102,10 @@ pub struct Preservation {
     loaded: SortedMap<u8, Loaded>,
     is_loading: bool,
     has_copies: bool,
-    /// The last batch that is durable, and since when.
+    /// The last batch that is durable.
     durable: Option<Ticket>,
-    durable_since_us: u64,
+    /// When entries were last read, or a batch last became durable.
+    progressed_at_us: u64,
     report_at_us: u64,
 }
 
@@ -176,21 +177,6 @@ enum Lookup {
     Unreadable,
 }
 
-impl QueueSet {
-    /// Returns whether a queue continues after this node's shutdown. One that ends with a connection
-    /// of this node does not.
-    pub fn outlives_node(&self, cx: &Context, topology: &Topology, id: QueueId) -> bool {
-        let has_owner_elsewhere = || {
-            let declared = topology.exchanges().queues();
-            let owner = self
-                .get(id)
-                .and_then(|queue| declared.get(queue.name().as_str())?.owner);
-            owner.is_some_and(|(node, _)| node != cx.storage.broker_id())
-        };
-        !id.is_transient() && (!self.is_exclusive(id) || has_owner_elsewhere())
-    }
-}
-
 impl Preservation {
     /// Finds the queues that have something to store, and stops their deliveries.
     pub fn begin(cx: &mut Context, topology: &Topology, queues: &mut QueueSet) -> Preservation {
@@ -238,9 +224,11 @@ impl Preservation {
         let durable = Some(cx.storage.durable());
         if durable != self.durable {
             self.durable = durable;
-            self.durable_since_us = now_us;
+            self.progressed_at_us = now_us;
         }
-        if now_us - self.durable_since_us < MAX_STALL_US {
+
+        let is_complete = self.queues.is_empty() && cx.storage.is_all_durable();
+        if !is_complete && now_us - self.progressed_at_us < MAX_STALL_US {
             cx.outbox.effect(Effect::ShutdownProgress);
         }
     }
@@ -260,6 +248,9 @@ impl Preservation {
         };
 
         let step = self.advance_queue(cx, queues, &mut remaining);
+        if step != PreservationStep::Wait {
+            self.progressed_at_us = cx.now.mono_us;
+        }
         if step != PreservationStep::Done {
             self.queues.push_front(remaining);
             return step;
