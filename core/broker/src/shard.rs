@@ -501,6 +501,7 @@ impl<S: Store> Shard<S> {
             queues,
             transactions,
             links,
+            lanes,
             topology,
             preservation,
             ..
@@ -528,9 +529,11 @@ impl<S: Store> Shard<S> {
                 .iter()
                 .any(|queue| queue.has_dead_letters_below(u64::MAX))
         };
+        let is_busy =
+            || queues.has_consumers() || has_dead_letters() || lanes.awaits_hand_over(cx, queues);
         if let Phase::Returning { until_us } = self.phase
             && !queues.has_ready()
-            && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_dead_letters()))
+            && (cx.now.mono_us >= until_us || !is_busy())
         {
             self.phase = Phase::Preserving { is_waiting: false };
             *preservation = Preservation::begin(cx, topology, queues);

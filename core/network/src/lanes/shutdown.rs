@@ -41,6 +41,17 @@ impl Shutdown {
 }
 
 impl Lanes {
+    /// Returns whether other nodes may still take some of this shard's non-persistent messages. The
+    /// registry may not have begun the hand-over yet.
+    pub fn awaits_hand_over(&self, cx: &Context, queues: &QueueSet) -> bool {
+        let shutdown = &self.shared.shutdown;
+        if cx.members.others.is_empty() || (shutdown.has_begun() && shutdown.unfinished.is_empty())
+        {
+            return false;
+        }
+        queues.iter().any(Queue::may_have_non_persistent)
+    }
+
     pub(super) fn begin_shutdown(&mut self, cx: &mut Context, queues: &QueueSet) {
         let shutdown = &mut self.shared.shutdown;
         shutdown.since_ms = Some(cx.now.mono_ms());

@@ -290,18 +290,26 @@ fn a_backlog_is_stored_when_all_nodes_shut_down() {
     });
 }
 
+/// Shuts node A down, and stalls all links once `count` messages are on their way.
+fn stop_and_freeze_the_hand_over(mesh: &mut Mesh, count: u64) {
+    mesh[A].stop();
+    let has_begun = (0..1_000).any(|_| {
+        mesh.turn();
+        mesh[A].queue("q").counters.moving == count
+    });
+    assert!(has_begun);
+
+    mesh.frozen_wires = mesh.wire_count();
+    mesh.pass(9_000);
+}
+
 #[test]
 fn messages_that_were_on_their_way_are_stored_and_flagged() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..5));
         mesh.pass(1_000);
 
-        mesh[A].stop();
-        while mesh[A].queue("q").counters.moving == 0 {
-            assert!(mesh.turn(), "the hand-over begins");
-        }
-        mesh.frozen_wires = mesh.wire_count();
-        mesh.pass(9_000);
+        stop_and_freeze_the_hand_over(mesh, 5);
         mesh.crash(A);
         mesh.frozen_wires = 0;
         mesh.pass(15_000);
@@ -351,12 +359,7 @@ fn a_queue_that_drops_its_oldest_stores_no_possible_duplicate() {
         send(mesh, A, "q", non_persistent(0..5));
         mesh.pass(1_000);
 
-        mesh[A].stop();
-        while mesh[A].queue("q").counters.moving < 5 {
-            assert!(mesh.turn(), "the hand-over begins");
-        }
-        mesh.frozen_wires = mesh.wire_count();
-        mesh.pass(9_000);
+        stop_and_freeze_the_hand_over(mesh, 5);
         assert!(mesh[A].logged("5 non-persistent messages are not stored"));
     });
 }
