@@ -35,6 +35,10 @@ pub(super) const AMQP091: Suite = Suite {
             handling: Handling::Avoided,
         },
         Intended {
+            name: "Non-persistent messages",
+            handling: Handling::Avoided,
+        },
+        Intended {
             name: "Consumer priorities",
             handling: Handling::Avoided,
         },
@@ -66,6 +70,10 @@ pub(super) const CORE: Suite = Suite {
         Intended {
             name: "Order",
             handling: Handling::Explained(routes::core_has_overtaken),
+        },
+        Intended {
+            name: "Non-persistent messages",
+            handling: Handling::Avoided,
         },
         Intended {
             name: "Duplicate ids",
@@ -135,6 +143,15 @@ pub(super) fn sources(source: &Source) -> Result<(Source, Source), String> {
     ))
 }
 
+/// Returns the steps before a script's restart, which only a cluster's non-persistent messages survive.
+fn before_restart(script: &mut Script) -> &mut [Json] {
+    let restart = script
+        .steps
+        .iter()
+        .rposition(|step| step["do"] == "restart");
+    &mut script.steps[..restart.unwrap_or(0)]
+}
+
 fn amqp091_script(seed: u64, node_count: u8) -> Script {
     let mut script = (rabbitmq::SUITE.generate)(seed);
     enlarge_bodies(&mut script, seed, "publish", "size");
@@ -144,6 +161,12 @@ fn amqp091_script(seed: u64, node_count: u8) -> Script {
     script
         .steps
         .insert(0, json!({"do": "place", "nodes": nodes}));
+
+    for step in before_restart(&mut script) {
+        if step["do"] == "publish" {
+            step["properties"]["delivery_mode"] = 2.into();
+        }
+    }
 
     // Priorities apply across nodes, but not on a node where `basic.get` has just polled.
     script
@@ -169,6 +192,12 @@ fn core_script(seed: u64, node_count: u8) -> Script {
     for step in &mut script.steps {
         if step["do"] == "connect" {
             step["node"] = rng.u8(..node_count).into();
+        }
+    }
+
+    for step in before_restart(&mut script) {
+        if step["nonPersistent"] == true {
+            step["nonPersistent"] = false.into();
         }
     }
 
