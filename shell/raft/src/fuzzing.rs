@@ -1,9 +1,9 @@
 //! The fuzz target for messages and stored records.
 
-use crate::codec::Codec;
 use crate::message::{Body, Message, Request};
 use crate::storage;
 use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
 
 /// Reads the input as a message, a request, a file and a list of records.
 pub fn fuzz(input: &[u8]) {

@@ -1,9 +1,10 @@
 //! The leader's care for the membership: it gathers the facts for `voters.rs`, and takes the steps.
 
+use crate::Raft;
 use crate::message::Announcement;
-use crate::types::{Metrics, Raft, ReplicaId};
 use crate::voters::{self, Role, Standing, Step};
 use openraft::{ChangeMembers, Instant as _, LogIdOptionExt};
+use packhorse_consensus::types::{Metrics, ReplicaId};
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

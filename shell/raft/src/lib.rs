@@ -7,21 +7,17 @@
 //! Start reading at [`RaftLog`]. Its thread runs `service.rs`, which opens, founds or follows a log,
 //! and then `replica.rs`, which takes part in it.
 
-mod backoff;
-mod codec;
 mod fuzzing;
 mod leader;
 mod machine;
 mod message;
 mod replica;
-mod rollback;
 mod rpc;
 mod service;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod types;
 mod voters;
 
 #[doc(hidden)]
@@ -34,6 +30,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+type Raft = openraft::Raft<packhorse_consensus::types::Types, machine::StateMachine>;
 
 /// One node's end of the log. It has no thread or file until its first request.
 pub struct RaftLog {

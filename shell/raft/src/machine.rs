@@ -2,7 +2,6 @@
 //! on to the broker, which applies them to a state of its own.
 
 use crate::storage::Storage;
-use crate::types::{Entry, EntryId, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::{Host, lock};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -10,6 +9,9 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use packhorse_catalog::State;
 use packhorse_catalog::log::{self, LogEvent};
+use packhorse_consensus::types::{
+    Entry, EntryId, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types,
+};
 use packhorse_model::BrokerId;
 use std::io;
 use std::sync::{Arc, Mutex};

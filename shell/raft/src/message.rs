@@ -1,10 +1,11 @@
 //! The messages between replicas (`docs/formats/raft.md`).
 
-use crate::codec::{Codec, enum_codec, struct_codec};
-use crate::rollback::Sighting;
-use crate::types::{EntryId, Proposal, ReplicaId, Snapshot, Types, Vote};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::rollback::Sighting;
+use packhorse_consensus::types::{Proposal, Snapshot, Types, Vote};
+use packhorse_consensus::{enum_codec, struct_codec};
 
 /// The connection that carries a message tells its two brokers, so it names only the nonces.
 pub(crate) struct Message {
@@ -124,22 +125,3 @@ enum_codec!(Response {
     5 => Voted(response),
     6 => ReadIndex(index),
 });
-
-struct_codec!(AppendEntriesRequest<Types> { vote, prev_log_id, leader_commit, entries });
-struct_codec!(VoteRequest<Types> { vote, last_log_id, leadership_transfer_from });
-struct_codec!(VoteResponse<Types> { vote, vote_granted, last_log_id });
-
-impl Codec for TransferLeaderRequest<Types> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.from_leader().encode(out);
-        self.to_node_id().encode(out);
-        self.last_log_id().copied().encode(out);
-    }
-
-    fn decode(input: &mut Bytes) -> Option<Self> {
-        let from = Vote::decode(input)?;
-        let to = ReplicaId::decode(input)?;
-        let last = Option::<EntryId>::decode(input)?;
-        Some(TransferLeaderRequest::new(from, to, last))
-    }
-}

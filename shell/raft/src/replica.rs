@@ -1,19 +1,20 @@
 //! A running replica: it passes proposals and messages to Raft, and reports Raft's status.
 
 use crate::Host;
-use crate::backoff::ElectionBackoff;
+use crate::Raft;
 use crate::leader::{self, Roster};
 use crate::machine::StateMachine;
 use crate::message::{Announcement, Append, Greeting, Request, Response};
-use crate::rollback::Sighting;
 use crate::rpc::{self, INSTALL_TIMEOUT, Network, WRITE_TIMEOUT};
 use crate::storage::{Identity, Storage};
 use crate::transport::{Caller, PART_BYTES, Transport};
-use crate::types::{Metrics, Proposal, Raft, ReplicaId, Vote, random};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, Instant as _, SnapshotPolicy};
 use packhorse_catalog::log::{Applied, LogEvent, LogRequest, LogStatus};
+use packhorse_consensus::backoff::ElectionBackoff;
+use packhorse_consensus::rollback::Sighting;
+use packhorse_consensus::types::{Metrics, Proposal, ReplicaId, Vote, random};
 use packhorse_model::BrokerId;
 use std::io;
 use std::sync::Arc;

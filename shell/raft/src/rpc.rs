@@ -1,9 +1,9 @@
 //! Both ends of Raft's remote calls.
 
+use crate::Raft;
 use crate::lock;
 use crate::message::{Append, Install, Request, Response};
 use crate::transport::Transport;
-use crate::types::{EntryId, Raft, ReplicaId, Snapshot, Types, Vote};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -13,6 +13,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2, ReadPolicy};
+use packhorse_consensus::types::{EntryId, ReplicaId, Snapshot, Types, Vote};
 use packhorse_model::SortedMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -8,18 +8,18 @@ mod writer;
 
 pub(crate) use content::Identity;
 
-use crate::codec::Codec;
-use crate::rollback::{Sighting, Watermark};
-use crate::types::{
-    Entry, EntryId, LeaderId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership,
-    Types, Vote,
-};
 use crate::{Host, lock};
 use bytes::Bytes;
 use content::{Content, Record};
 use files::{Files, Found};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::rollback::{Sighting, Watermark};
+use packhorse_consensus::types::{
+    Entry, EntryId, LeaderId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership,
+    Types, Vote,
+};
 use packhorse_model::BrokerId;
 use std::collections::BTreeMap;
 use std::io;

@@ -2,13 +2,13 @@
 
 mod cluster;
 
-use crate::codec::Codec;
 use crate::message::Message;
 use crate::transport::PART_BYTES;
 use cluster::{Cluster, LOG_ID, RealLogs};
 use packhorse_catalog::contract::{self, Logs, node_id};
 use packhorse_catalog::log::{Applied, LogRequest};
 use packhorse_catalog::{Command, Kind};
+use packhorse_consensus::codec::Codec;
 use std::fs;
 use std::path::PathBuf;
 

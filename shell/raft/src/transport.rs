@@ -1,12 +1,12 @@
 //! Requests and responses of any size, over the broker's lossy and bounded messages between peers.
 
-use crate::codec::Codec;
 use crate::message::{Body, Message, Part, Request, Response};
 use crate::storage::Identity;
-use crate::types::{ReplicaId, random};
 use crate::{Host, lock};
 use bytes::Bytes;
 use packhorse_catalog::log::LogEvent;
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::types::{ReplicaId, random};
 use packhorse_model::{BrokerId, SortedMap};
 use std::io;
 use std::sync::{Arc, Mutex};

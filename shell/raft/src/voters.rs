@@ -1,6 +1,6 @@
 //! Which replicas learn and vote. The leader takes one step at a time, and Raft makes each safe.
 
-use crate::types::ReplicaId;
+use packhorse_consensus::types::ReplicaId;
 
 /// More voters would add flushes and little availability.
 const MAX_VOTERS: usize = 5;

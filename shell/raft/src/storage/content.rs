@@ -1,9 +1,10 @@
 //! What a replica remembers, and the records that change it.
 
-use crate::codec::{Codec, enum_codec, struct_codec};
-use crate::rollback::Sighting;
-use crate::types::{Entry, EntryId, ReplicaId, Snapshot, Vote};
 use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::rollback::Sighting;
+use packhorse_consensus::types::{Entry, EntryId, ReplicaId, Snapshot, Vote};
+use packhorse_consensus::{enum_codec, struct_codec};
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::BTreeMap;
 

@@ -3,10 +3,11 @@
 //!
 //! Both files keep their space, so the log continues on a full disk unless the catalog grows.
 
-use crate::codec::{Codec, struct_codec};
-use crate::rollback::Watermark;
-use crate::types::random;
 use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::rollback::Watermark;
+use packhorse_consensus::struct_codec;
+use packhorse_consensus::types::random;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};

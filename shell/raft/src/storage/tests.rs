@@ -3,9 +3,9 @@
 use super::files::{HEADER_BYTES, NAMES};
 use super::*;
 use crate::machine::StateMachine;
-use crate::types::ReplicaId;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use packhorse_consensus::types::ReplicaId;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use tempfile::{TempDir, tempdir};

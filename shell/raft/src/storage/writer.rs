@@ -1,9 +1,9 @@
 //! The thread that writes the files, so that a slow flush delays no heartbeat.
 
 use super::files::{Files, is_disk_full};
-use crate::rollback::Watermark;
 use crate::{Host, lock};
 use bytes::Bytes;
+use packhorse_consensus::rollback::Watermark;
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};

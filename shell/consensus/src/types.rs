@@ -1,6 +1,5 @@
 //! The types with which openraft is instantiated.
 
-use crate::machine::StateMachine;
 use bytes::Bytes;
 use openraft::type_config::alias;
 use packhorse_model::BrokerId;
@@ -8,27 +7,36 @@ use std::{fmt, io};
 
 openraft::declare_raft_types!(
     /// Raft's information about a node is the node's name.
-    pub(crate) Types: D = Proposal, R = (), NodeId = ReplicaId, Node = String
+    pub Types: D = Proposal, R = (), NodeId = ReplicaId, Node = String
 );
 
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
-pub(crate) type Metrics = openraft::RaftMetrics<Types>;
-pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, ReplicaId>;
-pub(crate) type Vote = openraft::Vote<LeaderId>;
+/// The state of a replica, as openraft reports it.
+pub type Metrics = openraft::RaftMetrics<Types>;
+/// A term and its leader or candidate.
+pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, ReplicaId>;
+/// The leader or candidate that a replica supports.
+pub type Vote = openraft::Vote<LeaderId>;
 /// What openraft calls a log id. In Packhorse, a log id names a whole log.
-pub(crate) type EntryId = openraft::LogId<LeaderId>;
-pub(crate) type Membership = openraft::Membership<ReplicaId, String>;
-pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
-pub(crate) type Entry = alias::DefaultEntryOf<Types>;
-pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = alias::SnapshotOf<Types, Bytes>;
+pub type EntryId = openraft::LogId<LeaderId>;
+/// The voters and learners, with their names.
+pub type Membership = openraft::Membership<ReplicaId, String>;
+/// A membership and the entry that introduced it.
+pub type StoredMembership = alias::StoredMembershipOf<Types>;
+/// An entry of the log.
+pub type Entry = alias::DefaultEntryOf<Types>;
+/// The last entry and the membership that a snapshot covers.
+pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
+/// An encoded state, and what it covers.
+pub type Snapshot = alias::SnapshotOf<Types, Bytes>;
 
-/// Identifies one copy of the log. Raft is safe only if a voter never forgets anything, so a broker
+/// Identifies one copy of the log. Raft is safe only if a voter never forgets anything, so a process
 /// that loses its copy returns as another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ReplicaId {
-    pub(crate) broker: BrokerId,
-    pub(crate) nonce: u64,
+pub struct ReplicaId {
+    /// The node of a cluster, or the hash of the name of a member of a replica set.
+    pub broker: BrokerId,
+    /// A random number for each copy.
+    pub nonce: u64,
 }
 
 impl fmt::Display for ReplicaId {
@@ -43,7 +51,6 @@ impl fmt::Display for ReplicaId {
 }
 
 /// The storage suite of openraft numbers its nodes.
-#[cfg(test)]
 impl From<u64> for ReplicaId {
     fn from(number: u64) -> ReplicaId {
         ReplicaId {
@@ -55,7 +62,7 @@ impl From<u64> for ReplicaId {
 
 /// An encoded proposal. It may hold password hashes, so it prints only its length.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Proposal(pub(crate) Bytes);
+pub struct Proposal(pub Bytes);
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -69,6 +76,7 @@ impl fmt::Debug for Proposal {
     }
 }
 
-pub(crate) fn random() -> io::Result<u64> {
+/// Returns a number from the system's source of randomness.
+pub fn random() -> io::Result<u64> {
     getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
 }

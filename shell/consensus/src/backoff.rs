@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(16);
 
+/// The pause that follows a vote.
 #[derive(Default)]
-pub(crate) struct ElectionBackoff {
+pub struct ElectionBackoff {
     /// The latest term in which this replica has voted.
     term: u64,
     /// The pause for the next term, or zero if the latest one has had a leader.
@@ -18,7 +19,7 @@ pub(crate) struct ElectionBackoff {
 
 impl ElectionBackoff {
     /// Notes a vote. `random` lengthens the pause by up to half, so that replicas resume in turn.
-    pub(crate) fn on_vote(&mut self, term: u64, random: u64, now: Instant) {
+    pub fn on_vote(&mut self, term: u64, random: u64, now: Instant) {
         if term <= self.term {
             return;
         }
@@ -30,7 +31,7 @@ impl ElectionBackoff {
     }
 
     /// Notes that the leader of `term` has committed an entry.
-    pub(crate) fn on_leader(&mut self, term: u64) {
+    pub fn on_leader(&mut self, term: u64) {
         if term >= self.term {
             *self = ElectionBackoff {
                 term,
@@ -40,7 +41,7 @@ impl ElectionBackoff {
     }
 
     /// Returns whether this replica may begin an election.
-    pub(crate) fn allows_election(&self, now: Instant) -> bool {
+    pub fn allows_election(&self, now: Instant) -> bool {
         self.paused_until.is_none_or(|until| until <= now)
     }
 }

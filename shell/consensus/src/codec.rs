@@ -5,20 +5,23 @@
 
 use crate::types::{
     Entry, EntryId, LeaderId, Membership, Proposal, ReplicaId, Snapshot, SnapshotMeta,
-    StoredMembership, Vote,
+    StoredMembership, Types, Vote,
 };
 use bytes::{Buf, Bytes};
 use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use packhorse_model::BrokerId;
 use std::collections::BTreeMap;
 
 /// A value with a binary encoding.
-pub(crate) trait Codec: Sized {
+pub trait Codec: Sized {
+    /// Appends the encoding to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Takes a value from the front of `input`. Returns `None` if it is malformed.
     fn decode(input: &mut Bytes) -> Option<Self>;
 
+    /// Returns the encoding.
     fn to_bytes(&self) -> Bytes {
         let mut out = Vec::new();
         self.encode(&mut out);
@@ -33,6 +36,7 @@ pub(crate) trait Codec: Sized {
 }
 
 /// Encodes a struct as the listed fields, in that order.
+#[macro_export]
 macro_rules! struct_codec {
     ($name:ty { $($field:tt),* }) => {
         impl Codec for $name {
@@ -48,6 +52,7 @@ macro_rules! struct_codec {
 }
 
 /// Encodes an enum as one byte for the variant, followed by its value if it has one.
+#[macro_export]
 macro_rules! enum_codec {
     ($name:ty { $($tag:literal => $variant:ident $(($value:ident))?),* $(,)? }) => {
         impl Codec for $name {
@@ -72,8 +77,6 @@ macro_rules! enum_codec {
         }
     };
 }
-
-pub(crate) use {enum_codec, struct_codec};
 
 macro_rules! integer_codec {
     ($($name:ty),*) => {$(
@@ -111,7 +114,7 @@ enum_codec!(EntryPayload<Proposal, Membership> {
 
 fn encode_length(length: usize, out: &mut Vec<u8>) {
     u32::try_from(length)
-        .expect("the catalog is smaller than 4 GiB")
+        .expect("a value is smaller than 4 GiB")
         .encode(out);
 }
 
@@ -255,5 +258,50 @@ impl Codec for StoredMembership {
             Codec::decode(input)?,
             Codec::decode(input)?,
         ))
+    }
+}
+
+struct_codec!(AppendEntriesRequest<Types> { vote, prev_log_id, leader_commit, entries });
+struct_codec!(VoteRequest<Types> { vote, last_log_id, leadership_transfer_from });
+struct_codec!(VoteResponse<Types> { vote, vote_granted, last_log_id });
+
+impl Codec for TransferLeaderRequest<Types> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.from_leader().encode(out);
+        self.to_node_id().encode(out);
+        self.last_log_id().copied().encode(out);
+    }
+
+    fn decode(input: &mut Bytes) -> Option<Self> {
+        let from = Vote::decode(input)?;
+        let to = ReplicaId::decode(input)?;
+        let last = Option::<EntryId>::decode(input)?;
+        Some(TransferLeaderRequest::new(from, to, last))
+    }
+}
+
+impl<K: Codec + Ord, V: Codec> Codec for BTreeMap<K, V> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_length(self.len(), out);
+        for (key, value) in self {
+            key.encode(out);
+            value.encode(out);
+        }
+    }
+
+    fn decode(input: &mut Bytes) -> Option<Self> {
+        (0..u32::decode(input)?)
+            .map(|_| Some((K::decode(input)?, V::decode(input)?)))
+            .collect()
+    }
+}
+
+impl<T: Codec> Codec for Box<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        T::encode(self, out);
+    }
+
+    fn decode(input: &mut Bytes) -> Option<Self> {
+        T::decode(input).map(Box::new)
     }
 }

@@ -4,25 +4,30 @@
 //! its peers how far its files have got, and they store that and tell it back. After a start, a
 //! replica makes and answers no call of Raft with a peer until it has checked what that peer saw.
 
-use crate::codec::{Codec, struct_codec};
+use crate::codec::Codec;
+use crate::struct_codec;
 use crate::types::ReplicaId;
 use bytes::Bytes;
 
 /// How far a replica's files are durable. It rises with each write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Watermark {
-    pub(crate) epoch: u64,
-    pub(crate) offset: u64,
+pub struct Watermark {
+    /// Rises whenever the log continues in another file.
+    pub epoch: u64,
+    /// The end of the log in that file.
+    pub offset: u64,
 }
 struct_codec!(Watermark { epoch, offset });
 
 /// A watermark that a replica has had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sighting {
-    pub(crate) replica: ReplicaId,
+pub struct Sighting {
+    /// The replica.
+    pub replica: ReplicaId,
     /// A random number for each start of the replica.
-    pub(crate) run: u64,
-    pub(crate) watermark: Watermark,
+    pub run: u64,
+    /// How far its files were durable.
+    pub watermark: Watermark,
 }
 struct_codec!(Sighting {
     replica,
@@ -32,11 +37,12 @@ struct_codec!(Sighting {
 
 impl Sighting {
     /// Returns whether an earlier run had got further than the files that `start` has found.
-    pub(crate) fn proves_rollback(&self, start: &Sighting) -> bool {
+    pub fn proves_rollback(&self, start: &Sighting) -> bool {
         self.replica == start.replica && self.run != start.run && self.watermark > start.watermark
     }
 
-    pub(crate) fn supersedes(&self, known: &Sighting) -> bool {
+    /// Returns whether this sighting must replace a known one of the same node.
+    pub fn supersedes(&self, known: &Sighting) -> bool {
         self.replica != known.replica || self.watermark > known.watermark
     }
 }
