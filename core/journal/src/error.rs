@@ -118,6 +118,15 @@ pub enum JournalError {
         "the directory holds an unfinished backup or salvage; delete it and run that command again"
     )]
     Unfinished,
+    /// The directory holds a member's copy of a replica set.
+    #[error(
+        "the data directory {dir} belongs to a member of a replica set; start it with --replicas, or see \
+         `packhorse replica --help` for turning it into that of a single broker"
+    )]
+    ReplicaSetMember {
+        /// The directory.
+        dir: String,
+    },
 }
 
 impl JournalError {
@@ -128,6 +137,7 @@ impl JournalError {
             JournalError::OtherFormat { .. }
             | JournalError::Migrated { .. }
             | JournalError::Unfinished
+            | JournalError::ReplicaSetMember { .. }
             | JournalError::Damaged { .. }
             | JournalError::CheckpointLost { .. }
             | JournalError::LargeFilesDamaged { .. } => 65,

@@ -39,7 +39,8 @@ impl LogHead {
         }
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Returns the content of the file.
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(LogHead::BYTES);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&self.store);

@@ -76,5 +76,6 @@ pub use page::Paging;
 pub use record::Encoded;
 pub use recover::{Recovery, Report, Safeguards, recover, recover_after, recover_with};
 pub use scrub::{ScrubCursor, ScrubDamage, ScrubStep};
+pub use segment::VERSION as FORMAT;
 pub use snapshot::{Snapshot, SnapshotFile};
 pub use space::{Space, check_segment_bytes};

@@ -1214,6 +1214,16 @@ impl Log {
         }
     }
 
+    /// What [`Log::head`] will be once the blocks that were handed out are durable. It is valid only
+    /// right after the flush lane has handed one out.
+    pub fn pending_head(&self) -> LogHead {
+        LogHead {
+            store: self.store(),
+            block: self.writer.last_block(),
+            segment: self.segments.active().id,
+        }
+    }
+
     /// Returns the failure that ended the log, if one has.
     pub fn failed(&self) -> Option<&Failure> {
         self.failed.as_ref()

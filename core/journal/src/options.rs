@@ -23,6 +23,9 @@ pub struct Options {
     /// Maximum operations of transactions that are applied to the index at once; see
     /// [`crate::Log::catch_up`].
     pub slice_operations: usize,
+    /// The present broker time in ms, if the caller has followed it since the previous run.
+    /// Otherwise the wall clock tells the downtime.
+    pub broker_ms: Option<u64>,
 }
 
 impl Options {
@@ -36,6 +39,7 @@ impl Options {
             checkpoints: Checkpoints::default(),
             remember: Remember::default(),
             slice_operations: SLICE_OPERATIONS,
+            broker_ms: None,
         }
     }
 }

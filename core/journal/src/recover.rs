@@ -201,7 +201,7 @@ pub fn recover_after(
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
     let checkpoint_run = checkpoint.map_or(0, |header| header.position.run);
     let run = found.run.max(checkpoint_run).max(inherited_runs) + 1;
-    let started_at_ms = broker_time_at_start(time, predecessor, now);
+    let started_at_ms = broker_time_at_start(time, options.broker_ms, predecessor, now);
     let previous_end = if stopped || exit == UncleanExit::Kill {
         RunEnd::Stop
     } else {
@@ -442,12 +442,17 @@ impl SegmentUsage<'_> {
 /// wall time of the log's last block, if there is one.
 fn broker_time_at_start(
     last_block_time: Option<(u64, i64)>,
+    followed_ms: Option<u64>,
     predecessor: Option<Predecessor>,
     now: Now,
 ) -> u64 {
     let Some((broker_ms, wall_ms)) = last_block_time else {
         return predecessor.map_or(0, |store| store.broker_ms);
     };
+
+    if let Some(followed_ms) = followed_ms {
+        return broker_ms.max(followed_ms);
+    }
 
     // Broker time advances by the downtime, and stands still if the wall clock went back.
     let downtime_ms = u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);

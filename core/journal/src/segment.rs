@@ -4,7 +4,7 @@ use crate::block::UNIT;
 use crate::bytes_io::{Reader, crc, pad_to, put_u32, put_u64};
 
 /// The format version that this program writes, for all files in a data directory.
-pub(crate) const VERSION: u32 = 11;
+pub const VERSION: u32 = 11;
 /// The format versions that this program reads.
 pub(crate) const READS: core::ops::RangeInclusive<u32> = 1..=VERSION;
 /// [`READS`] as text, for error messages.

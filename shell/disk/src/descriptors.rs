@@ -8,6 +8,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,19 +28,20 @@ pub fn descriptor_budget(limit: u64) -> u64 {
 }
 
 /// Open files, the most recently used first.
-type Cache = VecDeque<(FileName, Arc<File>)>;
+type Cache<N> = VecDeque<(N, Arc<File>)>;
 
-/// Opens files on demand and closes the least recently used.
+/// Opens files on demand and closes the least recently used. A name `N` displays as its path.
 #[derive(Debug)]
-pub(crate) struct Descriptors {
+pub struct Descriptors<N = FileName> {
     path: PathBuf,
     root: OnceLock<Arc<File>>,
-    cache: Mutex<Cache>,
+    cache: Mutex<Cache<N>>,
     capacity: usize,
 }
 
-impl Descriptors {
-    pub(crate) fn new(path: &Path) -> Descriptors {
+impl<N: Copy + PartialEq + Display> Descriptors<N> {
+    /// Opens nothing yet.
+    pub fn new(path: &Path) -> Descriptors<N> {
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let capacity = (descriptor_budget(limit) - UNCACHED) as usize;
         Descriptors {
@@ -50,12 +52,13 @@ impl Descriptors {
         }
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the data directory, which is opened at the first call.
-    pub(crate) fn root(&self) -> io::Result<&Arc<File>> {
+    pub fn root(&self) -> io::Result<&Arc<File>> {
         if let Some(root) = self.root.get() {
             return Ok(root);
         }
@@ -70,12 +73,12 @@ impl Descriptors {
     }
 
     /// Creates a file that only its owner can read.
-    pub(crate) fn create(&self, name: FileName) -> io::Result<Arc<File>> {
+    pub fn create(&self, name: N) -> io::Result<Arc<File>> {
         self.open_cached(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
     }
 
     /// Returns an existing file, from the cache if possible.
-    pub(crate) fn file(&self, name: FileName) -> io::Result<Arc<File>> {
+    pub fn file(&self, name: N) -> io::Result<Arc<File>> {
         let mut cache = self.cache();
         if let Some(file) = take(&mut cache, name) {
             cache.push_front((name, file.clone()));
@@ -87,19 +90,20 @@ impl Descriptors {
     }
 
     /// Updates the cache after a rename, which has replaced any file called `to`.
-    pub(crate) fn renamed(&self, from: FileName, to: FileName) {
+    pub(crate) fn renamed(&self, from: N, to: N) {
         self.close(to);
         if let Some((name, _)) = self.cache().iter_mut().find(|(name, _)| *name == from) {
             *name = to;
         }
     }
 
-    pub(crate) fn close(&self, name: FileName) {
+    /// Drops a file from the cache.
+    pub fn close(&self, name: N) {
         // Closing a deleted file frees its blocks, which takes too long to do under the lock.
         let _closed = take(&mut self.cache(), name);
     }
 
-    fn open_cached(&self, name: FileName, flags: OFlags) -> io::Result<Arc<File>> {
+    fn open_cached(&self, name: N, flags: OFlags) -> io::Result<Arc<File>> {
         let file = Arc::new(self.open(&name.to_string(), flags)?);
         restrict(&file);
 
@@ -147,7 +151,7 @@ impl Descriptors {
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
+    fn cache(&self) -> MutexGuard<'_, Cache<N>> {
         self.cache.lock().expect("no thread panics under this lock")
     }
 }
@@ -167,7 +171,7 @@ fn restrict(file: &File) {
     }
 }
 
-fn take(cache: &mut Cache, name: FileName) -> Option<Arc<File>> {
+fn take<N: PartialEq>(cache: &mut Cache<N>, name: N) -> Option<Arc<File>> {
     let at = cache.iter().position(|(cached, _)| *cached == name)?;
     cache.remove(at).map(|(_, file)| file)
 }

@@ -72,7 +72,7 @@ pub struct Files {
 
 /// Converts an error for the journal, which tells a full disk and a missing file from other
 /// failures.
-pub(crate) fn io_error(error: io::Error) -> IoError {
+pub fn io_error(error: io::Error) -> IoError {
     let kind = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => IoErrorKind::NoSpace,
         ErrorKind::NotFound => IoErrorKind::NotFound,
@@ -343,21 +343,26 @@ impl Files {
         // Fails once the directory has been deleted, which ends the store: writes to its open files
         // would still succeed.
         let journal = self.descriptors.directory(Dir::Journal)?;
-        let stat = match rustix::fs::fstatvfs(journal) {
-            Ok(stat) if stat.f_blocks > 0 && stat.f_frsize > 0 => stat,
-            _ => return Ok(IoDone::Done),
-        };
-
-        let counts_inodes = stat.f_files != 0;
-        let has_inodes = !counts_inodes || stat.f_favail >= MIN_FREE_INODES;
-        // Some network file systems report the largest number there is.
-        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(u64::MAX / 2);
-        let free_bytes = if has_inodes { bytes(stat.f_bavail) } else { 0 };
-        Ok(IoDone::Measured(Volume {
-            total_bytes: bytes(stat.f_blocks),
-            free_bytes,
-        }))
+        Ok(measure_volume(&journal).map_or(IoDone::Done, IoDone::Measured))
     }
+}
+
+/// Returns the size and the free space of a file's file system, if it reports them.
+pub fn measure_volume(file: &File) -> Option<Volume> {
+    let stat = rustix::fs::fstatvfs(file).ok()?;
+    if stat.f_blocks == 0 || stat.f_frsize == 0 {
+        return None;
+    }
+
+    let counts_inodes = stat.f_files != 0;
+    let has_inodes = !counts_inodes || stat.f_favail >= MIN_FREE_INODES;
+    // Some network file systems report the largest number there is.
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(u64::MAX / 2);
+    let free_bytes = if has_inodes { bytes(stat.f_bavail) } else { 0 };
+    Some(Volume {
+        total_bytes: bytes(stat.f_blocks),
+        free_bytes,
+    })
 }
 
 impl BlockingDisk for Files {
@@ -395,7 +400,7 @@ impl BlockingDisk for Files {
 }
 
 /// Reads up to `length` bytes; fewer only at the end of the file.
-pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes> {
+pub fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes> {
     let length = length as usize;
     let mut buffer = Vec::with_capacity(length);
     while buffer.len() < length {
@@ -413,7 +418,7 @@ pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes
 }
 
 /// Gives a new file its space, so that no write into it can find the disk full.
-fn allocate(file: &File, length: u64) -> io::Result<()> {
+pub fn allocate(file: &File, length: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), 0, length) {
         Ok(()) => Ok(()),
         // Some file systems cannot preallocate. Writing takes the space too.

@@ -13,6 +13,7 @@
 //!   receives a backup.
 //! - [`StoppedStore`] verifies, dumps and salvages a directory, and [`OfflineDirectory`] opens one
 //!   for a migration.
+//! - [`ReplicatedFiles`] takes the place of [`Files`] in a replica set.
 //!
 //! Start reading at [`DiskStore::open`] in `store.rs`. Then follow a batch from
 //! `ShardStore::submit` to `store/direct.rs`, where a shard writes a small block itself, and to
@@ -27,22 +28,24 @@ mod lock;
 mod migration;
 mod read_only;
 mod repair;
+mod replicated;
 mod restored;
 mod rewrite;
 mod store;
 
-pub use descriptors::descriptor_budget;
+pub use descriptors::{Descriptors, descriptor_budget};
 pub use destination::{CopyError, Destination};
-pub use files::Files;
+pub use files::{Files, allocate, io_error, measure_volume, read_at};
 #[cfg(feature = "failpoints")]
 pub use files::{Probe, watch};
 pub use lock::Lock;
-pub use migration::OfflineDirectory;
+pub use migration::{OfflineDirectory, check_active};
 pub use packhorse_journal::repair::{Findings, Gap, Message, Messages, Progress};
 pub use packhorse_journal::{
     Checkpoints, Compaction, JournalError as OpenError, Paging, Safeguards, check_segment_bytes,
 };
 pub use repair::StoppedStore;
+pub use replicated::{MEMBER_SEAL, ReplicatedFiles, is_member_directory};
 pub use restored::backup_id;
 pub use rewrite::{Rewrite, rewrite_backup};
 pub use store::{
@@ -55,7 +58,7 @@ pub use store::{
 pub const CATALOG_DIR: &str = "catalog";
 
 /// The users, which the runtime keeps beside the journal.
-const USERS_FILE: &str = "users.toml";
+pub const USERS_FILE: &str = "users.toml";
 
 /// Describes the failure of the operation `op` on `path`.
 fn fault(

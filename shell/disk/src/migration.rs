@@ -32,6 +32,7 @@ impl OfflineDirectory {
     /// Locks the directory, creating it if necessary.
     pub fn lock(options: OpenOptions) -> Result<OfflineDirectory, JournalError> {
         let lock = Arc::new(Lock::take(&options.dir)?);
+        crate::replicated::refuse_member(&options.dir)?;
         Ok(OfflineDirectory { options, lock })
     }
 
@@ -115,7 +116,8 @@ impl OfflineDirectory {
 }
 
 /// Fails if the directory must not be served.
-pub(crate) fn check_active(dir: &Path) -> Result<(), JournalError> {
+pub fn check_active(dir: &Path) -> Result<(), JournalError> {
+    crate::replicated::refuse_member(dir)?;
     match read(dir)?.map(|migration| migration.phase) {
         None | Some(Phase::Active) => Ok(()),
         Some(phase) => Err(JournalError::Migrated {

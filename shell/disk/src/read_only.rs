@@ -3,6 +3,7 @@
 //! Each read opens its file anew, so that no descriptor outlives a file that a running broker
 //! deletes.
 
+use crate::replicated::ReplicatedFiles;
 use bytes::Bytes;
 use packhorse_journal::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, JournalError,
@@ -15,10 +16,17 @@ use std::sync::Arc;
 
 /// A disk that lists and reads files, and refuses every other operation.
 pub(crate) struct ReadOnlyFiles {
-    root: Arc<File>,
+    source: Source,
     /// The first file that exists and could not be opened. That is no sign of damage.
     open_failure: Option<(FileName, String)>,
 }
+
+enum Source {
+    Directory(Directory),
+    Replicated(Arc<dyn ReplicatedFiles>),
+}
+
+struct Directory(Arc<File>);
 
 /// Wraps an error as [`IoErrorKind::Other`], whatever its cause.
 pub(crate) fn other(error: impl Into<io::Error>) -> IoError {
@@ -31,7 +39,14 @@ pub(crate) fn other(error: impl Into<io::Error>) -> IoError {
 impl ReadOnlyFiles {
     pub(crate) fn new(root: Arc<File>) -> ReadOnlyFiles {
         ReadOnlyFiles {
-            root,
+            source: Source::Directory(Directory(root)),
+            open_failure: None,
+        }
+    }
+
+    pub(crate) fn replicated(files: Arc<dyn ReplicatedFiles>) -> ReadOnlyFiles {
+        ReadOnlyFiles {
+            source: Source::Replicated(files),
             open_failure: None,
         }
     }
@@ -50,19 +65,18 @@ impl ReadOnlyFiles {
         })
     }
 
-    fn open(&self, path: &str) -> Result<File, Errno> {
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-        rustix::io::retry_on_intr(|| rustix::fs::openat(&*self.root, path, flags, Mode::empty()))
-            .map(File::from)
-    }
-
     pub(crate) fn read(
         &mut self,
         name: FileName,
         offset: u64,
         length: u32,
     ) -> Result<Bytes, IoError> {
-        let file = self.open(&name.to_string()).map_err(|errno| {
+        let directory = match &self.source {
+            Source::Directory(directory) => directory,
+            Source::Replicated(files) => return files.read(name, offset, length),
+        };
+
+        let file = directory.open(&name.to_string()).map_err(|errno| {
             if errno == Errno::NOENT {
                 return IoError {
                     kind: IoErrorKind::NotFound,
@@ -80,6 +94,21 @@ impl ReadOnlyFiles {
 
     /// Returns the content of `users.toml`, if there is one.
     pub(crate) fn users(&self) -> Result<Option<Vec<u8>>, JournalError> {
+        match &self.source {
+            Source::Directory(directory) => directory.users(),
+            Source::Replicated(files) => Ok(files.users().map(Vec::from)),
+        }
+    }
+}
+
+impl Directory {
+    fn open(&self, path: &str) -> Result<File, Errno> {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        rustix::io::retry_on_intr(|| rustix::fs::openat(&*self.0, path, flags, Mode::empty()))
+            .map(File::from)
+    }
+
+    fn users(&self) -> Result<Option<Vec<u8>>, JournalError> {
         let mut text = Vec::new();
         let result = match self.open(crate::USERS_FILE) {
             // A dangling link must not result in a copy that needs no login.
@@ -94,12 +123,10 @@ impl ReadOnlyFiles {
 
     /// Returns whether the directory has an entry of this name, which may be a dangling link.
     fn has_entry(&self, name: &str) -> bool {
-        rustix::fs::statat(&*self.root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+        rustix::fs::statat(&*self.0, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
     }
-}
 
-impl BlockingDisk for ReadOnlyFiles {
-    fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
+    fn list(&self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
         let path = if dir == Dir::Root { "." } else { dir.path() };
         let folder = match self.open(path) {
             Err(Errno::NOENT) => return Ok(Vec::new()),
@@ -125,6 +152,15 @@ impl BlockingDisk for ReadOnlyFiles {
 
         names.sort_unstable();
         Ok(names)
+    }
+}
+
+impl BlockingDisk for ReadOnlyFiles {
+    fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
+        match &self.source {
+            Source::Directory(directory) => directory.list(dir),
+            Source::Replicated(files) => files.list(dir),
+        }
     }
 
     fn run(&mut self, op: DiskOp) -> IoResult {

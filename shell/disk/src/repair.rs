@@ -23,6 +23,7 @@ impl StoppedStore {
     /// It cannot be opened, or is in use.
     pub fn open(dir: &Path) -> Result<StoppedStore, JournalError> {
         let lock = Lock::share(dir)?;
+        crate::replicated::refuse_member(dir)?;
         Ok(StoppedStore {
             dir: dir.into(),
             files: ReadOnlyFiles::new(lock.directory()),

@@ -9,6 +9,7 @@ mod backup;
 mod direct;
 mod flushers;
 mod maintenance;
+mod medium;
 mod pressure;
 mod scrub;
 mod workers;
@@ -19,12 +20,14 @@ use direct::{DirectWriter, DirectWrites};
 use flushers::Flushers;
 use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
+use medium::Medium;
 use pressure::Pressure;
 pub use scrub::{Scrub, ScrubReport};
 use writes::WriteGate;
 
 use crate::files::Files;
 use crate::lock::Lock;
+use crate::replicated::ReplicatedFiles;
 use packhorse_journal::{
     Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards,
     recover_after,
@@ -62,6 +65,10 @@ pub struct OpenOptions {
     pub checkpoints: Checkpoints,
     /// How much is remembered of transactions that are completed.
     pub remember: Remember,
+    /// See [`Options::broker_ms`].
+    pub broker_ms: Option<u64>,
+    /// The journal's files, if a replica set has them instead of `dir`.
+    pub replicated: Option<Arc<dyn ReplicatedFiles>>,
 }
 
 impl OpenOptions {
@@ -84,6 +91,8 @@ impl OpenOptions {
             seed,
             checkpoints,
             remember,
+            broker_ms: None,
+            replicated: None,
         }
     }
 }
@@ -142,7 +151,7 @@ struct Shared {
     read: Condvar,
     /// Callers of [`Shared::wait_until`] sleep on this.
     progress: Condvar,
-    files: Files,
+    medium: Medium,
     /// Monotonic time 0.
     origin: Instant,
     wake: Wake,
@@ -193,8 +202,10 @@ impl Shared {
 
         let head = state.log.head();
         drop(state);
-        if lane == Lane::Flush {
-            self.files.record_head(head, None);
+        if lane == Lane::Flush
+            && let Medium::Local(files) = &self.medium
+        {
+            files.record_head(head, None);
         }
 
         for shard in wakes.drain(..) {
@@ -302,7 +313,10 @@ impl DiskStore {
     }
 
     /// Recovers a directory whose lock the caller has taken, and starts the threads.
-    pub(crate) fn open_locked(
+    ///
+    /// # Errors
+    /// See [`JournalError`].
+    pub fn open_locked(
         origin: Instant,
         lock: Arc<Lock>,
         options: &OpenOptions,
@@ -311,8 +325,14 @@ impl DiskStore {
         exit: UncleanExit,
         predecessor: Option<Predecessor>,
     ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
-        let mut files = Files::new(&options.dir);
-        files.await_direct_writes();
+        let mut medium = match &options.replicated {
+            Some(files) => Medium::Replicated(Arc::clone(files)),
+            None => {
+                let mut files = Files::new(&options.dir);
+                files.await_direct_writes();
+                Medium::Local(files)
+            }
+        };
 
         let wall_ms = wall_ms();
         let started = Instant::now();
@@ -326,10 +346,13 @@ impl DiskStore {
             spare_segments: options.spare_segments,
             checkpoints: options.checkpoints,
             remember: options.remember,
+            broker_ms: options.broker_ms,
             ..Options::new(options.shards, options.seed)
         };
-        let recovery = recover_after(&mut files, &journal, safeguards, now, exit, predecessor)?;
-        files.restore_reserve();
+        let recovery = recover_after(&mut medium, &journal, safeguards, now, exit, predecessor)?;
+        if let Medium::Local(files) = &mut medium {
+            files.restore_reserve();
+        }
 
         let report = OpenReport {
             store: recovery.log.store(),
@@ -362,7 +385,7 @@ impl DiskStore {
             side: Condvar::new(),
             read: Condvar::new(),
             progress: Condvar::new(),
-            files,
+            medium,
             origin,
             wake,
             _lock: lock,
@@ -427,7 +450,7 @@ impl DiskStore {
 
     /// Returns whether the journal's file system gains from [`DiskStore::enable_direct_writes`].
     pub fn suits_direct_writes(&self) -> bool {
-        self.shared.files.suits_direct_writes()
+        matches!(&self.shared.medium, Medium::Local(files) if files.suits_direct_writes())
     }
 
     /// Lets the shards write small blocks themselves. Each must then also be polled when its
@@ -457,7 +480,7 @@ impl DiskStore {
     /// Lets the store's threads write blocks with direct I/O, which needs no io_uring. If the system
     /// refuses such a write, `on_fallback` gets the reason and they return to the page cache.
     pub fn bypass_page_cache(&self, on_fallback: fn(&io::Error)) {
-        self.shared.files.prepare_direct_writes();
+        self.shared.medium.local().prepare_direct_writes();
         self.shared.lock().direct.enable(on_fallback);
     }
 

@@ -78,7 +78,7 @@ pub(super) fn segment(shared: &Shared, name: FileName) -> Option<Arc<DirectSegme
     }
     drop(state);
 
-    let opened = match shared.files.open_direct(name) {
+    let opened = match shared.medium.local().open_direct(name) {
         Ok(opened) => Arc::new(opened),
         Err(error) => {
             shared.lock().direct.disable(&error);
@@ -225,7 +225,7 @@ impl DirectWriter {
     /// Reports the result to the log, records the log's durable end, and wakes the other shards
     /// that are affected.
     fn report(&mut self, running: &Running, result: io::Result<usize>) {
-        let Shared { files, wake, .. } = &*self.shared;
+        let Shared { medium, wake, .. } = &*self.shared;
         let mut state = self.shared.lock();
         state.direct.is_running = false;
         let result = result.map(|_| IoDone::Done).map_err(io_error);
@@ -235,7 +235,7 @@ impl DirectWriter {
 
         let head = state.log.head();
         drop(state);
-        files.record_head(head, Some(&running.segment));
+        medium.local().record_head(head, Some(&running.segment));
 
         for shard in self.wakes.drain(..) {
             // This shard is about to poll, and needs no wakeup.

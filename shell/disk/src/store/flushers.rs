@@ -1,5 +1,6 @@
 //! The two threads that write blocks, and that keep the time for delayed blocks.
 
+use super::medium::Medium;
 use super::writes::BlockWriter;
 use super::{POISONED, Shared, State};
 use packhorse_journal::{DiskOp, IoErrorKind, IoId, IoResult, Lane};
@@ -121,12 +122,18 @@ pub(super) fn run(shared: &Shared, index: usize) {
 
             state.flushers.writing += 1;
             let expects_reads = state.log.expects_reads();
-            drop(state);
-            let mut write = || writer.write(shared, &block, expects_reads);
-            let mut result = write();
-            if is_disk_full(&result) {
-                result = retry_until_space(shared, write);
-            }
+            let result = match &shared.medium {
+                Medium::Local(_) => {
+                    drop(state);
+                    write_locally(shared, &mut writer, &block, expects_reads)
+                }
+                Medium::Replicated(files) => {
+                    // The lock keeps the blocks of both flushers in order.
+                    let number = files.begin_block(block, state.log.pending_head());
+                    drop(state);
+                    files.await_block(number)
+                }
+            };
 
             state = shared.lock();
             state.flushers.writing -= 1;
@@ -148,6 +155,20 @@ pub(super) fn run(shared: &Shared, index: usize) {
             state = sleep(shared, state, index, now.mono_us);
         }
     }
+}
+
+fn write_locally(
+    shared: &Shared,
+    writer: &mut BlockWriter,
+    block: &DiskOp,
+    expects_reads: bool,
+) -> IoResult {
+    let mut write = || writer.write(shared, block, expects_reads);
+    let result = write();
+    if is_disk_full(&result) {
+        return retry_until_space(shared, write);
+    }
+    result
 }
 
 fn is_disk_full(result: &IoResult) -> bool {

@@ -78,7 +78,7 @@ impl Maintenance {
     }
 
     pub(super) fn read_only(&self) -> Option<ReadOnlyFiles> {
-        self.shared.upgrade()?.files.read_only().ok()
+        self.shared.upgrade()?.medium.read_only()
     }
 
     /// Returns the free space, if the file system reports it.

@@ -25,7 +25,7 @@ impl Job {
     }
 
     fn run(self, shared: &Shared, wakes: &mut Vec<ShardId>) {
-        let result = shared.files.run(self.op);
+        let result = shared.medium.run(self.op);
         shared.report(shared.lock(), self.lane, self.id, result, wakes);
     }
 }

@@ -36,9 +36,9 @@ impl BlockWriter {
 
         let permit = shared.write_gate.enter(WriteKind::Buffered);
         if permit.is_overlapping {
-            shared.files.write_overlapping(op)
+            shared.medium.local().write_overlapping(op)
         } else {
-            shared.files.write_block(op)
+            shared.medium.local().write_block(op)
         }
     }
 }
