@@ -1,0 +1,250 @@
+//! Catching up when the leader's log no longer has the missing entries.
+//!
+//! The member copies the files that have changed since its own position, while the leader goes on
+//! using them. They then have the content of the leader's manifest or a later one, and applying the
+//! log from that manifest on makes them exact. If the log has moved on meanwhile, another round
+//! copies what has changed since.
+
+use crate::Raft;
+use crate::disk::{Disk, Name, is_zeros};
+use crate::local::Local;
+use crate::machine::decode_manifest;
+use crate::mirror::{Copying, FileEntry, Manifest, Mirror};
+use crate::transport::client::Caller;
+use crate::transport::connection::unexpected;
+use crate::transport::message::{
+    ChunkContent, ChunkRequest, ChunkResponse, Digest, Install, Request, Response, Status,
+};
+use packhorse_consensus::types::Vote;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+/// One chunk is on its way at a time, which leaves a slow link to the heartbeats in between.
+pub(crate) const CHUNK_BYTES: u32 = 256 << 10;
+/// A file is flushed after this many bytes, so that the log's flushes do not wait for a burst.
+const SYNC_BYTES: u64 = 16 << 20;
+
+/// A checksum would not do: the journal's own ones make different contents have the same.
+pub(crate) fn digest(bytes: &[u8]) -> Digest {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    digest.as_ref().try_into().expect("32 bytes")
+}
+
+/// Spreads work over time.
+pub(crate) struct Throttle {
+    next_at: Instant,
+}
+
+impl Throttle {
+    pub(crate) fn new() -> Throttle {
+        Throttle {
+            next_at: Instant::now(),
+        }
+    }
+
+    pub(crate) async fn charge(&mut self, bytes: u64, bytes_per_second: u64) {
+        // Timers are coarser than a chunk's share of the time, so a little credit is kept.
+        let earliest = Instant::now() - Duration::from_millis(10);
+        let cost = Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64);
+        self.next_at = self.next_at.max(earliest) + cost;
+        if self.next_at > Instant::now() {
+            tokio::time::sleep_until(self.next_at).await;
+        }
+    }
+}
+
+/// Runs an action on the mirror, on a thread that may block.
+pub(crate) async fn with_mirror<T: Send + 'static>(
+    local: &Local,
+    action: impl FnOnce(&Mirror) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let mirror = Arc::clone(&local.storage().mirror);
+    spawn_blocking(move || action(&mirror)).await?
+}
+
+pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Result<ChunkResponse> {
+    if request.length > CHUNK_BYTES {
+        return Err(unexpected());
+    }
+
+    let read = with_mirror(local, move |mirror| {
+        let chunk = mirror.read_chunk(request.number, request.offset, request.length)?;
+        let Some(chunk) = chunk else {
+            return Ok(ChunkResponse {
+                changed: None,
+                content: ChunkContent::Absent,
+            });
+        };
+
+        let content = if request
+            .known
+            .is_some_and(|known| known == digest(&chunk.bytes))
+        {
+            ChunkContent::Known
+        } else if is_zeros(&chunk.bytes) {
+            ChunkContent::Zeros(chunk.bytes.len() as u32)
+        } else {
+            ChunkContent::Data(chunk.bytes)
+        };
+        Ok(ChunkResponse {
+            changed: chunk.changed,
+            content,
+        })
+    });
+
+    Ok(read.await.unwrap_or_else(|error| {
+        local.suspect(error.to_string());
+        ChunkResponse {
+            changed: None,
+            content: ChunkContent::Unreadable,
+        }
+    }))
+}
+
+pub(crate) async fn fetch_chunk(
+    local: &Local,
+    source: &mut Caller,
+    request: ChunkRequest,
+) -> io::Result<ChunkResponse> {
+    match source.call(local, Request::Chunk(request)).await? {
+        Response::Chunk(response) => Ok(response),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Copies the files of a leader's snapshot, and passes it to Raft. Returns this member's vote.
+pub(crate) async fn install(
+    local: &Local,
+    raft: &Raft,
+    leader: &Status,
+    Install { vote, snapshot }: Install,
+) -> io::Result<Vote> {
+    let _copying = local.copying.lock().await;
+    let storage = local.storage();
+    if let Some(current) = storage.log.with(|state| state.vote)
+        && current.leader_id > vote.leader_id
+    {
+        return Ok(current);
+    }
+
+    // Raft ignores a snapshot of what it has committed. The files then stay as they are.
+    let committed = raft.with_raft_state(|state| state.local_committed().copied());
+    let committed = committed.await.map_err(io::Error::other)?;
+    if committed < snapshot.meta.last_log_id {
+        // An entry that is applied during the copy would end it.
+        let applied = committed.map(|entry| entry.index);
+        while storage.mirror.applied() < applied {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+
+        let manifest = decode_manifest(snapshot.snapshot.clone())?;
+        let copied = copy_files(local, leader, manifest).await;
+        copied.inspect_err(|error| {
+            let leader = &leader.name;
+            tracing::warn!("cannot copy the journal from member {leader}: {error}; trying again");
+        })?;
+    }
+
+    let response = raft.install_full_snapshot(vote, snapshot).await;
+    Ok(response.map_err(io::Error::other)?.vote)
+}
+
+/// Notes the end of a copy, even if that is canceled.
+struct EndOfCopy<'a>(&'a Local);
+
+impl Drop for EndOfCopy<'_> {
+    fn drop(&mut self) {
+        let now = std::time::Instant::now();
+        self.0.change(|state| state.copied_at = Some(now));
+    }
+}
+
+async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::Result<()> {
+    // The leader may have been added while this member was away.
+    let members = local.members();
+    let address = members
+        .get(&leader.name)
+        .or(leader.members.get(&leader.name));
+    let connected = Caller::connect_to(local, address.ok_or_else(unexpected)?).await;
+    let mut source = connected.map_err(io::Error::other)?;
+
+    let _end = EndOfCopy(local);
+    let mut files = Vec::from_iter(manifest.files.values().copied());
+    let copy = with_mirror(local, move |mirror| mirror.begin_copy(&manifest)).await?;
+
+    let mirror = &local.storage().mirror;
+    files.retain(|file| mirror.file_by_number(file.number) != Some(*file));
+    tracing::info!(
+        "catching up: copying {} files of {} bytes from member {}",
+        files.len(),
+        files.iter().map(|file| file.length).sum::<u64>(),
+        leader.name
+    );
+
+    let mut throttle = Throttle::new();
+    for file in files {
+        copy_file(local, &mut source, &mut throttle, copy, file).await?;
+    }
+    with_mirror(local, move |mirror| mirror.continue_copy(copy, |_| Ok(()))).await
+}
+
+async fn copy_file(
+    local: &Local,
+    source: &mut Caller,
+    throttle: &mut Throttle,
+    copy: Copying,
+    file: FileEntry,
+) -> io::Result<()> {
+    let name = Name::File(file.number);
+    let prepare = move |disk: &dyn Disk| {
+        let is_new = !disk.read(name, 0, 1).is_ok_and(|bytes| !bytes.is_empty());
+        disk.allocate(name, file.length)?;
+        disk.set_length(name, file.length)?;
+        Ok(is_new)
+    };
+    let is_new = with_mirror(local, move |mirror| mirror.continue_copy(copy, prepare)).await?;
+
+    for offset in (0..file.length).step_by(CHUNK_BYTES as usize) {
+        let length = (file.length - offset).min(CHUNK_BYTES.into()) as u32;
+        let mut request = ChunkRequest {
+            number: file.number,
+            offset,
+            length,
+            known: None,
+        };
+        if !is_new {
+            let read =
+                move |mirror: &Mirror| Ok(digest(&mirror.disk().read(name, offset, length)?));
+            request.known = with_mirror(local, read).await.ok();
+        }
+
+        let response = fetch_chunk(local, source, request).await?;
+        let bytes = match response.content {
+            // A later entry unlinks the file.
+            ChunkContent::Absent => break,
+            ChunkContent::Unreadable => {
+                return Err(io::Error::other(format!("it cannot read replica/{name}")));
+            }
+            ChunkContent::Known => continue,
+            ChunkContent::Zeros(_) if is_new => continue,
+            ChunkContent::Zeros(count) => vec![0; count.min(length) as usize].into(),
+            ChunkContent::Data(bytes) => bytes,
+        };
+
+        with_mirror(local, move |mirror| {
+            mirror.continue_copy(copy, |disk| disk.write(name, offset, &bytes))?;
+            if offset > 0 && offset % SYNC_BYTES == 0 {
+                mirror.disk().sync(name)?;
+            }
+            Ok(())
+        })
+        .await?;
+        let rate = local.options.copy_bytes_per_second;
+        throttle.charge(length.into(), rate).await;
+    }
+
+    with_mirror(local, move |mirror| mirror.disk().sync(name)).await
+}

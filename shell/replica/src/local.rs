@@ -1,0 +1,298 @@
+//! What the tasks of a member and its public handle share.
+
+use crate::change::Key;
+use crate::end::End;
+use crate::log::Record;
+use crate::member::Options;
+use crate::members::{Members, id_of};
+use crate::peers::Peers;
+use crate::relay::Relays;
+use crate::storage::{self, Storage};
+use crate::tenure::Tenure;
+use crate::timing::Timing;
+use crate::transport::handshake::Credentials;
+use crate::transport::message::{Assets, Greeting, Stage, Standing, Status};
+use crate::{POISONED, Raft, lock};
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::types::random;
+use packhorse_os::continuous_now;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Local {
+    pub(crate) options: Options,
+    pub(crate) timing: Timing,
+    pub(crate) credentials: Credentials,
+    /// A random number for this start.
+    pub(crate) run: u64,
+    /// Set when the member belongs to a set.
+    pub(crate) storage: OnceLock<Storage>,
+    /// Set after `storage`.
+    pub(crate) raft: OnceLock<Raft>,
+    pub(crate) peers: Peers,
+    pub(crate) relays: Relays,
+    /// Asks the replica to look at its state before the next tick.
+    pub(crate) changed: Notify,
+    /// Asks for a comparison of the mirror with the others.
+    pub(crate) suspicion: Notify,
+    /// Held while files are copied from the leader.
+    pub(crate) copying: tokio::sync::Mutex<()>,
+    warned_at: Mutex<Option<Instant>>,
+    state: Mutex<State>,
+    /// Notified after each [`Local::change`].
+    state_changed: Condvar,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) end: Option<End>,
+    pub(crate) is_stopped: bool,
+    pub(crate) assets: Assets,
+    /// Why the member has not joined a set yet.
+    pub(crate) waits_for: String,
+    pub(crate) tenure: Option<Arc<Tenure>>,
+    /// The term in which the broker has opened its listeners.
+    pub(crate) serving_term: Option<u64>,
+    /// The member that serves clients, unless it is this one.
+    pub(crate) leader: Option<String>,
+    /// What may be wrong with the mirror, until a comparison has cleared it.
+    pub(crate) suspicion: Option<String>,
+    /// A file has been repaired since the journal was opened.
+    pub(crate) has_repaired: bool,
+    /// The member must not lead again in this run.
+    pub(crate) resignation: Option<Resignation>,
+    pub(crate) clock: Option<BrokerTime>,
+    /// When the last copy from the leader has ended.
+    pub(crate) copied_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Resignation {
+    pub(crate) successor: Option<String>,
+    pub(crate) deadline: Instant,
+    /// Another member leads, or none can.
+    pub(crate) is_complete: bool,
+}
+
+/// A reading of the broker's clock.
+#[derive(Clone, Copy)]
+pub(crate) struct BrokerTime {
+    pub(crate) ms: u64,
+    pub(crate) at: Instant,
+}
+
+impl State {
+    pub(crate) fn broker_ms(&self) -> Option<u64> {
+        let clock = self.clock?;
+        let elapsed = continuous_now().saturating_duration_since(clock.at);
+        Some(clock.ms + elapsed.as_millis() as u64)
+    }
+
+    /// Returns the term in which this member serves clients now.
+    pub(crate) fn serves(&self) -> Option<u64> {
+        let tenure = self.tenure.as_ref()?;
+        if self.serving_term != Some(tenure.term()) || tenure.is_suspended() {
+            return None;
+        }
+        self.serving_term
+    }
+}
+
+impl Local {
+    pub(crate) fn new(options: Options) -> io::Result<Local> {
+        Ok(Local {
+            timing: Timing {
+                scale: options.time_scale,
+            },
+            credentials: Credentials::new(&options.name, &options.secret, options.always_encrypts)?,
+            run: random()?,
+            storage: OnceLock::new(),
+            raft: OnceLock::new(),
+            peers: Peers::default(),
+            relays: Relays::start(options.max_relays)?,
+            changed: Notify::new(),
+            suspicion: Notify::new(),
+            copying: tokio::sync::Mutex::default(),
+            warned_at: Mutex::default(),
+            state: Mutex::default(),
+            state_changed: Condvar::new(),
+            options,
+        })
+    }
+
+    /// Panics before the member has joined a set.
+    pub(crate) fn storage(&self) -> &Storage {
+        self.storage.get().expect("the member has joined a set")
+    }
+
+    pub(crate) fn with<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&lock(&self.state))
+    }
+
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut lock(&self.state));
+        self.state_changed.notify_all();
+        result
+    }
+
+    /// Blocks until `is_done` holds or `timeout` has passed.
+    pub(crate) fn wait_until(&self, timeout: Duration, is_done: impl Fn(&State) -> bool) {
+        let state = lock(&self.state);
+        let waited = self
+            .state_changed
+            .wait_timeout_while(state, timeout, |state| !is_done(state));
+        drop(waited.expect(POISONED));
+    }
+
+    /// Stops the member. Only the first reason is kept, because later ones follow from it.
+    pub(crate) fn fail(&self, end: End) {
+        self.change(|state| {
+            if !state.is_stopped {
+                state.end.get_or_insert(end);
+            }
+            if let Some(tenure) = state.tenure.take() {
+                tenure.end();
+            }
+        });
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.with(|state| state.end.is_some() || state.is_stopped)
+    }
+
+    /// Ends any tenure for good, and has leadership passed on.
+    pub(crate) fn resign(&self, successor: Option<String>) {
+        let resignation = Resignation {
+            successor,
+            deadline: Instant::now() + self.timing.hand_over(),
+            is_complete: false,
+        };
+        self.change(|state| {
+            state.resignation.get_or_insert(resignation);
+        });
+        self.changed.notify_one();
+    }
+
+    /// Returns whether a warning that strangers or clients can cause may be logged now.
+    pub(crate) fn may_warn(&self) -> bool {
+        let mut warned_at = lock(&self.warned_at);
+        let is_due = warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *warned_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Notes that the mirror may be damaged.
+    pub(crate) fn suspect(&self, why: String) {
+        let is_new = self.change(|state| state.suspicion.replace(why).is_none());
+        if is_new {
+            self.suspicion.notify_one();
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns the members that the set has stored, or else the configured ones.
+    pub(crate) fn members(&self) -> Members {
+        match self.stored_members() {
+            Some(stored) => stored.at_addresses_of(&self.options.members),
+            None => self.options.members.clone(),
+        }
+    }
+
+    pub(crate) fn stored_members(&self) -> Option<Members> {
+        Members::from_bytes(self.storage.get()?.mirror.value(Key::Members)?)
+    }
+
+    /// A founder says that it waits until it runs Raft, so the others keep waiting for it.
+    fn stage(&self) -> Stage {
+        let Some(storage) = self.raft.get().and(self.storage.get()) else {
+            return Stage::Waiting(self.with(|state| state.assets));
+        };
+
+        let sighting = storage.sighting();
+        let applied = storage.mirror.applied();
+        let capacity_bytes = storage.mirror.capacity_bytes();
+        Stage::Joined(self.with(|state| Standing {
+            set_id: storage.identity.set_id,
+            sighting,
+            applied,
+            serving_term: state.serves(),
+            avoids_leading: state.suspicion.is_some() || state.resignation.is_some(),
+            capacity_bytes,
+            broker_ms: state.broker_ms(),
+        }))
+    }
+
+    pub(crate) fn greeting(&self, receiver: &str) -> Box<Greeting> {
+        let status = Status {
+            name: self.options.name.clone(),
+            run: self.run,
+            members: self.members(),
+            stage: self.stage(),
+            journal_format: packhorse_journal::FORMAT,
+            time_scale: self.timing.scale,
+            settings: self.options.settings.clone(),
+        };
+
+        let storage = self.storage.get();
+        Box::new(Greeting {
+            status,
+            receiver: storage.and_then(|storage| storage.log.sighting(id_of(receiver))),
+            extension: bytes::Bytes::new(),
+        })
+    }
+
+    /// Stops the member if another has seen its log at a later point than this run has found it. It
+    /// may have forgotten votes and entries, so it returns with a new nonce.
+    pub(crate) async fn check_for_rollback(&self, greeting: &Greeting) -> io::Result<()> {
+        let Some(storage) = self.storage.get() else {
+            return Ok(());
+        };
+        let seen = greeting.receiver;
+        if !seen.is_some_and(|seen| seen.proves_rollback(&storage.start)) {
+            return Ok(());
+        }
+
+        let identity = storage::new_identity(storage.identity.set_id, &self.options.name)?;
+        storage.log.write(vec![Record::Identity(identity)]).await?;
+
+        let why = format!(
+            "member {} has seen this member's log at a later point, as after a rollback of the disk: it votes again once it has caught up",
+            greeting.status.name
+        );
+        self.fail(End::Restart(why.clone()));
+        Err(io::Error::other(why))
+    }
+
+    pub(crate) fn note_sighting(&self, status: &Status) {
+        if let Some(storage) = self.storage.get()
+            && let Some(standing) = status.standing_in(storage.identity.set_id)
+        {
+            storage.log.note_sighting(standing.sighting);
+        }
+    }
+
+    /// Takes the broker's time from the leader, or from any member if it is not known yet.
+    pub(crate) fn follow_clock(&self, status: &Status) {
+        let set_id = self.storage.get().map(|storage| storage.identity.set_id);
+        let Some(standing) = set_id.and_then(|set_id| status.standing_in(set_id)) else {
+            return;
+        };
+
+        let mut state = lock(&self.state);
+        let is_better = standing.serving_term.is_some() || state.clock.is_none();
+        if is_better
+            && state.serving_term.is_none()
+            && let Some(ms) = standing.broker_ms
+        {
+            let at = continuous_now();
+            state.clock = Some(BrokerTime { ms, at });
+        }
+    }
+}

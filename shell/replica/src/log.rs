@@ -1,0 +1,353 @@
+//! Raft's vote and entries. A change takes effect in memory at once, and a thread flushes the
+//! changes that have accumulated.
+
+mod entries;
+mod files;
+mod frames;
+mod openraft_storage;
+mod record;
+mod recovery;
+
+pub(crate) use files::{Layout, LogFiles};
+pub(crate) use record::{Identity, Record, State};
+
+use crate::disk::{self, Disk};
+use crate::{POISONED, lock};
+use entries::{Entries, Source};
+use packhorse_consensus::rollback::{Sighting, Watermark};
+use packhorse_consensus::types::{Entry, EntryId};
+use packhorse_model::BrokerId;
+use std::io;
+use std::ops::RangeBounds;
+use std::sync::{Arc, Condvar, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+
+/// The pause before a write that found the disk full is repeated.
+const SPACE_RETRY: Duration = Duration::from_millis(200);
+/// Beyond this number of entries, the oldest file is purged, which bounds the index in memory.
+const MAX_ENTRIES: usize = 200_000;
+/// A follower takes no entries while this much is committed and not applied. Raft reads all of that
+/// into memory.
+const MAX_UNAPPLIED_BYTES: u64 = 16 << 20;
+
+type OnDurable = Box<dyn FnOnce() + Send>;
+
+/// A shared handle on the log.
+#[derive(Clone)]
+pub(crate) struct Log(Arc<Shared>);
+
+struct Shared {
+    disk: Arc<dyn Disk>,
+    layout: Layout,
+    inner: Mutex<Inner>,
+    /// The thread waits on this.
+    work: Condvar,
+    flushed: Condvar,
+    /// The term of each vote, before its flush.
+    terms: watch::Sender<u64>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+#[derive(Default)]
+struct Inner {
+    state: State,
+    entries: Entries,
+    unwritten: Vec<Record>,
+    on_durable: Vec<OnDurable>,
+    /// The committed entry or a sighting has changed. They are written only with other records.
+    has_notes: bool,
+    watermark: Watermark,
+    used_files: usize,
+    /// The highest index in the oldest file.
+    oldest_file_end: Option<u64>,
+    is_stopped: bool,
+}
+
+impl Inner {
+    fn record(&mut self, record: Record) {
+        self.state.apply(&record);
+        match &record {
+            Record::Entry(entry) => self.entries.push(entry.clone()),
+            Record::Truncate(last) => self.entries.truncate_after(record::index(*last)),
+            Record::Purge(last) => self.entries.purge_through(last.index),
+            _ => {}
+        }
+        self.unwritten.push(record);
+    }
+
+    fn take_records(&mut self, durable: &State) -> Vec<Record> {
+        let mut records = std::mem::take(&mut self.unwritten);
+        if !records.is_empty() && std::mem::take(&mut self.has_notes) {
+            records.push(Record::Committed(self.state.committed));
+            let sightings = self.state.sightings.iter();
+            let new = sightings.filter(|sighting| !durable.sightings.contains(sighting));
+            records.extend(new.copied().map(Record::Sighting));
+        }
+        records
+    }
+
+    fn follow(&mut self, files: &LogFiles) {
+        self.watermark = files.watermark();
+        self.used_files = files.used().len();
+        self.oldest_file_end = files.used().front().and_then(|file| file.last_index);
+    }
+}
+
+impl Log {
+    /// Reads the log and starts its thread. Also returns whether flushed records were lost.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        layout: Layout,
+        on_failure: impl FnOnce(io::Error) + Send + 'static,
+    ) -> io::Result<(Log, bool)> {
+        let (files, content) = LogFiles::open(Arc::clone(&disk), layout)?;
+        let mut inner = Inner {
+            state: files.state().clone(),
+            entries: Entries::recovered(content.entries),
+            ..Inner::default()
+        };
+        inner.follow(&files);
+
+        let log = Log(Arc::new(Shared {
+            disk,
+            layout,
+            inner: Mutex::new(inner),
+            work: Condvar::new(),
+            flushed: Condvar::new(),
+            terms: watch::Sender::default(),
+            thread: Mutex::default(),
+        }));
+
+        let writer = log.clone();
+        let thread = std::thread::Builder::new()
+            .name("replica-log".into())
+            .spawn(move || {
+                if let Err(error) = writer.run_writer(files) {
+                    on_failure(error);
+                }
+                writer.mark_stopped();
+            })?;
+        *lock(&log.0.thread) = Some(thread);
+        Ok((log, content.is_damaged))
+    }
+
+    fn run_writer(&self, mut files: LogFiles) -> io::Result<()> {
+        loop {
+            let is_idle = |inner: &mut Inner| inner.on_durable.is_empty() && !inner.is_stopped;
+            let inner = self.0.work.wait_while(lock(&self.0.inner), is_idle);
+            let mut inner = inner.expect(POISONED);
+            if inner.is_stopped {
+                return Ok(());
+            }
+
+            let records = inner.take_records(files.state());
+            let callbacks = std::mem::take(&mut inner.on_durable);
+            drop(inner);
+
+            self.write_all(&mut files, &records)?;
+            callbacks.into_iter().for_each(|callback| callback());
+        }
+    }
+
+    fn write_all(&self, files: &mut LogFiles, mut records: &[Record]) -> io::Result<()> {
+        while !records.is_empty() {
+            let locations = match files.append(records) {
+                Err(error) if disk::is_full(&error) && !self.pause_for_space() => continue,
+                result => result?,
+            };
+
+            let mut inner = lock(&self.0.inner);
+            for (record, location) in records.iter().zip(&locations) {
+                if let Record::Entry(entry) = record {
+                    inner.entries.on_flushed(entry.log_id, *location);
+                }
+            }
+            inner.follow(files);
+            drop(inner);
+
+            self.0.flushed.notify_all();
+            records = &records[locations.len()..];
+        }
+        Ok(())
+    }
+
+    /// Waits a moment after a write has found the disk full. Returns whether the log has stopped.
+    pub(crate) fn pause_for_space(&self) -> bool {
+        let inner = lock(&self.0.inner);
+        let waited = self
+            .0
+            .flushed
+            .wait_timeout_while(inner, SPACE_RETRY, |inner| !inner.is_stopped);
+        waited.expect(POISONED).0.is_stopped
+    }
+
+    fn mark_stopped(&self) {
+        let mut inner = lock(&self.0.inner);
+        inner.is_stopped = true;
+        inner.on_durable.clear();
+        drop(inner);
+
+        self.0.work.notify_all();
+        self.0.flushed.notify_all();
+    }
+
+    /// Ends the thread after its present flush. Later changes are not written.
+    pub(crate) fn stop(&self) {
+        self.mark_stopped();
+        let thread = lock(&self.0.thread).take();
+        if let Some(thread) = thread {
+            let _ = thread.join();
+        }
+    }
+
+    /// Applies records, and has them flushed.
+    fn submit(&self, records: impl IntoIterator<Item = Record>, on_durable: OnDurable) {
+        let mut inner = lock(&self.0.inner);
+        for record in records {
+            inner.record(record);
+        }
+        if !inner.is_stopped {
+            inner.on_durable.push(on_durable);
+        }
+        drop(inner);
+
+        self.0.work.notify_one();
+    }
+
+    /// Applies records, and waits until they and all earlier ones are durable.
+    pub(crate) async fn write(&self, records: Vec<Record>) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        let on_durable = move || {
+            // The caller may have stopped meanwhile.
+            let _ = sender.send(());
+        };
+        self.submit(records, Box::new(on_durable));
+        receiver
+            .await
+            .map_err(|_| io::Error::other("the log has stopped"))
+    }
+
+    /// Waits until an entry is flushed. Returns false if the log stops first.
+    pub(crate) fn await_flush(&self, entry: EntryId) -> bool {
+        let must_wait = |inner: &mut Inner| inner.entries.awaits_flush(entry) && !inner.is_stopped;
+        let inner = self.0.flushed.wait_while(lock(&self.0.inner), must_wait);
+        !inner.expect(POISONED).is_stopped
+    }
+
+    pub(crate) fn with<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&lock(&self.0.inner).state)
+    }
+
+    pub(crate) fn layout(&self) -> Layout {
+        self.0.layout
+    }
+
+    pub(crate) fn watermark(&self) -> Watermark {
+        lock(&self.0.inner).watermark
+    }
+
+    pub(crate) fn watch_terms(&self) -> watch::Receiver<u64> {
+        self.0.terms.subscribe()
+    }
+
+    pub(crate) fn sighting(&self, member: BrokerId) -> Option<Sighting> {
+        self.with(|state| {
+            let mut sightings = state.sightings.iter().copied();
+            sightings.find(|sighting| sighting.replica.broker == member)
+        })
+    }
+
+    /// Stores another member's watermark with the next write.
+    pub(crate) fn note_sighting(&self, sighting: Sighting) {
+        let known = self.sighting(sighting.replica.broker);
+        if known.is_none_or(|known| sighting.supersedes(&known)) {
+            self.note(&Record::Sighting(sighting));
+        }
+    }
+
+    fn note(&self, record: &Record) {
+        let mut inner = lock(&self.0.inner);
+        inner.state.apply(record);
+        inner.has_notes = true;
+    }
+
+    /// Returns the size of the entries after `index`, as far as they are not purged.
+    pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
+        let inner = lock(&self.0.inner);
+        inner.entries.bytes_between(index, Some(u64::MAX))
+    }
+
+    /// Returns the index up to which the log should be purged, once it is three quarters full.
+    pub(crate) fn due_purge(&self) -> Option<u64> {
+        let inner = lock(&self.0.inner);
+        let is_due =
+            inner.used_files * 4 >= self.0.layout.files * 3 || inner.entries.len() > MAX_ENTRIES;
+        if !is_due || inner.used_files < 2 {
+            return None;
+        }
+        inner.oldest_file_end
+    }
+
+    /// Returns whether a follower that has the entries up to `stored` keeps the log from being
+    /// purged in time.
+    pub(crate) fn is_held_back_by(&self, stored: Option<u64>) -> bool {
+        let inner = lock(&self.0.inner);
+        let is_nearly_full = inner.used_files * 8 >= self.0.layout.files * 7;
+        is_nearly_full && stored < inner.oldest_file_end
+    }
+
+    /// Returns whether further entries must wait until the mirror, which has come to `applied`, has
+    /// caught up. Uncommitted entries never cause that, because only a later one can commit them.
+    pub(crate) fn is_full(&self, applied: Option<u64>) -> bool {
+        let inner = lock(&self.0.inner);
+        let committed = record::index(inner.state.committed);
+        let lacks_files =
+            inner.used_files >= self.0.layout.files && inner.oldest_file_end <= committed;
+        lacks_files || inner.entries.bytes_between(applied, committed) > MAX_UNAPPLIED_BYTES
+    }
+
+    /// Returns the entries in `range`, ending with the one that takes them to `max_bytes`.
+    pub(crate) async fn read(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<Entry>> {
+        let sources = lock(&self.0.inner).entries.sources(range, max_bytes);
+        if let Some(Source::Disk(..)) = sources.first() {
+            let log = self.clone();
+            return tokio::task::spawn_blocking(move || log.load(sources)).await?;
+        }
+        self.load(sources)
+    }
+
+    /// Like [`Log::read`], for a thread that may block.
+    pub(crate) fn read_blocking(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<Entry>> {
+        let sources = lock(&self.0.inner).entries.sources(range, max_bytes);
+        self.load(sources)
+    }
+
+    fn load(&self, sources: Vec<Source>) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::with_capacity(sources.len());
+        for source in sources {
+            match source {
+                Source::Memory(entry) => entries.push(entry),
+                Source::Disk(id, location) => match location.read(&*self.0.disk)? {
+                    Some(Record::Entry(entry)) if entry.log_id == id => entries.push(entry),
+                    // It was purged meanwhile, as were all before it, and its file is reused.
+                    _ if !lock(&self.0.inner).entries.contains(id) => entries.clear(),
+                    _ => {
+                        let text = format!("entry {} of the log is damaged", id.index);
+                        return Err(io::Error::other(text));
+                    }
+                },
+            }
+        }
+        Ok(entries)
+    }
+}

@@ -1,0 +1,372 @@
+//! The public handle on a member, and the thread that runs it.
+
+use crate::change::Key;
+use crate::end::End;
+use crate::local::{BrokerTime, Local};
+use crate::members::{MemberAddress, Members};
+use crate::relay::{self, Origin, Relaying};
+use crate::report::{self, Report, Role};
+use crate::tenure::Tenure;
+use crate::transport::{Stream, server};
+use crate::{conversion, joining, lock, replica};
+use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
+use packhorse_disk::Lock;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// How long a stopping member waits for its reads and flushes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings of a member.
+#[derive(Clone)]
+pub struct Options {
+    /// The data directory.
+    pub data: PathBuf,
+    /// This member's name, which `members` must have.
+    pub name: String,
+    /// The members with which the set is founded, and their addresses.
+    pub members: Members,
+    /// What all members prove to each other.
+    pub secret: String,
+    /// Whether connections on loopback use TLS too.
+    pub always_encrypts: bool,
+    /// The factor for all timeouts.
+    pub time_scale: u32,
+    /// The size of the log. A small volume gets a smaller one.
+    pub log_bytes: u64,
+    /// The rate at which files are copied from another member.
+    pub copy_bytes_per_second: u64,
+    /// The rate at which the mirror is compared with the others, or 0 for only when it is suspect.
+    pub verify_bytes_per_second: u64,
+    /// The pause between two comparisons.
+    pub verify_interval: Duration,
+    /// The most clients that are relayed at once.
+    pub max_relays: usize,
+    /// The settings that should be the same on all members, unless they have their default.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// One process of a replica set. Dropping it stops it as a kill would.
+pub struct Member {
+    local: Arc<Local>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+    /// Held throughout a change of the members.
+    changing_members: Mutex<()>,
+    lock: Arc<Lock>,
+}
+
+impl Member {
+    /// The descriptors that a member needs beside those of the journal and of relayed clients: its
+    /// unfinished handshakes, and the connections to and from five others.
+    pub const DESCRIPTORS: u64 = server::MAX_HANDSHAKES as u64 + 80;
+
+    /// Locks and reads the data directory, and begins to take part in the set.
+    ///
+    /// # Errors
+    /// The directory is in use, or cannot be read.
+    pub fn start(options: Options, listener: TcpListener) -> Result<Member, End> {
+        let lock = Arc::new(Lock::take(&options.data)?);
+        let local = Arc::new(Local::new(options)?);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_name("replica-io")
+            .enable_io()
+            .enable_time()
+            .build()?;
+
+        let (opened, has_opened) = mpsc::channel();
+        let shared = Arc::clone(&local);
+        let thread = std::thread::Builder::new()
+            .name("replica".into())
+            .spawn(move || {
+                if let Err(end) = runtime.block_on(run(&shared, listener, opened)) {
+                    shared.fail(end);
+                }
+                if let Some(storage) = shared.storage.get() {
+                    storage.log.stop();
+                }
+                shared.relays.stop();
+                runtime.shutdown_timeout(STOP_TIMEOUT);
+            })?;
+
+        let member = Member {
+            local,
+            thread: Mutex::new(Some(thread)),
+            changing_members: Mutex::default(),
+            lock,
+        };
+        if has_opened.recv().is_err() {
+            member.join();
+        }
+        match member.end() {
+            None | Some(End::Dissolved | End::Restart(_)) => Ok(member),
+            Some(end) => Err(end),
+        }
+    }
+
+    /// Returns the lock of the data directory.
+    pub fn directory_lock(&self) -> Arc<Lock> {
+        Arc::clone(&self.lock)
+    }
+
+    /// Returns why the member has stopped, if it has by itself.
+    pub fn end(&self) -> Option<End> {
+        self.local.with(|state| state.end.clone())
+    }
+
+    /// Returns the tenure, while this member may run the journal.
+    pub fn tenure(&self) -> Option<Arc<Tenure>> {
+        self.local.with(|state| state.tenure.clone())
+    }
+
+    /// Returns the other member that serves the clients, if one does.
+    pub fn other_leader(&self) -> Option<String> {
+        self.local.with(|state| state.leader.clone())
+    }
+
+    /// Returns whether this member serves the clients.
+    pub fn serves(&self) -> bool {
+        self.local.with(|state| state.serves().is_some())
+    }
+
+    /// Blocks until the tenure or the leader changes, the member ends, or `timeout` has passed.
+    pub fn await_change(&self, timeout: Duration) {
+        let look = |state: &crate::local::State| {
+            let term = state.tenure.as_ref().map(|tenure| tenure.term());
+            (term, state.leader.clone())
+        };
+        let before = self.local.with(look);
+        self.local.wait_until(timeout, |state| {
+            state.end.is_some() || look(state) != before
+        });
+    }
+
+    /// Returns whether this member has passed leadership on for the rest of its run.
+    pub fn has_resigned(&self) -> bool {
+        self.local.with(|state| {
+            let resignation = state.resignation.as_ref();
+            resignation.is_some_and(|resignation| resignation.is_complete)
+        })
+    }
+
+    /// Returns a value as this member has applied it.
+    pub fn value(&self, key: Key) -> Option<Bytes> {
+        self.local.storage.get()?.mirror.value(key)
+    }
+
+    /// Returns the broker's time in milliseconds, unless all members have restarted since a leader
+    /// served.
+    pub fn broker_ms(&self) -> Option<u64> {
+        self.local.with(|state| state.broker_ms())
+    }
+
+    /// Notes that the broker's time was `ms` at an instant of the continuous clock.
+    pub fn set_broker_time(&self, ms: u64, at: Instant) {
+        self.local
+            .change(|state| state.clock = Some(BrokerTime { ms, at }));
+    }
+
+    /// Tells the others that this member serves clients on these listeners, which are given by their
+    /// scheme. Each must call [`Member::take_origin`].
+    pub fn begin_serving(&self, tenure: &Tenure, listeners: Vec<(&'static str, SocketAddr)>) {
+        self.local.relays.set_listeners(listeners);
+        self.local
+            .change(|state| state.serving_term = Some(tenure.term()));
+        self.local.changed.notify_one();
+        self.local.peers.announce();
+    }
+
+    /// Returns the real origin of a connection that a listener has just accepted from `source`, if
+    /// it is relayed.
+    pub fn take_origin(&self, source: SocketAddr) -> Option<Origin> {
+        self.local.relays.take_origin(source)
+    }
+
+    /// Passes the clients of these listeners to the leader.
+    ///
+    /// # Errors
+    /// A listener cannot be polled.
+    pub fn relay_clients(
+        &self,
+        listeners: Vec<(&'static str, TcpListener)>,
+    ) -> io::Result<Relaying> {
+        self.local.relays.relay_clients(&self.local, listeners)
+    }
+
+    /// Connects to a listener of the leader on behalf of a client.
+    ///
+    /// # Errors
+    /// No member leads within a few seconds, or it refuses.
+    pub async fn open_relay(&self, scheme: &str, origin: Origin) -> io::Result<Box<dyn Stream>> {
+        let (stream, _) = relay::open(&self.local, scheme, origin).await?;
+        Ok(stream)
+    }
+
+    /// Notes that the journal has found damage. The member compares its files with the others, and
+    /// until then lets another one open the journal.
+    pub fn report_damage(&self, what: &str) {
+        self.local.suspect(what.into());
+    }
+
+    /// Returns the state of the set.
+    pub fn report(&self) -> Report {
+        report::report(&self.local)
+    }
+
+    /// Adds a member, which can then be started with an empty directory.
+    ///
+    /// # Errors
+    /// Why it cannot be added.
+    pub fn add(&self, member: MemberAddress) -> Result<(), String> {
+        self.change_members(|members| {
+            if !members.contains(&member) {
+                members.push(member);
+            }
+            Ok(())
+        })
+    }
+
+    /// Removes a member.
+    ///
+    /// # Errors
+    /// Why it cannot be removed.
+    pub fn remove(&self, name: &str) -> Result<(), String> {
+        self.change_members(|members| {
+            let report = self.report();
+            if name == report.name {
+                return Err(format!(
+                    "member {name} leads; run `packhorse replica hand-over` first"
+                ));
+            }
+
+            let others = report.members.iter().filter(|other| other.member.name != name);
+            let voting = others.filter(|other| matches!(other.role, Role::Leader | Role::Follower));
+            if voting.count() < Members::MIN {
+                return Err(format!(
+                    "{} other members must be up and have caught up before member {name} is removed; add its replacement first",
+                    Members::MIN
+                ));
+            }
+
+            members.retain(|member| member.name != name);
+            Ok(())
+        })
+    }
+
+    fn change_members(
+        &self,
+        change: impl FnOnce(&mut Vec<MemberAddress>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let _exclusive = lock(&self.changing_members);
+        let tenure = self.tenure().ok_or("this member does not lead")?;
+
+        let mut members = self.local.members().all().to_vec();
+        change(&mut members)?;
+        let members = Members::new(members)?.to_bytes();
+        tenure.set(Key::Members, Some(members)).map_err(|error| {
+            format!(
+                "{}; the change may have taken effect nevertheless",
+                error.text
+            )
+        })
+    }
+
+    /// Ends any tenure for good, and waits a few seconds until another member leads: the one that is
+    /// named if it can, or else the most advanced.
+    pub fn resign(&self, successor: Option<String>) {
+        self.local.resign(successor);
+        let timeout = self.local.timing.hand_over();
+        self.local.wait_until(timeout, |state| {
+            let resignation = state.resignation.as_ref();
+            state.end.is_some() || resignation.is_some_and(|resignation| resignation.is_complete)
+        });
+    }
+
+    /// Dissolves the set in favor of this member, whose journal must be closed. All members then end,
+    /// this one with [`End::Dissolved`].
+    ///
+    /// # Errors
+    /// The tenure has ended, and the set may or may not be dissolved.
+    pub fn dissolve(&self, tenure: &Tenure) -> Result<(), String> {
+        let name = Bytes::from(self.local.options.name.clone());
+        let dissolved = tenure.set(Key::Successor, Some(name));
+        dissolved.map_err(|error| error.text)?;
+
+        self.local
+            .wait_until(self.local.timing.transfer(), |state| state.end.is_some());
+        Ok(())
+    }
+
+    /// Turns the directory into that of a single broker, after [`End::Dissolved`].
+    ///
+    /// # Errors
+    /// A file cannot be linked or written. The next start tries again.
+    pub fn convert_back(&self) -> Result<(), End> {
+        assert_eq!(self.end(), Some(End::Dissolved));
+        self.join();
+
+        let is_restored = false;
+        let mirror = &self.local.storage().mirror;
+        Ok(conversion::export(
+            &self.local.options.data,
+            mirror,
+            is_restored,
+        )?)
+    }
+
+    /// Stops the member, and waits for its thread.
+    pub fn stop(&self) {
+        self.local.change(|state| state.is_stopped = true);
+        self.local.changed.notify_one();
+        self.join();
+    }
+
+    fn join(&self) {
+        let thread = lock(&self.thread).take();
+        if let Some(thread) = thread {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+async fn run(
+    local: &Arc<Local>,
+    listener: TcpListener,
+    opened: mpsc::Sender<()>,
+) -> Result<(), End> {
+    // Nothing is answered before the log is read, because a greeting may show it to be outdated.
+    if let Some(storage) = joining::resume(local).await? {
+        local.storage.get_or_init(|| storage);
+    }
+
+    listener.set_nonblocking(true)?;
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let _ = opened.send(());
+    let serve = || {
+        tokio::spawn(server::run(Arc::clone(local), listener));
+        local.peers.follow_members(local);
+    };
+
+    // A member of a set must not look like one that waits, or the others might found another.
+    if local.storage.get().is_some() {
+        return replica::run(Arc::clone(local), serve).await;
+    }
+
+    serve();
+    let Some(storage) = joining::join(local).await? else {
+        return Ok(());
+    };
+    local.storage.get_or_init(|| storage);
+    replica::run(Arc::clone(local), || {}).await
+}

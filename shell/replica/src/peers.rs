@@ -1,0 +1,233 @@
+//! What this member knows of the others. It asks each for its status several times a second, which
+//! writes nothing.
+
+use crate::local::Local;
+use crate::lock;
+use crate::transport::client::Caller;
+use crate::transport::handshake::Failure;
+use crate::transport::message::{Standing, Status};
+use crate::transport::window::Window;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A member whose last answer is older is not chosen for anything.
+const FRESH: Duration = Duration::from_millis(1_500);
+
+/// The result of the last attempt to ask a member.
+#[derive(Clone, Debug)]
+pub(crate) enum Contact {
+    None,
+    Answered(Box<Status>),
+    /// It could not be reached, for this reason.
+    Silent(String),
+    /// Something answers that cannot be in a set with this member, for this reason.
+    Refused(String),
+}
+
+struct Peer {
+    contact: Contact,
+    /// When the last request that it has answered was sent.
+    asked_at: Option<Instant>,
+    /// Cuts the pause before the next request short.
+    wake: Arc<Notify>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Peers {
+    by_name: Mutex<BTreeMap<String, Peer>>,
+    windows: Mutex<BTreeMap<String, Arc<Mutex<Window>>>>,
+}
+
+impl Peers {
+    /// Begins or ends asking, according to the present members.
+    pub(crate) fn follow_members(&self, local: &Arc<Local>) {
+        let members = local.members();
+        let mut peers = lock(&self.by_name);
+        peers.retain(|name, _| members.get(name).is_some());
+
+        for member in members.all() {
+            let name = &member.name;
+            if *name != local.options.name && !peers.contains_key(name) {
+                let wake = Arc::<Notify>::default();
+                let task = tokio::spawn(poll(Arc::clone(local), name.clone(), Arc::clone(&wake)));
+                let peer = Peer {
+                    contact: Contact::None,
+                    asked_at: None,
+                    wake,
+                    task,
+                };
+                peers.insert(name.clone(), peer);
+            }
+        }
+    }
+
+    /// Sends all others this member's status now.
+    pub(crate) fn announce(&self) {
+        for peer in lock(&self.by_name).values() {
+            peer.wake.notify_one();
+        }
+    }
+
+    /// Asks a caller at its own address at once, if what it says is news.
+    pub(crate) fn on_greeted(&self, caller: &Status) {
+        let peers = lock(&self.by_name);
+        let Some(peer) = peers.get(&caller.name) else {
+            return;
+        };
+
+        let is_news = match &peer.contact {
+            Contact::Answered(known) => {
+                known.run != caller.run || known.serving_term() != caller.serving_term()
+            }
+            Contact::None | Contact::Silent(_) => true,
+            Contact::Refused(_) => false,
+        };
+        if is_news {
+            peer.wake.notify_one();
+        }
+    }
+
+    /// Returns whether another process has just answered at the caller's address.
+    pub(crate) fn has_other_run(&self, caller: &Status) -> bool {
+        let status = self.fresh_status(&caller.name);
+        status.is_some_and(|status| status.run != caller.run)
+    }
+
+    fn fresh_status(&self, name: &str) -> Option<Box<Status>> {
+        let peers = lock(&self.by_name);
+        let peer = peers.get(name)?;
+        match &peer.contact {
+            Contact::Answered(status) if peer.asked_at?.elapsed() < FRESH => Some(status.clone()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_fresh(&self, name: &str) -> bool {
+        self.fresh_status(name).is_some()
+    }
+
+    /// Returns whether a member has answered the last request.
+    pub(crate) fn answers(&self, name: &str) -> bool {
+        let peers = lock(&self.by_name);
+        let contact = peers.get(name).map(|peer| &peer.contact);
+        matches!(contact, Some(Contact::Answered(_)))
+    }
+
+    pub(crate) fn contacts(&self) -> Vec<(String, Contact)> {
+        let peers = lock(&self.by_name);
+        let contacts = peers.iter();
+        contacts
+            .map(|(name, peer)| (name.clone(), peer.contact.clone()))
+            .collect()
+    }
+
+    /// Returns the members of this set that have answered the last request.
+    pub(crate) fn in_set(&self, set_id: u64) -> Vec<OtherMember> {
+        let mut others = Vec::new();
+        for (name, peer) in lock(&self.by_name).iter() {
+            if let Contact::Answered(status) = &peer.contact
+                && let Some(standing) = status.standing_in(set_id)
+                && let Some(asked_at) = peer.asked_at
+            {
+                others.push(OtherMember {
+                    name: name.clone(),
+                    standing,
+                    asked_at,
+                    journal_format: status.journal_format,
+                    time_scale: status.time_scale,
+                });
+            }
+        }
+        others
+    }
+
+    pub(crate) fn window(&self, name: &str) -> Arc<Mutex<Window>> {
+        Arc::clone(lock(&self.windows).entry(name.into()).or_default())
+    }
+
+    /// Returns whether the contact has changed in a way that calls for action.
+    fn set_contact(&self, name: &str, contact: Contact, asked_at: Instant) -> bool {
+        let mut peers = lock(&self.by_name);
+        let Some(peer) = peers.get_mut(name) else {
+            return false;
+        };
+
+        let is_news = match (&peer.contact, &contact) {
+            (Contact::Answered(before), Contact::Answered(now)) => {
+                before.serving_term() != now.serving_term()
+            }
+            (Contact::Silent(_), Contact::Silent(_)) => false,
+            (Contact::Refused(before), Contact::Refused(now)) if before == now => false,
+            (_, Contact::Answered(_)) => {
+                tracing::info!("member {name} answers");
+                true
+            }
+            (_, Contact::Silent(why)) => {
+                tracing::warn!("member {name} cannot be reached: {why}");
+                true
+            }
+            (_, Contact::Refused(why)) => {
+                tracing::error!("member {name} cannot be in a set with this one: {why}");
+                true
+            }
+            (_, Contact::None) => false,
+        };
+
+        if let Contact::Answered(_) = contact {
+            peer.asked_at = Some(asked_at);
+        }
+        peer.contact = contact;
+        is_news
+    }
+}
+
+/// Another member of the same set.
+#[derive(Clone, Debug)]
+pub(crate) struct OtherMember {
+    pub(crate) name: String,
+    pub(crate) standing: Standing,
+    pub(crate) asked_at: Instant,
+    pub(crate) journal_format: u32,
+    pub(crate) time_scale: u32,
+}
+
+async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
+    let mut connection = None;
+    loop {
+        let asked_at = Instant::now();
+        let contact = match ask(&local, &name, connection.take()).await {
+            Ok(caller) => {
+                let status = caller.status.clone();
+                connection = Some(caller);
+                local.follow_clock(&status);
+                Contact::Answered(Box::new(status))
+            }
+            Err(Failure::Io(error)) => Contact::Silent(error.to_string()),
+            Err(failure) => Contact::Refused(failure.to_string()),
+        };
+
+        if local.peers.set_contact(&name, contact, asked_at) {
+            local.changed.notify_one();
+        }
+        let _ = tokio::time::timeout(POLL_INTERVAL, wake.notified()).await;
+    }
+}
+
+async fn ask(local: &Local, name: &str, connection: Option<Caller>) -> Result<Caller, Failure> {
+    let Some(mut caller) = connection else {
+        return Caller::connect(local, name).await;
+    };
+    caller.greet_again(local).await?;
+    Ok(caller)
+}

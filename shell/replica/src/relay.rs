@@ -1,0 +1,388 @@
+//! Passes the clients of a follower to the leader, byte for byte. TLS ends at the leader.
+//!
+//! The leader connects each relay to its own listener. That would make every client look local, so
+//! the listener first takes the client's real [`Origin`], and no byte is passed on before it has.
+//! Relays have their own thread, so that clients delay no heartbeat.
+
+use crate::local::Local;
+use crate::lock;
+use crate::members::MemberAddress;
+use crate::transport::Stream;
+use crate::transport::connection::unexpected;
+use crate::transport::handshake::{Preamble, Purpose};
+use crate::transport::server::{self, Eviction};
+use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::struct_codec;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const BUFFER_BYTES: usize = 32 << 10;
+/// The pause before the leader is tried again, and after a failed accept.
+const RETRY: Duration = Duration::from_millis(50);
+/// How long the leader's listener may take to accept a relay.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const ACCEPTED: u8 = 1;
+const NOT_SERVING: u8 = 2;
+const NO_SUCH_LISTENER: u8 = 3;
+const TOO_MANY: u8 = 4;
+
+/// A client's connection as the member that it has reached sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The address that it has connected to.
+    pub local: SocketAddr,
+    /// The member has ended the client's TLS, as it does for the management API.
+    pub is_encrypted: bool,
+}
+
+/// The first message of a relay.
+pub(crate) struct Header {
+    /// The kind of listener, such as `amqps`.
+    scheme: String,
+    peer: String,
+    local: String,
+    is_encrypted: bool,
+}
+struct_codec!(Header {
+    scheme,
+    peer,
+    local,
+    is_encrypted
+});
+
+impl Header {
+    fn origin(&self) -> Option<Origin> {
+        Some(Origin {
+            peer: self.peer.parse().ok()?,
+            local: self.local.parse().ok()?,
+            is_encrypted: self.is_encrypted,
+        })
+    }
+}
+
+/// The member that serves clients.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Target {
+    pub(crate) member: MemberAddress,
+    pub(crate) term: u64,
+}
+
+struct Announced {
+    origin: Origin,
+    taken: oneshot::Sender<()>,
+}
+
+pub(crate) struct Relays {
+    runtime: Handle,
+    /// Dropping it ends the thread and all relays.
+    stop: Mutex<Option<oneshot::Sender<()>>>,
+    slots: Arc<Semaphore>,
+    target: watch::Sender<Option<Target>>,
+    /// This member's listeners, by scheme, once it serves.
+    listeners: Mutex<Vec<(&'static str, SocketAddr)>>,
+    /// The connections to those listeners that have yet to be accepted, by their source address.
+    announced: Mutex<BTreeMap<SocketAddr, Announced>>,
+}
+
+/// Accepts clients for the leader until it is dropped.
+pub struct Relaying {
+    _tasks: JoinSet<()>,
+}
+
+impl Relays {
+    pub(crate) fn start(max_relays: usize) -> io::Result<Relays> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            .build()?;
+        let handle = runtime.handle().clone();
+
+        let (stop, stopped) = oneshot::channel::<()>();
+        std::thread::Builder::new()
+            .name("replica-relay".into())
+            .spawn(move || {
+                let _ = runtime.block_on(stopped);
+                runtime.shutdown_background();
+            })?;
+
+        Ok(Relays {
+            runtime: handle,
+            stop: Mutex::new(Some(stop)),
+            slots: Arc::new(Semaphore::new(max_relays)),
+            target: watch::Sender::default(),
+            listeners: Mutex::default(),
+            announced: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn stop(&self) {
+        lock(&self.stop).take();
+    }
+
+    /// Closes the relays to any other target. Returns whether the target has changed.
+    pub(crate) fn set_target(&self, target: Option<Target>) -> bool {
+        self.target.send_if_modified(|present| {
+            let is_new = *present != target;
+            *present = target;
+            is_new
+        })
+    }
+
+    pub(crate) fn set_listeners(&self, listeners: Vec<(&'static str, SocketAddr)>) {
+        *lock(&self.listeners) = listeners;
+    }
+
+    pub(crate) fn take_origin(&self, source: SocketAddr) -> Option<Origin> {
+        let announced = lock(&self.announced).remove(&source)?;
+        // The relay may have ended meanwhile.
+        let _ = announced.taken.send(());
+        Some(announced.origin)
+    }
+
+    pub(crate) fn relay_clients(
+        &self,
+        local: &Arc<Local>,
+        listeners: Vec<(&'static str, std::net::TcpListener)>,
+    ) -> io::Result<Relaying> {
+        let _entered = self.runtime.enter();
+        let mut tasks = JoinSet::new();
+        for (scheme, listener) in listeners {
+            listener.set_nonblocking(true)?;
+            let listener = TcpListener::from_std(listener)?;
+            tasks.spawn(accept_clients(Arc::clone(local), scheme, listener));
+        }
+        Ok(Relaying { _tasks: tasks })
+    }
+
+    /// Takes over a follower's connection after its preamble.
+    pub(crate) fn accept(
+        &self,
+        local: &Arc<Local>,
+        socket: TcpStream,
+        peer: SocketAddr,
+        preamble: Preamble,
+        mut eviction: Eviction,
+    ) {
+        let Ok(socket) = socket.into_std() else {
+            return;
+        };
+
+        let local = Arc::clone(local);
+        self.runtime.spawn(async move {
+            let accept = async {
+                let socket = TcpStream::from_std(socket)?;
+                let mut stream = local.credentials.accept(socket, preamble).await?;
+                let header = read_header(&mut stream).await?;
+                Ok((stream, header))
+            };
+
+            if let Some((stream, header)) = server::limit(&local, peer, &mut eviction, accept).await
+            {
+                drop(eviction);
+                // The client sees any error as the end of its connection.
+                let _ = serve_relay(&local, stream, &header).await;
+            }
+        });
+    }
+}
+
+async fn accept_clients(local: Arc<Local>, scheme: &'static str, listener: TcpListener) {
+    loop {
+        let Ok((client, peer)) = listener.accept().await else {
+            sleep(RETRY).await;
+            continue;
+        };
+        let Ok(slot) = Arc::clone(&local.relays.slots).try_acquire_owned() else {
+            continue;
+        };
+
+        let local = Arc::clone(&local);
+        tokio::spawn(async move {
+            let _ = relay_client(&local, scheme, client, peer).await;
+            drop(slot);
+        });
+    }
+}
+
+async fn relay_client(
+    local: &Local,
+    scheme: &str,
+    mut client: TcpStream,
+    peer: SocketAddr,
+) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    let origin = Origin {
+        peer,
+        local: client.local_addr()?,
+        is_encrypted: false,
+    };
+    let (mut leader, target) = open(local, scheme, origin).await?;
+
+    // That also frees the client from a leader that is paused.
+    let copy = copy_bidirectional_with_sizes(&mut client, &mut leader, BUFFER_BYTES, BUFFER_BYTES);
+    tokio::select! {
+        result = copy => result.map(drop),
+        () = leader_changed(local, &target) => Ok(()),
+    }
+}
+
+async fn leader_changed(local: &Local, target: &Target) {
+    let mut targets = local.relays.target.subscribe();
+    let _ = targets
+        .wait_for(|present| present.as_ref() != Some(target))
+        .await;
+}
+
+/// Connects to a listener of the leader. It waits a few seconds for one, as during a take-over.
+pub(crate) async fn open(
+    local: &Local,
+    scheme: &str,
+    origin: Origin,
+) -> io::Result<(Box<dyn Stream>, Target)> {
+    let attempts = async {
+        loop {
+            let mut targets = local.relays.target.subscribe();
+            let target = targets.wait_for(Option::is_some).await;
+            let target = target.map(|target| target.clone().expect("it is some"));
+            let target = target.map_err(io::Error::other)?;
+
+            let answer = tokio::select! {
+                answer = try_open(local, &target, scheme, origin) => answer,
+                () = leader_changed(local, &target) => continue,
+            };
+            match answer {
+                Ok((ACCEPTED, stream)) => return Ok((stream, target)),
+                Ok((NOT_SERVING, _)) | Err(_) => sleep(RETRY).await,
+                Ok((refusal, _)) => return Err(report_refusal(local, &target, scheme, refusal)),
+            }
+        }
+    };
+
+    let opened = timeout(local.timing.client_wait(), attempts).await;
+    opened.unwrap_or_else(|_| Err(io::Error::new(ErrorKind::TimedOut, "no member leads")))
+}
+
+fn report_refusal(local: &Local, target: &Target, scheme: &str, refusal: u8) -> io::Error {
+    let leader = &target.member.name;
+    let text = if refusal == NO_SUCH_LISTENER {
+        format!(
+            "the leader, member {leader}, has no listener for {scheme}; give all members the same listeners"
+        )
+    } else {
+        format!(
+            "the leader, member {leader}, takes no more relayed clients; raise its amqp.max_connections or its open file limit"
+        )
+    };
+
+    if local.may_warn() {
+        tracing::warn!("closed a client: {text}");
+    }
+    io::Error::other(text)
+}
+
+async fn try_open(
+    local: &Local,
+    target: &Target,
+    scheme: &str,
+    origin: Origin,
+) -> io::Result<(u8, Box<dyn Stream>)> {
+    let dialed = local.credentials.dial(&target.member, Purpose::Relay).await;
+    let mut stream = dialed.map_err(io::Error::other)?;
+
+    let header = Header {
+        scheme: scheme.into(),
+        peer: origin.peer.to_string(),
+        local: origin.local.to_string(),
+        is_encrypted: origin.is_encrypted,
+    };
+    let header = header.to_bytes();
+    let length = u8::try_from(header.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&[length], &header[..]].concat()).await?;
+    stream.flush().await?;
+
+    Ok((stream.read_u8().await?, stream))
+}
+
+async fn read_header(stream: &mut Box<dyn Stream>) -> io::Result<Header> {
+    let mut header = vec![0; stream.read_u8().await?.into()];
+    stream.read_exact(&mut header).await?;
+    Header::from_bytes(header.into()).ok_or_else(unexpected)
+}
+
+async fn serve_relay(
+    local: &Local,
+    mut stream: Box<dyn Stream>,
+    header: &Header,
+) -> io::Result<()> {
+    let origin = header.origin().ok_or_else(unexpected)?;
+    let relays = &local.relays;
+    let slot = relays.slots.try_acquire();
+
+    let listeners = lock(&relays.listeners).clone();
+    let listener = listeners
+        .iter()
+        .find(|(scheme, _)| *scheme == header.scheme);
+    let connected = match listener {
+        _ if local.with(|state| state.serves().is_none()) => Err(NOT_SERVING),
+        _ if slot.is_err() => Err(TOO_MANY),
+        Some((_, address)) => connect(relays, *address, origin).await.or(Err(NOT_SERVING)),
+        None => Err(NO_SUCH_LISTENER),
+    };
+
+    let answer = connected
+        .as_ref()
+        .map_or_else(|refusal| *refusal, |_| ACCEPTED);
+    stream.write_u8(answer).await?;
+    stream.flush().await?;
+
+    if let Ok(mut own) = connected {
+        copy_bidirectional_with_sizes(&mut stream, &mut own, BUFFER_BYTES, BUFFER_BYTES).await?;
+    }
+    Ok(())
+}
+
+/// Connects to one of this member's listeners, and waits until that has taken the origin.
+async fn connect(
+    relays: &Relays,
+    mut listener: SocketAddr,
+    origin: Origin,
+) -> io::Result<TcpStream> {
+    let (socket, loopback) = match listener {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(Ipv4Addr::LOCALHOST)),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(Ipv6Addr::LOCALHOST)),
+    };
+    if listener.ip().is_unspecified() {
+        listener.set_ip(loopback);
+    }
+
+    // Binding first tells the source address before the listener can see it.
+    socket.bind(SocketAddr::new(listener.ip(), 0))?;
+    let source = socket.local_addr()?;
+    let (taken, is_taken) = oneshot::channel();
+    lock(&relays.announced).insert(source, Announced { origin, taken });
+
+    let accepted = async {
+        let stream = socket.connect(listener).await?;
+        stream.set_nodelay(true)?;
+        is_taken.await.map_err(io::Error::other)?;
+        Ok(stream)
+    };
+    let accepted = timeout(ACCEPT_TIMEOUT, accepted).await;
+    if !matches!(accepted, Ok(Ok(_))) {
+        lock(&relays.announced).remove(&source);
+    }
+    accepted?
+}

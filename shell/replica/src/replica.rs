@@ -1,0 +1,232 @@
+//! A member that belongs to a set: it runs Raft, and acts on Raft's state and on time.
+
+mod leadership;
+
+use crate::Raft;
+use crate::change::Key;
+use crate::end::End;
+use crate::local::Local;
+use crate::machine::StateMachine;
+use crate::peers::OtherMember;
+use crate::relay::Target;
+use crate::transport::client::Network;
+use leadership::Leadership;
+use openraft::async_runtime::watch::WatchReceiver;
+use packhorse_consensus::backoff::ElectionBackoff;
+use packhorse_consensus::types::{Metrics, random};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::MissedTickBehavior;
+
+const TICK: Duration = Duration::from_millis(50);
+/// Replaces [`TICK`] while a leader is elected and does not serve yet.
+const TAKE_OVER_TICK: Duration = Duration::from_millis(5);
+/// The longest that the space of unlinked files stays taken.
+const UNLINK_DELAY: Duration = Duration::from_secs(1);
+/// The longest that changes stay without a checkpoint.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the leader of a dissolved set goes on, so that its heartbeats tell the others.
+const DISSOLUTION_DELAY: Duration = Duration::from_secs(1);
+
+struct Replica {
+    local: Arc<Local>,
+    raft: Raft,
+    leadership: Leadership,
+    backoff: ElectionBackoff,
+    checkpoint_at: Instant,
+    dissolved_at: Option<Instant>,
+}
+
+/// Runs until the member ends or is stopped. `on_started` is called once Raft runs.
+pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<(), End> {
+    let storage = local.storage();
+    if storage.mirror.lacks_files()? {
+        local.suspect("files of the journal are missing".into());
+    }
+
+    let machine = StateMachine::start(Arc::clone(&storage.mirror), storage.log.clone())?;
+    let raft = Raft::new(
+        storage.identity.replica,
+        Arc::new(local.timing.raft_config()),
+        Network(Arc::clone(&local)),
+        storage.log.clone(),
+        machine,
+    )
+    .await
+    .map_err(io::Error::other)?;
+
+    local.raft.get_or_init(|| raft.clone());
+    on_started();
+    local.peers.announce();
+    tokio::spawn(crate::verify::run(Arc::clone(&local)));
+
+    let replica = Replica {
+        leadership: Leadership::new(Arc::clone(&local), raft.clone()),
+        local,
+        raft,
+        backoff: ElectionBackoff::default(),
+        checkpoint_at: Instant::now(),
+        dissolved_at: None,
+    };
+    replica.run().await
+}
+
+impl Replica {
+    async fn run(mut self) -> Result<(), End> {
+        let local = Arc::clone(&self.local);
+        let mut terms = local.storage().log.watch_terms();
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        while !local.has_ended() {
+            self.update().await?;
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = local.changed.notified() => {}
+                () = tokio::time::sleep(TAKE_OVER_TICK), if self.leadership.is_changing() => {}
+                Ok(()) = terms.changed() => {
+                    let term = *terms.borrow_and_update();
+                    self.backoff.on_vote(term, random()?, Instant::now());
+                    self.leadership.on_vote(term);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn update(&mut self) -> Result<(), End> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        if let Err(error) = &metrics.running_state {
+            if self.local.storage().mirror.is_copy_overtaken() {
+                return Err(End::Restart(format!("catching up has failed: {error}")));
+            }
+            return Err(io::Error::other(error.clone()).into());
+        }
+
+        let local = Arc::clone(&self.local);
+        local.peers.follow_members(&local);
+        let others = local.peers.in_set(local.storage().identity.set_id);
+
+        self.check_dissolution(&metrics)?;
+        self.pace_elections(&metrics);
+        self.leadership.update(&metrics, &others).await?;
+        self.follow_leader(&metrics, &others);
+        self.maintain_log(&metrics).await
+    }
+
+    fn check_dissolution(&mut self, metrics: &Metrics) -> Result<(), End> {
+        let Some(successor) = self.local.storage().mirror.value(Key::Successor) else {
+            return Ok(());
+        };
+
+        let dissolved_at = self.dissolved_at.get_or_insert_with(Instant::now);
+        if metrics.state.is_leader() && dissolved_at.elapsed() < DISSOLUTION_DELAY {
+            return Ok(());
+        }
+
+        self.local.storage().mirror.checkpoint()?;
+        if successor == self.local.options.name {
+            return Err(End::Dissolved);
+        }
+        Err(End::Data(format!(
+            "the replica set is dissolved, and member {} continues as a single broker; this data directory is no longer needed",
+            String::from_utf8_lossy(&successor)
+        )))
+    }
+
+    fn pace_elections(&mut self, metrics: &Metrics) {
+        if leadership::is_established(metrics) {
+            self.backoff.on_leader(metrics.vote.leader_id.term);
+        }
+
+        let has_resigned = self.local.with(|state| state.resignation.is_some());
+        let is_allowed = !has_resigned && self.backoff.allows_election(Instant::now());
+        let config = self.raft.runtime_config();
+        if config.is_elect_enabled() != is_allowed {
+            config.elect(is_allowed);
+        }
+    }
+
+    /// Finds the member that serves clients, and has the relays go there.
+    fn follow_leader(&self, metrics: &Metrics, others: &[OtherMember]) {
+        let local = &self.local;
+        // A leader of an earlier term may be paused, and still count as answering.
+        let min_term = if metrics.vote.committed {
+            metrics.vote.leader_id.term
+        } else {
+            0
+        };
+        let serving = others
+            .iter()
+            .filter(|other| other.standing.serving_term >= Some(min_term))
+            .max_by_key(|other| other.standing.serving_term);
+
+        let members = local.members();
+        let is_member = members.get(&local.options.name).is_some();
+        let mut target = None;
+        if is_member
+            && let Some(leader) = serving
+            && let Some(member) = members.get(&leader.name).cloned()
+            && let Some(term) = leader.standing.serving_term
+        {
+            target = Some(Target { member, term });
+        }
+
+        let mut name = target.as_ref().map(|target| target.member.name.clone());
+
+        // Clients that have reached this member before it led are passed to its own listeners.
+        if let Some(term) = local.with(|state| state.serves())
+            && let Some(member) = members.get(&local.options.name).cloned()
+        {
+            target = Some(Target { member, term });
+            name = None;
+        }
+
+        if local.relays.set_target(target) {
+            if let Some(name) = &name {
+                tracing::info!("member {name} leads the replica set: relaying clients to it");
+            }
+            local.change(|state| state.leader = name);
+        }
+
+        // The leader had applied all that was copied from it before it was asked for its status.
+        if let Some(leader) = serving
+            && let Some(applied) = leader.standing.applied
+            && local.copying.try_lock().is_ok()
+            && local.with(|state| state.copied_at) < Some(leader.asked_at)
+        {
+            local.storage().mirror.limit_content_to(applied);
+        }
+    }
+
+    /// Asks for checkpoints and purges as the log fills.
+    async fn maintain_log(&mut self, metrics: &Metrics) -> Result<(), End> {
+        let storage = self.local.storage();
+        let checkpointed = metrics.snapshot.map(|entry| entry.index);
+        let purge = storage.log.due_purge();
+        let backlog = storage.mirror.backlog();
+        let elapsed = self.checkpoint_at.elapsed();
+
+        let is_due = purge > checkpointed
+            || backlog.entry_bytes >= storage.log.layout().capacity_bytes() / 8
+            || (backlog.has_unlinked && elapsed >= UNLINK_DELAY)
+            || elapsed >= CHECKPOINT_INTERVAL;
+
+        let trigger = self.raft.trigger();
+        let has_news = metrics.last_applied > metrics.snapshot;
+        if is_due && has_news {
+            self.checkpoint_at = Instant::now();
+            trigger.snapshot().await.map_err(io::Error::other)?;
+        }
+        if storage.mirror.has_become_complete() {
+            // Raft builds no snapshot without a new entry. A failure is repeated at the next tick.
+            let mirror = Arc::clone(&storage.mirror);
+            tokio::task::spawn_blocking(move || mirror.checkpoint());
+        }
+        if let Some(index) = purge.min(checkpointed) {
+            trigger.purge_log(index).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}

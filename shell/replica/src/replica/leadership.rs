@@ -1,0 +1,380 @@
+//! What a member does as Raft's leader: it begins and ends its tenure, chooses the voters, and passes
+//! leadership on when another member is better suited.
+
+use crate::Raft;
+use crate::change::Key;
+use crate::local::{Local, Resignation};
+use crate::members::Members;
+use crate::peers::OtherMember;
+use crate::tenure::{Tenure, proposer};
+use crate::timing::Timing;
+use crate::voters;
+use openraft::Instant as _;
+use openraft::LogIdOptionExt;
+use packhorse_consensus::types::{Metrics, ReplicaId};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// A learner counts as caught up within this many entries of the last committed one.
+const MAX_LAG_ENTRIES: u64 = 1000;
+/// The pause before a transfer of leadership is tried again.
+const TRANSFER_RETRY: Duration = Duration::from_secs(1);
+/// For this long after an election, the replica looks at its state more often.
+const TAKE_OVER: Duration = Duration::from_secs(1);
+
+pub(super) struct Leadership {
+    local: Arc<Local>,
+    raft: Raft,
+    tenure: Option<(Arc<Tenure>, JoinHandle<()>)>,
+    /// The term of the last tenure. Its proposals are numbered, so a term can have only one.
+    used_term: Option<u64>,
+    /// The smallest time scale that any member has had during the tenure. That member is the first to
+    /// vote for another leader, so the lease must follow it.
+    min_time_scale: u32,
+    membership_step: Option<JoinHandle<()>>,
+    transferred_at: Option<Instant>,
+    voted_at: Option<Instant>,
+    /// The mirror's index, and since when a follower has been beyond it.
+    overtaken: Option<(Option<u64>, Instant)>,
+}
+
+/// Returns whether this member has applied an entry of the current leader, and so all earlier ones.
+pub(super) fn is_established(metrics: &Metrics) -> bool {
+    metrics
+        .last_applied
+        .is_some_and(|entry| entry.leader_id == metrics.vote.leader_id)
+}
+
+fn is_voter(metrics: &Metrics, replica: ReplicaId) -> bool {
+    let mut voters = metrics.membership_config.voter_ids();
+    voters.any(|voter| voter == replica)
+}
+
+/// Returns the number of voters. During a change, that is the smaller of the old and the new number.
+fn count_voters(metrics: &Metrics) -> usize {
+    let membership = metrics.committed_membership_config.membership();
+    let sets = membership.get_joint_config().iter();
+    sets.map(|voters| voters.len()).min().unwrap_or(0)
+}
+
+impl Leadership {
+    pub(super) fn new(local: Arc<Local>, raft: Raft) -> Leadership {
+        Leadership {
+            min_time_scale: local.timing.scale,
+            local,
+            raft,
+            tenure: None,
+            used_term: None,
+            membership_step: None,
+            transferred_at: None,
+            voted_at: None,
+            overtaken: None,
+        }
+    }
+
+    /// Returns whether clients are probably waiting for the next step.
+    pub(super) fn is_changing(&self) -> bool {
+        self.tenure.is_none() && self.voted_at.is_some_and(|at| at.elapsed() < TAKE_OVER)
+    }
+
+    /// Ends the tenure at a vote for a later term, before that vote is flushed.
+    pub(super) fn on_vote(&mut self, term: u64) {
+        self.voted_at = Some(Instant::now());
+        if self.used_term < Some(term) {
+            self.end_tenure();
+        }
+    }
+
+    pub(super) async fn update(
+        &mut self,
+        metrics: &Metrics,
+        others: &[OtherMember],
+    ) -> io::Result<()> {
+        let leads = metrics.state.is_leader();
+        let has_other_vote =
+            |(tenure, _): &(Arc<Tenure>, _)| tenure.leader != metrics.vote.leader_id;
+        if !leads || self.tenure.as_ref().is_some_and(has_other_vote) {
+            self.end_tenure();
+        }
+
+        let successors = self.successors(metrics, others);
+        if leads && let Some(why) = self.reason_to_resign(metrics, &successors) {
+            tracing::warn!("{why}: passing the leadership of the replica set on");
+            self.local.resign(None);
+        }
+        if self.local.with(|state| state.resignation.is_some()) {
+            self.end_tenure();
+            return self
+                .continue_resignation(metrics, others, &successors)
+                .await;
+        }
+        if !leads || !is_established(metrics) {
+            return Ok(());
+        }
+
+        self.adjust_voters(metrics, others);
+        if self.local.with(|state| state.serving_term.is_none())
+            && let Some(successor) = self.better_leader(metrics, others, &successors)
+        {
+            self.end_tenure();
+            return self.transfer_to(successor).await;
+        }
+
+        if self.may_begin_tenure(metrics, others) {
+            self.begin_tenure(metrics);
+        }
+        self.support_tenure(metrics, others);
+        Ok(())
+    }
+
+    /// Returns the voters that could lead now, the most advanced first.
+    fn successors<'a>(&self, metrics: &Metrics, others: &'a [OtherMember]) -> Vec<&'a OtherMember> {
+        let mut successors = Vec::from_iter(others.iter().filter(|other| {
+            !other.standing.avoids_leading
+                && is_voter(metrics, other.standing.replica())
+                && self.local.peers.is_fresh(&other.name)
+        }));
+
+        let stored = |other: &OtherMember| stored_index(metrics, other.standing.replica());
+        successors.sort_by_key(|other| std::cmp::Reverse(stored(other)));
+        successors
+    }
+
+    /// Returns why this member, which may be serving, should make way for a healthier one.
+    fn reason_to_resign(
+        &mut self,
+        metrics: &Metrics,
+        successors: &[&OtherMember],
+    ) -> Option<&'static str> {
+        if self.local.with(|state| state.resignation.is_some()) {
+            return None;
+        }
+
+        let applied = metrics.last_applied.map(|entry| entry.index);
+        let applied = applied.max(self.local.storage().mirror.applied());
+        let is_overtaken = successors
+            .iter()
+            .any(|other| other.standing.applied > applied);
+        self.overtaken = match self.overtaken {
+            Some((index, since)) if is_overtaken && index == applied => Some((index, since)),
+            _ if is_overtaken => Some((applied, Instant::now())),
+            _ => None,
+        };
+
+        let stuck_after = self.local.timing.stuck_disk();
+        if self
+            .overtaken
+            .is_some_and(|(_, since)| since.elapsed() >= stuck_after)
+        {
+            return Some("this member's disk is stuck or full");
+        }
+
+        // The broker may have taken messages for damaged, which only a new start reads again.
+        let has_repaired = self.local.with(|state| state.has_repaired);
+        if has_repaired && !successors.is_empty() {
+            return Some("a file of the running journal was damaged");
+        }
+        None
+    }
+
+    /// Returns the member that should open the journal instead of this one.
+    fn better_leader<'a>(
+        &self,
+        metrics: &Metrics,
+        others: &[OtherMember],
+        successors: &[&'a OtherMember],
+    ) -> Option<&'a OtherMember> {
+        let has_lost_tenure = self.tenure.is_none() && self.used_term == Some(metrics.current_term);
+        if has_lost_tenure || self.local.with(|state| state.suspicion.is_some()) {
+            return successors.first().copied();
+        }
+        if self.can_majority_read_journal(metrics, others) {
+            return None;
+        }
+
+        let mut older = successors.iter().copied();
+        older.find(|other| other.journal_format < packhorse_journal::FORMAT)
+    }
+
+    fn can_majority_read_journal(&self, metrics: &Metrics, others: &[OtherMember]) -> bool {
+        let readers = others.iter().filter(|other| {
+            other.journal_format >= packhorse_journal::FORMAT
+                && is_voter(metrics, other.standing.replica())
+        });
+        (readers.count() + 1) * 2 > count_voters(metrics)
+    }
+
+    fn may_begin_tenure(&self, metrics: &Metrics, others: &[OtherMember]) -> bool {
+        self.used_term < Some(metrics.current_term)
+            && count_voters(metrics) >= Members::MIN
+            && self.can_majority_read_journal(metrics, others)
+            && self.local.storage().mirror.value(Key::Successor).is_none()
+    }
+
+    fn begin_tenure(&mut self, metrics: &Metrics) {
+        let storage = self.local.storage();
+        let mirror = Arc::clone(&storage.mirror);
+        mirror.limit_content_to(metrics.last_applied.next_index().saturating_sub(1));
+
+        let tenure = Arc::new(Tenure::new(
+            metrics.vote.leader_id,
+            mirror,
+            self.local.timing,
+        ));
+        let proposer = proposer::run(Arc::clone(&tenure), self.raft.clone(), storage.log.clone());
+        self.tenure = Some((Arc::clone(&tenure), tokio::spawn(proposer)));
+        self.used_term = Some(metrics.current_term);
+        self.min_time_scale = self.local.timing.scale;
+
+        self.local.change(|state| state.tenure = Some(tenure));
+    }
+
+    fn end_tenure(&mut self) {
+        let Some((tenure, proposer)) = self.tenure.take() else {
+            return;
+        };
+
+        tenure.end();
+        proposer.abort();
+        self.local.change(|state| state.tenure = None);
+        self.local.peers.announce();
+    }
+
+    /// Gives the tenure its lease, and the space of the followers.
+    fn support_tenure(&mut self, metrics: &Metrics, others: &[OtherMember]) {
+        let Some((tenure, _)) = &self.tenure else {
+            return;
+        };
+
+        for other in others {
+            self.min_time_scale = self.min_time_scale.min(other.time_scale);
+        }
+        if let Some(sent) = metrics.last_quorum_acked
+            && let Some(sent) = Instant::now().checked_sub(sent.into_inner().elapsed())
+        {
+            let scale = self.min_time_scale;
+            tenure.renew_lease(sent, Timing { scale }.lease());
+        }
+
+        let mut capacities = Vec::new();
+        for other in others {
+            if is_voter(metrics, other.standing.replica()) {
+                capacities.push(other.standing.capacity_bytes.unwrap_or(u64::MAX));
+            }
+        }
+        capacities.sort_unstable_by(|one, other| other.cmp(one));
+
+        let needed_followers = count_voters(metrics) / 2;
+        if let Some(bytes) = capacities.get(needed_followers.saturating_sub(1)) {
+            tenure.set_followers_capacity(*bytes);
+        }
+    }
+
+    fn adjust_voters(&mut self, metrics: &Metrics, others: &[OtherMember]) {
+        let is_running = |step: &JoinHandle<()>| !step.is_finished();
+        let membership = &metrics.membership_config;
+        if self.membership_step.as_ref().is_some_and(is_running)
+            || membership.log_id() != metrics.committed_membership_config.log_id()
+        {
+            return;
+        }
+
+        let is_caught_up = |replica| {
+            let stored = stored_index(metrics, replica);
+            stored.is_some_and(|index| {
+                index + MAX_LAG_ENTRIES >= metrics.local_committed.next_index()
+            })
+        };
+        let members = self.local.members();
+        let step = voters::next_step(
+            metrics.id,
+            membership.membership(),
+            &members,
+            others,
+            is_caught_up,
+        );
+        let Some(step) = step else { return };
+
+        tracing::debug!("replica set: {step:?}");
+        let raft = self.raft.clone();
+        let local = Arc::clone(&self.local);
+        self.membership_step = Some(tokio::spawn(async move {
+            // A step that fails is planned again, by whichever member leads then.
+            let keeps_former_voters = false;
+            if raft
+                .change_membership(step, keeps_former_voters)
+                .await
+                .is_ok()
+            {
+                local.changed.notify_one();
+            }
+        }));
+    }
+
+    async fn continue_resignation(
+        &mut self,
+        metrics: &Metrics,
+        others: &[OtherMember],
+        successors: &[&OtherMember],
+    ) -> io::Result<()> {
+        let Some(Resignation {
+            successor,
+            deadline,
+            is_complete: false,
+        }) = self.local.with(|state| state.resignation.clone())
+        else {
+            return Ok(());
+        };
+
+        // The successor may need this member's vote, and its flush of the first entry.
+        let has_successor = !metrics.state.is_leader() && is_established(metrics);
+        if has_successor || successors.is_empty() || Instant::now() >= deadline {
+            self.local.change(|state| {
+                if let Some(resignation) = &mut state.resignation {
+                    resignation.is_complete = true;
+                }
+            });
+            return Ok(());
+        }
+
+        if metrics.state.is_leader() {
+            // A named member that suspects its copy passes leadership on by itself.
+            let wanted = others.iter().find(|other| {
+                Some(&other.name) == successor.as_ref()
+                    && is_voter(metrics, other.standing.replica())
+            });
+            self.transfer_to(wanted.unwrap_or(successors[0])).await?;
+        }
+        Ok(())
+    }
+
+    /// The successor is elected without waiting for the lease, so the tenure must have ended.
+    async fn transfer_to(&mut self, successor: &OtherMember) -> io::Result<()> {
+        if self
+            .transferred_at
+            .is_some_and(|at| at.elapsed() < TRANSFER_RETRY)
+        {
+            return Ok(());
+        }
+        self.transferred_at = Some(Instant::now());
+
+        tracing::info!("handing the replica set over to member {}", successor.name);
+        let trigger = self.raft.trigger();
+        let transferred = trigger.transfer_leader(successor.standing.replica()).await;
+        transferred.map_err(io::Error::other)
+    }
+}
+
+impl Drop for Leadership {
+    fn drop(&mut self) {
+        self.end_tenure();
+    }
+}
+
+/// Returns the index of the last entry that a follower has flushed, as far as the leader knows.
+fn stored_index(metrics: &Metrics, replica: ReplicaId) -> Option<u64> {
+    let stored = (*metrics.replication.as_ref()?.get(&replica)?)?;
+    Some(stored.index)
+}

@@ -1,0 +1,273 @@
+//! The state of a set as one member sees it, for operators.
+
+use crate::local::Local;
+use crate::members::{MemberAddress, Members};
+use crate::peers::Contact;
+use crate::transport::message::{Stage, Standing};
+use openraft::async_runtime::watch::WatchReceiver;
+use packhorse_consensus::types::ReplicaId;
+use std::collections::BTreeSet;
+
+/// What a member does in its set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It serves the clients.
+    Leader,
+    /// It votes, and has a copy.
+    Follower,
+    /// It gets a copy, and does not count toward the majority yet.
+    CatchingUp,
+    /// It does not answer, or cannot be in this set.
+    Unreachable,
+}
+
+/// One member.
+#[derive(Clone, Debug)]
+pub struct MemberReport {
+    /// Its name and address.
+    pub member: MemberAddress,
+    /// What it does.
+    pub role: Role,
+    /// The index of the last change that it has applied.
+    pub applied: Option<u64>,
+    /// How many changes it is behind the most advanced member. The answers of the members are up to
+    /// a fifth of a second apart, so that is not 0 under load.
+    pub lag_entries: Option<u64>,
+    /// The size of those changes, as far as this member's log has them.
+    pub lag_bytes: Option<u64>,
+    /// Why it is unreachable.
+    pub problem: Option<String>,
+}
+
+/// A condition that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Alarm {
+    /// A stable name.
+    pub code: &'static str,
+    /// What is wrong, and what to do.
+    pub text: String,
+}
+
+/// A set.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The name of the member that reports.
+    pub name: String,
+    /// The member that serves the clients.
+    pub leader: Option<String>,
+    /// Raft's term.
+    pub term: u64,
+    /// How many more members may fail while a majority remains.
+    pub tolerated_failures: usize,
+    /// Ordered by name.
+    pub members: Vec<MemberReport>,
+    /// The active alarms.
+    pub alarms: Vec<Alarm>,
+}
+
+pub(crate) fn report(local: &Local) -> Report {
+    let metrics = local
+        .raft
+        .get()
+        .map(|raft| raft.metrics().borrow_watched().clone());
+    let mut voters = BTreeSet::new();
+    if let Some(metrics) = &metrics {
+        // During a change, a majority needs both the old and the new voters.
+        let sets = metrics
+            .committed_membership_config
+            .membership()
+            .get_joint_config();
+        let is_in_all = |voter: &ReplicaId| sets.iter().all(|set| set.contains(voter));
+        voters.extend(metrics.membership_config.voter_ids().filter(is_in_all));
+    }
+
+    let own = local.greeting("").status;
+    let leader = local.with(|state| match state.serves() {
+        Some(_) => Some(own.name.clone()),
+        None => state.leader.clone(),
+    });
+    let mut contacts = local.peers.contacts();
+    contacts.push((own.name.clone(), Contact::Answered(Box::new(own.clone()))));
+
+    let mut members = Vec::new();
+    for member in own.members.all() {
+        let contact = contacts.iter().find(|(name, _)| *name == member.name);
+        let standing = standing_of(local, contact.map(|(_, contact)| contact));
+        members.push(describe(member, standing, leader.as_deref(), &voters));
+    }
+    add_lag(local, &mut members);
+
+    let is_voting = |member: &&MemberReport| matches!(member.role, Role::Leader | Role::Follower);
+    let voting = members.iter().filter(is_voting).count();
+    let majority = voters.len().max(Members::MIN) / 2 + 1;
+
+    let mut report = Report {
+        name: own.name,
+        leader,
+        term: metrics.map_or(0, |metrics| metrics.current_term),
+        tolerated_failures: voting.saturating_sub(majority),
+        members,
+        alarms: Vec::new(),
+    };
+    report
+        .alarms
+        .extend(availability_alarm(local, &report, voting >= majority));
+    report.alarms.extend(damage_alarm(local));
+    report.alarms.extend(settings_alarm(local, &contacts));
+    report
+}
+
+/// Returns `None` for a member that has not joined yet, and otherwise why it is unreachable.
+fn standing_of(local: &Local, contact: Option<&Contact>) -> Result<Option<Standing>, String> {
+    let set_id = local.storage.get().map(|storage| storage.identity.set_id);
+    match contact {
+        None | Some(Contact::None) => Err("it has not answered yet".into()),
+        Some(Contact::Silent(why) | Contact::Refused(why)) => Err(why.clone()),
+        Some(Contact::Answered(status)) => match status.stage {
+            Stage::Waiting(_) => Ok(None),
+            Stage::Joined(standing) if set_id.is_none_or(|id| id == standing.set_id) => {
+                Ok(Some(standing))
+            }
+            Stage::Joined(_) => Err("it belongs to another replica set".into()),
+        },
+    }
+}
+
+fn describe(
+    member: &MemberAddress,
+    standing: Result<Option<Standing>, String>,
+    leader: Option<&str>,
+    voters: &BTreeSet<ReplicaId>,
+) -> MemberReport {
+    let role = match &standing {
+        Err(_) => Role::Unreachable,
+        Ok(_) if leader == Some(&member.name) => Role::Leader,
+        Ok(Some(standing)) if voters.contains(&standing.replica()) => Role::Follower,
+        Ok(_) => Role::CatchingUp,
+    };
+
+    MemberReport {
+        member: member.clone(),
+        role,
+        applied: standing
+            .clone()
+            .ok()
+            .flatten()
+            .and_then(|standing| standing.applied),
+        lag_entries: None,
+        lag_bytes: None,
+        problem: standing.err(),
+    }
+}
+
+fn add_lag(local: &Local, members: &mut [MemberReport]) {
+    let Some(newest) = members.iter().filter_map(|member| member.applied).max() else {
+        return;
+    };
+
+    for member in members {
+        if member.role != Role::Unreachable {
+            member.lag_entries = Some(newest - member.applied.unwrap_or(0));
+            member.lag_bytes = local.storage.get().map(|storage| {
+                let log = &storage.log;
+                // The log may grow between the two readings.
+                let missing = log.bytes_after(member.applied);
+                missing.saturating_sub(log.bytes_after(Some(newest)))
+            });
+        }
+    }
+}
+
+fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Option<Alarm> {
+    if local.storage.get().is_none() {
+        let reason = local.with(|state| state.waits_for.clone());
+        return Some(Alarm {
+            code: "replica-set-not-founded",
+            text: format!("this member belongs to no replica set yet: {reason}"),
+        });
+    }
+    if report
+        .members
+        .iter()
+        .all(|member| member.member.name != report.name)
+    {
+        return Some(Alarm {
+            code: "replica-removed",
+            text: "this member was removed from its replica set; stop it".into(),
+        });
+    }
+
+    let mut missing = Vec::new();
+    for member in &report.members {
+        let name = &member.member.name;
+        match (&member.problem, member.role) {
+            (Some(problem), _) => missing.push(format!("member {name} is unreachable ({problem})")),
+            (None, Role::CatchingUp) => missing.push(format!("member {name} is catching up")),
+            (None, _) => {}
+        }
+    }
+    let missing = missing.join(", ");
+
+    if !has_majority && report.leader.is_none() {
+        return Some(Alarm {
+            code: "replica-no-majority",
+            text: format!(
+                "nothing is confirmed without a majority: {missing}; start the missing members, or if they are lost for good, see `packhorse replica recover --help`"
+            ),
+        });
+    }
+    if missing.is_empty() {
+        return None;
+    }
+    Some(Alarm {
+        code: "replica-degraded",
+        text: format!(
+            "{missing}; further failures that the set tolerates: {}",
+            report.tolerated_failures
+        ),
+    })
+}
+
+fn damage_alarm(local: &Local) -> Option<Alarm> {
+    let why = local.with(|state| state.suspicion.clone())?;
+    Some(Alarm {
+        code: "replica-damage",
+        text: format!(
+            "this member's copy may be damaged, and is compared with the others, which needs two of them: {why}"
+        ),
+    })
+}
+
+fn settings_alarm(local: &Local, contacts: &[(String, Contact)]) -> Option<Alarm> {
+    let options = &local.options;
+    let mut differences = Vec::new();
+
+    if let Some(stored) = local.stored_members()
+        && stored.at_addresses_of(&options.members) != options.members
+    {
+        differences.push(format!("replication.members must become {stored}"));
+    }
+    for (name, contact) in contacts {
+        let Contact::Answered(status) = contact else {
+            continue;
+        };
+
+        let settings = BTreeSet::from_iter(options.settings.keys().chain(status.settings.keys()));
+        for setting in settings {
+            if options.settings.get(setting) != status.settings.get(setting) {
+                differences.push(format!("{setting} differs on member {name}"));
+            }
+        }
+    }
+
+    if differences.is_empty() {
+        return None;
+    }
+    Some(Alarm {
+        code: "replica-settings-differ",
+        text: format!(
+            "a take-over would change the broker's behavior: {}",
+            differences.join(", ")
+        ),
+    })
+}

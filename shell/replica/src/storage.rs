@@ -1,0 +1,138 @@
+//! A member's log and mirror, opened together.
+
+use crate::disk::{Disk, Name};
+use crate::log::{Identity, Layout, Log, Record};
+use crate::members::id_of;
+use crate::mirror::Mirror;
+use packhorse_consensus::rollback::Sighting;
+use packhorse_consensus::types::{EntryId, ReplicaId, random};
+use std::io;
+use std::sync::Arc;
+
+/// The log takes at most this fraction of its volume.
+const VOLUME_PER_LOG: u64 = 16;
+
+pub(crate) struct Storage {
+    pub(crate) log: Log,
+    pub(crate) mirror: Arc<Mirror>,
+    pub(crate) identity: Identity,
+    /// The log as this run has found it.
+    pub(crate) start: Sighting,
+}
+
+/// Returns the identity of a copy that has promised nothing yet.
+pub(crate) fn new_identity(set_id: u64, name: &str) -> io::Result<Identity> {
+    let replica = ReplicaId {
+        broker: id_of(name),
+        nonce: random()?,
+    };
+    Ok(Identity { set_id, replica })
+}
+
+pub(crate) fn layout(disk: &dyn Disk, log_bytes: u64) -> Layout {
+    let volume_bytes = disk.volume().map_or(u64::MAX, |volume| volume.total_bytes);
+    Layout::of(log_bytes.min(volume_bytes / VOLUME_PER_LOG))
+}
+
+/// Opens the log and the mirror. If they do not fit together, the log starts anew.
+pub(crate) fn open_parts(
+    disk: &Arc<dyn Disk>,
+    log_bytes: u64,
+    on_failure: impl Fn(io::Error) + Clone + Send + 'static,
+) -> io::Result<(Log, Mirror)> {
+    let layout = layout(&**disk, log_bytes);
+    let mirror = Mirror::open(Arc::clone(disk))?;
+    let (mut log, mut is_damaged) = Log::open(Arc::clone(disk), layout, on_failure.clone())?;
+
+    // The mirror applies only flushed entries, and the log purges only after a checkpoint.
+    let applied = mirror.with(|manifest| manifest.meta.last_log_id);
+    let (purged, last) = log.with(|state| (state.purged, state.last));
+    let index = |entry: Option<EntryId>| entry.map(|entry| entry.index);
+    // A crash can come between the installation of a snapshot and the purge that follows it.
+    let is_interrupted_copy = last < applied && !mirror.is_complete();
+    let has_gap = applied < purged || (last < applied && !is_interrupted_copy);
+    let is_inverted = last < applied && index(last) >= index(applied);
+
+    if has_gap || is_inverted {
+        log.stop();
+        remove_log(&**disk)?;
+        (log, _) = Log::open(Arc::clone(disk), layout, on_failure)?;
+        is_damaged = true;
+    }
+
+    if is_damaged {
+        tracing::error!(
+            "the replica's log or manifest is damaged: this member votes again once it has caught up with the others; check the disk"
+        );
+        mirror.mark_incomplete()?;
+    }
+    Ok((log, mirror))
+}
+
+fn remove_log(disk: &dyn Disk) -> io::Result<()> {
+    for name in disk.list()? {
+        if let Name::Log(_) = name {
+            disk.remove(name)?;
+        }
+    }
+    disk.sync_names()
+}
+
+impl Storage {
+    /// Returns the set that the files belong to, if they tell.
+    pub(crate) fn set_id(log: &Log, mirror: &Mirror) -> Option<u64> {
+        match mirror.with(|manifest| manifest.set_id) {
+            0 => log.with(|state| state.identity.map(|identity| identity.set_id)),
+            set_id => Some(set_id),
+        }
+    }
+
+    /// Takes part in a set as the member `name`. A log without an identity gets a new one.
+    pub(crate) async fn start(
+        log: Log,
+        mirror: Mirror,
+        set_id: u64,
+        name: &str,
+        run: u64,
+    ) -> io::Result<Storage> {
+        let identity = match log.with(|state| state.identity) {
+            Some(identity) if identity.set_id == set_id => identity,
+            _ => new_identity(set_id, name)?,
+        };
+        if identity.replica.broker != id_of(name) {
+            let text = format!(
+                "the data directory belongs to another member than {name}; correct --node, or start this member with an empty directory"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+
+        let start = Sighting {
+            replica: identity.replica,
+            run,
+            watermark: log.watermark(),
+        };
+
+        // A new log begins where the mirror is.
+        let mut records = vec![Record::Identity(identity)];
+        let applied = mirror.with(|manifest| manifest.meta.last_log_id);
+        if log.with(|state| state.last) < applied {
+            records.extend(applied.map(Record::Purge));
+        }
+        log.write(records).await?;
+
+        Ok(Storage {
+            log,
+            mirror: Arc::new(mirror),
+            identity,
+            start,
+        })
+    }
+
+    /// Returns how far the log is durable now.
+    pub(crate) fn sighting(&self) -> Sighting {
+        Sighting {
+            watermark: self.log.watermark(),
+            ..self.start
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The start of a connection. The dialer proves the secret first, so a stranger who connects learns
+//! nothing that depends on it.
+
+use super::{Stream, tls};
+use crate::members::{MemberAddress, id_of};
+use packhorse_model::BrokerId;
+use ring::hmac;
+use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+const MAGIC: &[u8; 8] = b"phREPL\x00\x01";
+const PREAMBLE_BYTES: usize = 10;
+const NONCE_BYTES: usize = 16;
+const PROOF_BYTES: usize = 32;
+/// Lets each end notice that the other's machine has vanished.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long one of a host's several addresses may take to connect.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Messages = 1,
+    Relay = 2,
+}
+
+/// The first bytes of a connection, before any TLS.
+#[derive(Clone, Copy)]
+pub(crate) struct Preamble {
+    pub(crate) purpose: Purpose,
+    uses_tls: bool,
+}
+
+impl Preamble {
+    fn to_bytes(self) -> Vec<u8> {
+        [&MAGIC[..], &[self.purpose as u8, self.uses_tls.into()]].concat()
+    }
+
+    pub(crate) async fn read(socket: &mut TcpStream) -> Result<Preamble, Failure> {
+        let mut bytes = [0; PREAMBLE_BYTES];
+        socket.read_exact(&mut bytes).await?;
+
+        let (purpose, uses_tls) = match bytes.strip_prefix(MAGIC) {
+            Some(&[1, uses_tls @ 0..=1]) => (Purpose::Messages, uses_tls == 1),
+            Some(&[2, uses_tls @ 0..=1]) => (Purpose::Relay, uses_tls == 1),
+            _ => return Err(Failure::OtherProtocol),
+        };
+        Ok(Preamble { purpose, uses_tls })
+    }
+}
+
+/// Why a connection was not established.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it has another replication.secret")]
+    WrongSecret,
+    #[error("another member answers there")]
+    OtherMember,
+    #[error("it does not speak the protocol of replica sets")]
+    OtherProtocol,
+    #[error("it has not used TLS, which is required beyond loopback")]
+    Unencrypted,
+}
+
+/// What both proofs cover.
+struct Transcript(Vec<u8>);
+
+impl Transcript {
+    fn new(preamble: Preamble, binding: &[u8], greeting: &[u8], nonce: &[u8]) -> Transcript {
+        Transcript([&preamble.to_bytes(), binding, greeting, nonce].concat())
+    }
+
+    fn of(&self, end: &str) -> Vec<u8> {
+        [end.as_bytes(), &self.0].concat()
+    }
+}
+
+pub(crate) struct Credentials {
+    own: BrokerId,
+    key: hmac::Key,
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+    /// Uses TLS on loopback too.
+    always_encrypts: bool,
+}
+
+fn is_loopback(address: SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+fn nonce() -> io::Result<[u8; NONCE_BYTES]> {
+    let mut nonce = [0; NONCE_BYTES];
+    SystemRandom::new()
+        .fill(&mut nonce)
+        .map_err(|_| io::Error::other("the system has no randomness"))?;
+    Ok(nonce)
+}
+
+fn tune(socket: &TcpStream) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE / 2);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}
+
+async fn connect(target: &MemberAddress) -> io::Result<TcpStream> {
+    let mut addresses = Vec::from_iter(tokio::net::lookup_host(&target.address).await?);
+    let last = addresses.pop();
+
+    for address in addresses {
+        let attempt = tokio::time::timeout(ADDRESS_TIMEOUT, TcpStream::connect(address));
+        if let Ok(Ok(socket)) = attempt.await {
+            return Ok(socket);
+        }
+    }
+    TcpStream::connect(last.ok_or(io::ErrorKind::NotFound)?).await
+}
+
+async fn send(stream: &mut Box<dyn Stream>, parts: &[&[u8]]) -> io::Result<()> {
+    stream.write_all(&parts.concat()).await?;
+    stream.flush().await
+}
+
+impl Credentials {
+    pub(crate) fn new(name: &str, secret: &str, always_encrypts: bool) -> io::Result<Credentials> {
+        Ok(Credentials {
+            own: id_of(name),
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+            acceptor: tls::acceptor().map_err(io::Error::other)?,
+            connector: tls::connector().map_err(io::Error::other)?,
+            always_encrypts,
+        })
+    }
+
+    pub(crate) async fn dial(
+        &self,
+        target: &MemberAddress,
+        purpose: Purpose,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let mut socket = connect(target).await?;
+        tune(&socket)?;
+
+        let peer = socket.peer_addr()?;
+        let preamble = Preamble {
+            purpose,
+            uses_tls: self.always_encrypts || !is_loopback(peer),
+        };
+        socket.write_all(&preamble.to_bytes()).await?;
+
+        let mut binding = [0; 32];
+        let mut stream: Box<dyn Stream> = if preamble.uses_tls {
+            let name = ServerName::from(peer.ip());
+            let stream = self.connector.connect(name, socket).await?;
+            binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
+            Box::new(stream)
+        } else {
+            Box::new(socket)
+        };
+
+        // The listener greets with the magic, its id and a nonce.
+        let mut magic = [0; MAGIC.len()];
+        stream.read_exact(&mut magic).await?;
+        if magic != *MAGIC {
+            return Err(Failure::OtherProtocol);
+        }
+        let mut greeting = [0; 16 + NONCE_BYTES];
+        stream.read_exact(&mut greeting).await?;
+        if !greeting.starts_with(&id_of(&target.name).0) {
+            return Err(Failure::OtherMember);
+        }
+
+        let nonce = nonce()?;
+        let transcript = Transcript::new(preamble, &binding, &greeting, &nonce);
+        let proof = hmac::sign(&self.key, &transcript.of("dialer"));
+        send(&mut stream, &[&nonce, proof.as_ref()]).await?;
+
+        let mut answer = [0; PROOF_BYTES];
+        stream.read_exact(&mut answer).await?;
+        hmac::verify(&self.key, &transcript.of("listener"), &answer)
+            .map_err(|_| Failure::WrongSecret)?;
+        Ok(stream)
+    }
+
+    pub(crate) async fn accept(
+        &self,
+        socket: TcpStream,
+        preamble: Preamble,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        tune(&socket)?;
+
+        let mut binding = [0; 32];
+        let mut stream: Box<dyn Stream> = if preamble.uses_tls {
+            let stream = self.acceptor.accept(socket).await?;
+            binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
+            Box::new(stream)
+        } else if is_loopback(socket.peer_addr()?) && !self.always_encrypts {
+            Box::new(socket)
+        } else {
+            return Err(Failure::Unencrypted);
+        };
+
+        let greeting = [self.own.0, nonce()?].concat();
+        send(&mut stream, &[MAGIC, &greeting]).await?;
+
+        let mut answer = [0; NONCE_BYTES + PROOF_BYTES];
+        stream.read_exact(&mut answer).await?;
+        let (nonce, proof) = answer.split_at(NONCE_BYTES);
+        let transcript = Transcript::new(preamble, &binding, &greeting, nonce);
+        if hmac::verify(&self.key, &transcript.of("dialer"), proof).is_err() {
+            send(&mut stream, &[&[0; PROOF_BYTES]]).await?;
+            return Err(Failure::WrongSecret);
+        }
+
+        let proof = hmac::sign(&self.key, &transcript.of("listener"));
+        send(&mut stream, &[proof.as_ref()]).await?;
+        Ok(stream)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    async fn listen() -> (TcpListener, MemberAddress) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = format!("b={}", listener.local_addr().unwrap());
+        (listener, target.parse().unwrap())
+    }
+
+    async fn accept(listener: &TcpListener, credentials: &Credentials) -> Result<(), Failure> {
+        let (mut socket, _) = listener.accept().await?;
+        let preamble = Preamble::read(&mut socket).await?;
+        credentials.accept(socket, preamble).await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn both_ends_need_the_secret_and_the_right_name() {
+        for uses_tls in [false, true] {
+            for (name, secret, expected) in [
+                ("b", "secret", "Ok(())"),
+                ("b", "other", "Err(WrongSecret)"),
+                ("c", "secret", "Err(OtherMember)"),
+            ] {
+                let (listener, target) = listen().await;
+                let dialer = Credentials::new("a", "secret", uses_tls).unwrap();
+                let acceptor = Credentials::new(name, secret, uses_tls).unwrap();
+
+                let dial = async { dialer.dial(&target, Purpose::Messages).await.map(drop) };
+                let (dialed, accepted) = tokio::join!(dial, accept(&listener, &acceptor));
+                assert_eq!(format!("{dialed:?}"), expected);
+                assert_eq!(accepted.is_ok(), dialed.is_ok());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_proxy_that_ends_tls_cannot_pass_the_proofs_on() {
+        let (front, target) = listen().await;
+        let (back, real) = listen().await;
+        let dialer = Credentials::new("a", "secret", true).unwrap();
+        let acceptor = Credentials::new("b", "secret", true).unwrap();
+
+        let proxy = async move {
+            let (mut inbound, _) = front.accept().await.unwrap();
+            let preamble = Preamble::read(&mut inbound).await.unwrap();
+            let mut outbound = connect(&real).await.unwrap();
+            outbound.write_all(&preamble.to_bytes()).await.unwrap();
+
+            let name = ServerName::try_from("b").unwrap();
+            let mut inbound = tls::acceptor().unwrap().accept(inbound).await.unwrap();
+            let outbound = tls::connector().unwrap().connect(name, outbound);
+            let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound.await.unwrap()).await;
+        };
+        tokio::spawn(proxy);
+
+        let dial = async { dialer.dial(&target, Purpose::Messages).await.is_ok() };
+        let (is_dialed, accepted) = tokio::join!(dial, accept(&back, &acceptor));
+        assert!(!is_dialed);
+        assert!(matches!(accepted, Err(Failure::WrongSecret)));
+    }
+}

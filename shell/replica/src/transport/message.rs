@@ -1,0 +1,222 @@
+//! The messages between members (`docs/formats/replica-sets.md`).
+
+use crate::members::Members;
+use bytes::Bytes;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use packhorse_consensus::codec::Codec;
+use packhorse_consensus::rollback::{Sighting, Watermark};
+use packhorse_consensus::types::{EntryId, ReplicaId, Snapshot, Types, Vote};
+use packhorse_consensus::{enum_codec, struct_codec};
+use std::collections::BTreeMap;
+
+pub(crate) enum Request {
+    /// The first request on each connection.
+    Greeting(Box<Greeting>),
+    /// Only further requests of this kind may follow, without waiting for the responses.
+    Append(Append),
+    PreVote(VoteRequest<Types>),
+    Vote(VoteRequest<Types>),
+    Transfer(TransferLeaderRequest<Types>),
+    /// The receiver copies the files from the sender, and then installs the manifest.
+    Install(Install),
+    Chunk(ChunkRequest),
+}
+enum_codec!(Request {
+    1 => Greeting(greeting),
+    2 => Append(append),
+    3 => PreVote(request),
+    4 => Vote(request),
+    5 => Transfer(request),
+    6 => Install(install),
+    7 => Chunk(request),
+});
+
+pub(crate) enum Response {
+    Greeting(Box<Greeting>),
+    /// The receiver is still working on the request.
+    Working,
+    Appended(Appended),
+    /// The receiver lacks this entry, which precedes the appended ones.
+    Conflict(EntryId),
+    /// The receiver's vote, after it has refused entries or has been offered a snapshot.
+    CurrentVote(Vote),
+    Voted(VoteResponse<Types>),
+    Transferred,
+    Chunk(ChunkResponse),
+}
+enum_codec!(Response {
+    1 => Greeting(greeting),
+    2 => Working,
+    3 => Appended(appended),
+    4 => Conflict(entry),
+    5 => CurrentVote(vote),
+    6 => Voted(response),
+    7 => Transferred,
+    8 => Chunk(response),
+});
+
+pub(crate) struct Greeting {
+    pub(crate) status: Status,
+    /// What the sender has stored about the receiver.
+    pub(crate) receiver: Option<Sighting>,
+    /// For what later versions add. This one ignores it.
+    pub(crate) extension: Bytes,
+}
+struct_codec!(Greeting {
+    status,
+    receiver,
+    extension
+});
+
+/// What a member tells the others about itself, several times a second.
+#[derive(Clone, Debug)]
+pub(crate) struct Status {
+    pub(crate) name: String,
+    /// A random number for each start.
+    pub(crate) run: u64,
+    pub(crate) members: Members,
+    pub(crate) stage: Stage,
+    /// The newest format of the journal that it can read.
+    pub(crate) journal_format: u32,
+    pub(crate) time_scale: u32,
+    /// The settings that should be the same on all members, unless they have their default.
+    pub(crate) settings: BTreeMap<String, String>,
+}
+struct_codec!(Status {
+    name,
+    run,
+    members,
+    stage,
+    journal_format,
+    time_scale,
+    settings
+});
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stage {
+    /// It belongs to no set yet.
+    Waiting(Assets),
+    Joined(Standing),
+}
+enum_codec!(Stage { 1 => Waiting(assets), 2 => Joined(standing) });
+
+/// What a new set could take over from a data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Assets {
+    /// It has belonged to a set, but its files no longer tell which.
+    pub(crate) has_damaged_replica: bool,
+    pub(crate) has_journal: bool,
+    pub(crate) has_users: bool,
+}
+struct_codec!(Assets {
+    has_damaged_replica,
+    has_journal,
+    has_users
+});
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Standing {
+    pub(crate) set_id: u64,
+    pub(crate) sighting: Sighting,
+    pub(crate) applied: Option<u64>,
+    /// The term in which it serves clients, if it does.
+    pub(crate) serving_term: Option<u64>,
+    /// Its mirror may be damaged, or it is shutting down. It leads only if no other member can.
+    pub(crate) avoids_leading: bool,
+    /// See [`Mirror::capacity_bytes`](crate::mirror::Mirror::capacity_bytes).
+    pub(crate) capacity_bytes: Option<u64>,
+    /// The broker's time, if it has followed that since a leader served.
+    pub(crate) broker_ms: Option<u64>,
+}
+struct_codec!(Standing {
+    set_id,
+    sighting,
+    applied,
+    serving_term,
+    avoids_leading,
+    capacity_bytes,
+    broker_ms
+});
+
+impl Status {
+    /// Returns the member's standing, if it belongs to this set.
+    pub(crate) fn standing_in(&self, set_id: u64) -> Option<Standing> {
+        match self.stage {
+            Stage::Joined(standing) if standing.set_id == set_id => Some(standing),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn serving_term(&self) -> Option<u64> {
+        match self.stage {
+            Stage::Joined(standing) => standing.serving_term,
+            Stage::Waiting(_) => None,
+        }
+    }
+}
+
+impl Standing {
+    pub(crate) fn replica(&self) -> ReplicaId {
+        self.sighting.replica
+    }
+}
+
+pub(crate) struct Append {
+    pub(crate) watermark: Watermark,
+    pub(crate) request: AppendEntriesRequest<Types>,
+}
+struct_codec!(Append { watermark, request });
+
+pub(crate) struct Appended {
+    pub(crate) watermark: Watermark,
+    pub(crate) last: Option<EntryId>,
+}
+struct_codec!(Appended { watermark, last });
+
+pub(crate) struct Install {
+    pub(crate) vote: Vote,
+    pub(crate) snapshot: Snapshot,
+}
+struct_codec!(Install { vote, snapshot });
+
+pub(crate) type Digest = [u8; 32];
+
+#[derive(Clone, Copy)]
+pub(crate) struct ChunkRequest {
+    pub(crate) number: u64,
+    pub(crate) offset: u64,
+    pub(crate) length: u32,
+    /// The digest of what the sender has there.
+    pub(crate) known: Option<Digest>,
+}
+struct_codec!(ChunkRequest {
+    number,
+    offset,
+    length,
+    known
+});
+
+pub(crate) struct ChunkResponse {
+    /// See [`Chunk::changed`](crate::mirror::Chunk::changed).
+    pub(crate) changed: Option<u64>,
+    pub(crate) content: ChunkContent,
+}
+struct_codec!(ChunkResponse { changed, content });
+
+#[derive(PartialEq)]
+pub(crate) enum ChunkContent {
+    Known,
+    Zeros(u32),
+    /// Shorter than was asked for only if the file has been truncated.
+    Data(Bytes),
+    /// The member does not have the file in its manifest.
+    Absent,
+    Unreadable,
+}
+enum_codec!(ChunkContent {
+    1 => Known,
+    2 => Zeros(length),
+    3 => Data(bytes),
+    4 => Absent,
+    5 => Unreadable,
+});

@@ -1,0 +1,218 @@
+//! The listening end of the connections between members.
+
+use super::Stream;
+use super::connection::{self, Reader, Writer, unexpected};
+use super::handshake::{Failure, Preamble, Purpose};
+use super::message::{Append, Appended, Request, Response, Status};
+use crate::local::Local;
+use crate::{Raft, copy};
+use futures_util::{StreamExt, stream};
+use openraft::raft::AppendError;
+use packhorse_consensus::rollback::Sighting;
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+/// Beyond this number of unfinished handshakes, the oldest one is dropped.
+pub(crate) const MAX_HANDSHAKES: usize = 128;
+/// The pause after the system had no descriptor or memory for a connection.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const WORKING_INTERVAL: Duration = Duration::from_millis(500);
+const FULL_LOG_RETRY: Duration = Duration::from_millis(5);
+
+/// Completes when its handshake must give way to a later one.
+pub(crate) type Eviction = oneshot::Receiver<()>;
+
+pub(crate) async fn run(local: Arc<Local>, listener: TcpListener) {
+    // Dropping a sender evicts its handshake.
+    let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
+    loop {
+        let Ok((socket, peer)) = listener.accept().await else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+
+        handshakes.retain(|handshake| !handshake.is_closed());
+        if handshakes.len() >= MAX_HANDSHAKES {
+            handshakes.pop_front();
+        }
+        let (sender, eviction) = oneshot::channel();
+        handshakes.push_back(sender);
+
+        tokio::spawn(begin(Arc::clone(&local), socket, peer, eviction));
+    }
+}
+
+async fn begin(local: Arc<Local>, mut socket: TcpStream, peer: SocketAddr, mut eviction: Eviction) {
+    let read = Preamble::read(&mut socket);
+    let Some(preamble) = limit(&local, peer, &mut eviction, read).await else {
+        return;
+    };
+    if preamble.purpose == Purpose::Relay {
+        return local
+            .relays
+            .accept(&local, socket, peer, preamble, eviction);
+    }
+
+    let accept = local.credentials.accept(socket, preamble);
+    if let Some(stream) = limit(&local, peer, &mut eviction, accept).await {
+        drop(eviction);
+        // The caller sees any error too, and reports it.
+        let _ = serve(&local, stream).await;
+    }
+}
+
+/// Runs a step of a handshake, unless it takes too long or is evicted. Logs a refusal.
+pub(crate) async fn limit<T>(
+    local: &Local,
+    peer: SocketAddr,
+    eviction: &mut Eviction,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Option<T> {
+    let result = tokio::select! {
+        result = timeout(local.timing.silence(), step) => result.ok()?,
+        _ = eviction => return None,
+    };
+
+    match result {
+        Ok(value) => return Some(value),
+        Err(Failure::Io(_)) => {}
+        Err(failure) => {
+            if local.may_warn() {
+                tracing::warn!("refused {peer} on the replication port: {failure}");
+            }
+        }
+    }
+    None
+}
+
+async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>) -> io::Result<()> {
+    let (mut reader, mut writer) = connection::split(stream);
+    let mut caller: Option<Status> = None;
+
+    loop {
+        let request = reader.receive().await?;
+        if let Request::Greeting(greeting) = request {
+            local.check_for_rollback(&greeting).await?;
+            local.peers.on_greeted(&greeting.status);
+
+            // Until it has read the response, the caller cannot know whether it was rolled back.
+            if caller.is_some() {
+                local.note_sighting(&greeting.status);
+            }
+            let response = Response::Greeting(local.greeting(&greeting.status.name));
+            writer.send(&response).await?;
+            caller = Some(greeting.status);
+            continue;
+        }
+
+        let caller = caller.as_ref().ok_or_else(unexpected)?;
+        let (raft, sighting) = admit(local, caller).ok_or_else(unexpected)?;
+        if let Request::Append(first) = request {
+            return serve_appends(local, raft, sighting, first, reader, writer).await;
+        }
+
+        let mut response = Box::pin(respond(local, raft, caller, request));
+        loop {
+            tokio::select! {
+                response = &mut response => {
+                    writer.send(&response?).await?;
+                    break;
+                }
+                () = sleep(WORKING_INTERVAL) => writer.send(&Response::Working).await?,
+            };
+        }
+    }
+}
+
+/// Returns Raft, if the caller belongs to the same set and is not a second process of its member.
+fn admit<'a>(local: &'a Local, caller: &Status) -> Option<(&'a Raft, Sighting)> {
+    let raft = local.raft.get()?;
+    let standing = caller.standing_in(local.storage().identity.set_id)?;
+    if local.peers.has_other_run(caller) {
+        return None;
+    }
+    Some((raft, standing.sighting))
+}
+
+async fn respond(
+    local: &Arc<Local>,
+    raft: &Raft,
+    caller: &Status,
+    request: Request,
+) -> io::Result<Response> {
+    match request {
+        Request::PreVote(request) => {
+            let response = raft.pre_vote(request).await;
+            response.map(Response::Voted).map_err(io::Error::other)
+        }
+        Request::Vote(request) => {
+            let response = raft.vote(request).await;
+            response.map(Response::Voted).map_err(io::Error::other)
+        }
+        Request::Transfer(request) => {
+            let response = raft.handle_transfer_leader(request).await;
+            response
+                .map_err(io::Error::other)?
+                .map_err(io::Error::other)?;
+            Ok(Response::Transferred)
+        }
+        Request::Install(install) => {
+            let vote = copy::install(local, raft, caller, install).await?;
+            Ok(Response::CurrentVote(vote))
+        }
+        Request::Chunk(request) => copy::serve_chunk(local, request).await.map(Response::Chunk),
+        Request::Greeting(_) | Request::Append(_) => Err(unexpected()),
+    }
+}
+
+async fn serve_appends(
+    local: &Arc<Local>,
+    raft: &Raft,
+    caller: Sighting,
+    first: Append,
+    reader: Reader,
+    mut writer: Writer,
+) -> io::Result<()> {
+    let later = stream::unfold(reader, async |mut reader| match reader.receive().await {
+        Ok(Request::Append(append)) => Some((append, reader)),
+        _ => None,
+    });
+
+    let shared = Arc::clone(local);
+    let requests = stream::iter([first]).chain(later).then(move |append| {
+        let local = Arc::clone(&shared);
+        async move {
+            let storage = local.storage();
+            storage.log.note_sighting(Sighting {
+                watermark: append.watermark,
+                ..caller
+            });
+
+            let has_entries = !append.request.entries.is_empty();
+            while has_entries && storage.log.is_full(storage.mirror.applied()) {
+                sleep(FULL_LOG_RETRY).await;
+            }
+            append.request
+        }
+    });
+
+    let mut results = Box::pin(raft.stream_append(requests));
+    while let Some(result) = results.next().await {
+        let response = match result.map_err(io::Error::other)? {
+            Ok(last) => Response::Appended(Appended {
+                watermark: local.storage().log.watermark(),
+                last,
+            }),
+            Err(AppendError::Conflict { log_id, .. }) => Response::Conflict(log_id),
+            Err(AppendError::HigherVote(vote)) => Response::CurrentVote(vote),
+        };
+        writer.send(&response).await?;
+    }
+    Ok(())
+}

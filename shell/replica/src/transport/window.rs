@@ -1,0 +1,83 @@
+//! How many bytes of entries may be on their way to one follower.
+//!
+//! Heartbeats have their own connection, but share the buffers of the link. So the window shrinks
+//! while they take longer than usual.
+
+use std::time::Duration;
+
+const MIN_BYTES: usize = 64 << 10;
+const INITIAL_BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 8 << 20;
+/// A heartbeat may take this much longer than the fastest.
+const TOLERATED_DELAY: Duration = Duration::from_millis(50);
+/// The fastest round trip is raised by this much per heartbeat, so that it follows a new route.
+const DRIFT: Duration = Duration::from_micros(200);
+
+#[derive(Debug)]
+pub(crate) struct Window {
+    bytes: usize,
+    fastest: Option<Duration>,
+    /// Entries have waited for the window since the last heartbeat.
+    was_limiting: bool,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        Window {
+            bytes: INITIAL_BYTES,
+            fastest: None,
+            was_limiting: false,
+        }
+    }
+}
+
+impl Window {
+    /// Returns whether another message may be sent.
+    pub(crate) fn admits(&mut self, in_flight_bytes: usize) -> bool {
+        let has_room = in_flight_bytes < self.bytes;
+        self.was_limiting |= !has_room;
+        has_room
+    }
+
+    pub(crate) fn on_heartbeat(&mut self, round_trip: Duration) {
+        let fastest = self
+            .fastest
+            .map_or(round_trip, |fastest| round_trip.min(fastest + DRIFT));
+        self.fastest = Some(fastest);
+
+        if round_trip > fastest + TOLERATED_DELAY {
+            self.bytes = (self.bytes / 2).max(MIN_BYTES);
+        } else if self.was_limiting {
+            self.bytes = (self.bytes + self.bytes / 2).min(MAX_BYTES);
+        }
+        self.was_limiting = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the longest heartbeat and the final window on a link that queues the whole window.
+    fn simulate(bytes_per_ms: usize, base_ms: u64) -> (u64, usize) {
+        let mut window = Window::default();
+        window.on_heartbeat(Duration::from_millis(base_ms));
+
+        let mut longest_ms = 0;
+        for _ in 0..200 {
+            assert!(!window.admits(MAX_BYTES));
+            let round_trip_ms = base_ms.max((window.bytes / bytes_per_ms) as u64);
+            longest_ms = longest_ms.max(round_trip_ms);
+            window.on_heartbeat(Duration::from_millis(round_trip_ms));
+        }
+        (longest_ms, window.bytes)
+    }
+
+    #[test]
+    fn the_window_fills_a_fast_link_and_spares_the_heartbeats_on_a_slow_one() {
+        assert_eq!(simulate(1_000_000, 1).1, MAX_BYTES);
+
+        let (longest_ms, _) = simulate(2_500, 30);
+        assert!(longest_ms < 200, "{longest_ms}");
+    }
+}
