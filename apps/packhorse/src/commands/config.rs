@@ -83,7 +83,7 @@ fn print_settings(effective: &Effective) {
             "{} {} {}",
             bridge.mode.as_str(),
             bridge.direction.as_str(),
-            bridge.peer
+            bridge.address_list()
         );
         table.row([
             format!("[[bridge]] {}", bridge.name),

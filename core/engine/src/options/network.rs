@@ -157,6 +157,9 @@ pub struct Bridge {
     pub name: String,
     /// The peer's AMQP listener. The host is resolved for each attempt.
     pub peer: HostPort,
+    /// Further addresses of the same peer, such as the other members of its replica set. After a
+    /// failure, the bridge tries the next one.
+    pub other_addresses: Vec<HostPort>,
     /// The TLS settings. `None` means plain TCP.
     pub tls: Option<DialTls>,
     /// The user to log in as. Without one, the bridge uses its client certificate or is anonymous.
@@ -197,6 +200,8 @@ impl Default for Bridge {
 }
 
 impl Bridge {
+    /// The most addresses that a peer can have.
+    pub const MAX_ADDRESSES: u64 = 8;
     /// The highest valid [`Bridge::max_hops`].
     pub const MAX_HOPS: u8 = 16;
     /// The highest valid [`Bridge::window`].
@@ -207,6 +212,7 @@ impl Bridge {
         Bridge {
             name: name.into(),
             peer,
+            other_addresses: Vec::new(),
             tls: None,
             user: None,
             password: None,
@@ -224,10 +230,27 @@ impl Bridge {
         }
     }
 
+    /// Returns all addresses of the peer.
+    pub fn addresses(&self) -> impl Iterator<Item = &HostPort> {
+        std::iter::once(&self.peer).chain(&self.other_addresses)
+    }
+
+    /// Returns all addresses of the peer, separated by commas.
+    pub fn address_list(&self) -> String {
+        Vec::from_iter(self.addresses().map(HostPort::to_string)).join(",")
+    }
+
     /// Checks every field.
     pub fn check(&self) -> Result<(), ConfigError> {
         check_name("bridge.name", &self.name)?;
-        check_address("bridge.peer", &self.peer)?;
+        for address in self.addresses() {
+            check_address("bridge.peer", address)?;
+        }
+        check_range(
+            "the number of addresses in bridge.peer",
+            self.addresses().count() as u64,
+            1..=Bridge::MAX_ADDRESSES,
+        )?;
         check_patterns("bridge.include", &self.include, 1)?;
         check_patterns("bridge.exclude", &self.exclude, 0)?;
 

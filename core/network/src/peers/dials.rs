@@ -37,6 +37,8 @@ pub(super) struct Dial {
     /// The peer's name and the protocol of the latest successful connection.
     pub(super) peer: Option<(String, BridgeProtocol)>,
     pub(super) connects: u64,
+    /// Which of a bridge's addresses is in use.
+    address_index: usize,
 }
 
 impl Dial {
@@ -50,6 +52,24 @@ impl Dial {
             broker: None,
             peer: None,
             connects: 0,
+            address_index: 0,
+        }
+    }
+
+    fn address(&self) -> &HostPort {
+        match &self.plan {
+            DialPlan::Bridge(bridge) => {
+                let mut addresses = bridge.addresses();
+                addresses.nth(self.address_index).unwrap_or(&bridge.peer)
+            }
+            DialPlan::Node(address, _) => address,
+        }
+    }
+
+    fn address_count(&self) -> usize {
+        match &self.plan {
+            DialPlan::Bridge(bridge) => bridge.addresses().count(),
+            DialPlan::Node(..) => 1,
         }
     }
 
@@ -74,9 +94,10 @@ impl Dial {
 
 impl fmt::Display for Dial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let address = self.address();
         match &self.plan {
-            DialPlan::Bridge(bridge) => write!(f, "bridge \"{}\" to {}", bridge.name, bridge.peer),
-            DialPlan::Node(address, _) => write!(f, "cluster node at {address}"),
+            DialPlan::Bridge(bridge) => write!(f, "bridge \"{}\" to {address}", bridge.name),
+            DialPlan::Node(..) => write!(f, "cluster node at {address}"),
         }
     }
 }
@@ -154,15 +175,15 @@ impl Dials {
                 continue;
             }
 
-            let (address, tls) = match &dial.plan {
-                DialPlan::Bridge(bridge) => (bridge.peer.clone(), bridge.tls.clone()),
-                DialPlan::Node(address, cluster) => (address.clone(), cluster.tls.clone()),
+            let tls = match &dial.plan {
+                DialPlan::Bridge(bridge) => bridge.tls.clone(),
+                DialPlan::Node(_, cluster) => cluster.tls.clone(),
             };
             self.last_token += 1;
             dial.token = Some(self.last_token);
             cx.outbox.effect(Effect::Connect {
                 token: self.last_token,
-                address,
+                address: dial.address().clone(),
                 tls: tls.map(Box::new),
             });
         }
@@ -183,7 +204,8 @@ impl Dials {
         } else {
             MAX_RETRY_MS
         };
-        let delay_ms = (FIRST_RETRY_MS << dial.failures.min(10)).min(max_ms);
+        let rounds = dial.failures / dial.address_count() as u32;
+        let delay_ms = (FIRST_RETRY_MS << rounds.min(10)).min(max_ms);
         let jitter_ms = cx.random() % (delay_ms / 2);
         dial.retry_at_ms = cx.now.mono_ms() + delay_ms - jitter_ms;
         dial.token = None;
@@ -193,6 +215,7 @@ impl Dials {
             .stall
             .replace(why.clone())
             .is_some_and(|last| last == why);
+        let is_repeated = is_repeated || (rounds > 0 && dial.address_count() > 1);
         if !is_repeated && !dial.is_own_seed() {
             let level = if is_quiet {
                 Level::Debug
@@ -203,6 +226,8 @@ impl Dials {
             };
             cx.outbox.log(level, None, format!("{dial}: {}", why.text));
         }
+
+        dial.address_index = (dial.address_index + 1) % dial.address_count();
     }
 
     /// Gives up the connection of a bridge, which then ends and is dialed again.

@@ -100,6 +100,11 @@ pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
     bridge.address_prefix.put(&mut out);
     bridge.hostname.put(&mut out);
     bridge.enabled.put(&mut out);
+
+    // Earlier releases ignore what follows, and so use only the first address.
+    for address in &bridge.other_addresses {
+        (address.host.as_str(), address.port).put(&mut out);
+    }
     out
 }
 
@@ -128,6 +133,9 @@ pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, M
     bridge.hostname = Wire::get(input)?;
     bridge.enabled = Wire::get(input)?;
 
+    while !input.is_empty() {
+        bridge.other_addresses.push(host_port(&Wire::get(input)?));
+    }
     Ok(bridge)
 }
 
@@ -135,6 +143,21 @@ pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, M
 mod tests {
     use super::*;
     use packhorse_engine::options::HostPort;
+
+    #[test]
+    fn further_addresses_follow_the_stored_format_of_one() {
+        let single = Bridge::new("b", HostPort::new("h", 5672));
+        let mut several = single.clone();
+        several.other_addresses = vec![HostPort::new("i", 1), HostPort::new("j", 2)];
+
+        let stored = encode_bridge(&several);
+        let addresses = b"\0\0\0\x01i\0\x01\0\0\0\x01j\0\x02";
+        assert_eq!(stored, [&encode_bridge(&single), &addresses[..]].concat());
+        assert_eq!(
+            decode_bridge("b".into(), &mut &stored[..]).unwrap(),
+            several
+        );
+    }
 
     #[test]
     fn a_bridge_keeps_its_stored_format() {

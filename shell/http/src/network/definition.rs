@@ -44,8 +44,11 @@ pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Brid
         .peer
         .as_deref()
         .ok_or("peer is required, such as amqp://HOST:5672")?;
-    let url = PeerUrl::parse(url).map_err(|rule| format!("peer: {rule}"))?;
+    let (url, other_addresses) =
+        PeerUrl::parse_list(url).map_err(|rule| format!("peer: {rule}"))?;
     let mut bridge = Bridge::new(name, url.address());
+    bridge.other_addresses = other_addresses;
+
     let mut tls = DialTls::default();
     tls.ca_file = arguments.ca_file;
     tls.cert_file = arguments.cert_file;

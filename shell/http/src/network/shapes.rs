@@ -33,10 +33,11 @@ pub(super) fn bridge(report: BridgeReport) -> Bridge {
         "amqp"
     };
 
+    let peer = format!("{scheme}://{}", definition.address_list());
     let tls = definition.tls.unwrap_or_default();
     Bridge {
         name: definition.name,
-        peer: format!("{scheme}://{}", definition.peer),
+        peer,
         include: definition.include,
         exclude: definition.exclude,
         mode: definition.mode.as_str().into(),

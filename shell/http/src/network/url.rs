@@ -60,6 +60,32 @@ impl PeerUrl {
         })
     }
 
+    /// Parses a URL that may have several hosts, as in `amqp://USER@one:5672,two:5672/VIRTUAL-HOST`.
+    /// Returns it with its first host, and the addresses of the others.
+    pub(crate) fn parse_list(text: &str) -> Result<(PeerUrl, Vec<HostPort>), &'static str> {
+        // A second URL with a login would otherwise be read as a part of the first password.
+        let is_url = |part: &str| {
+            ["amqp://", "amqps://"]
+                .iter()
+                .any(|s| part.trim().starts_with(s))
+        };
+        if text.split(',').skip(1).any(is_url) {
+            return Err("several addresses must share one URL, as in amqp://ONE:5672,TWO:5672");
+        }
+
+        let location = text.rfind('@').map(|at| at + 1);
+        let location = location.or(text.find("://").map(|at| at + 3));
+        let (prefix, location) = text.split_at(location.unwrap_or(0));
+        let (hosts, path) = location.split_at(location.find('/').unwrap_or(location.len()));
+
+        let mut urls = Vec::new();
+        for host in hosts.split(',') {
+            urls.push(PeerUrl::parse(&format!("{prefix}{}{path}", host.trim()))?);
+        }
+        let first = urls.remove(0);
+        Ok((first, urls.iter().map(PeerUrl::address).collect()))
+    }
+
     /// Returns the address, by default with the standard port of the scheme.
     pub fn address(&self) -> HostPort {
         HostPort::new(
@@ -99,6 +125,17 @@ fn host_and_port(text: &str) -> Result<(String, Option<u16>), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn several_hosts_share_scheme_login_and_virtual_host() {
+        let (url, others) = PeerUrl::parse_list("amqps://ann:p,w@a, b:7,[::1]/s,hop").unwrap();
+        assert_eq!(url, PeerUrl::parse("amqps://ann:p,w@a/s,hop").unwrap());
+        assert_eq!(others, [HostPort::new("b", 7), HostPort::new("::1", 5671)]);
+
+        for text in ["a,", "a,,b", "amqp://u:p@a,amqp://u:p@b"] {
+            assert!(PeerUrl::parse_list(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn common_spellings_are_understood() {

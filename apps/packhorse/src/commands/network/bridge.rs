@@ -59,7 +59,7 @@ pub(crate) struct Target {
 
 #[derive(Args)]
 pub(crate) struct Add {
-    /// The other broker: HOST:PORT, amqp://USER:PASSWORD@HOST:PORT, or amqps://… for TLS
+    /// The other broker: HOST:PORT, amqp://USER:PASSWORD@HOST:PORT, or amqps://… for TLS; for a replica set, HOST:PORT,HOST:PORT,…
     #[arg(long, value_name = "URL")]
     peer: String,
     /// Queues to forward, such as 'orders.#'; * matches one segment and # any number; repeated or comma-separated
