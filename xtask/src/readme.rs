@@ -14,6 +14,7 @@ pub(crate) const PAGES: &[&str] = &[
     "docs/operations/disk.md",
     "docs/operations/in-doubt.md",
     "docs/operations/monitoring.md",
+    "docs/operations/replica-sets.md",
 ];
 
 /// The arguments of each line `packhorse …` in the shell blocks of a document; what follows `#` is a comment.

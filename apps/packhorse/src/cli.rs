@@ -16,8 +16,8 @@ use crate::commands::tx::{self, Tx};
 use crate::commands::version::{VERSION, version};
 use crate::commands::{
     address, backup, bench, checker, clients, definitions, exchange, forward, generate, import,
-    journal, messages, network, operation, policy, reference, request, send, status, store, topics,
-    users, vhost,
+    journal, messages, network, operation, policy, reference, replica, request, send, status,
+    store, topics, users, vhost,
 };
 use clap::{CommandFactory, Parser, Subcommand};
 use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
@@ -126,6 +126,9 @@ pub(crate) enum Verb {
     /// Show the cluster, drain this node or abandon a lost peer
     #[command(subcommand)]
     Cluster(network::cluster::Verb),
+    /// Show a replica set, change its members or its leader, or recover it from a survivor
+    #[command(subcommand)]
+    Replica(replica::Verb),
     /// Move a broker to or from PostgreSQL, and maintain the database
     #[command(subcommand)]
     Store(store::Verb),
@@ -214,6 +217,7 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
         Verb::Backup(args) => backup::run(&args),
         Verb::Lane(verb) => network::lane::run(&verb),
         Verb::Cluster(verb) => network::cluster::run(&verb),
+        Verb::Replica(verb) => replica::run(&verb),
 
         Verb::User(verb) => users::run(&verb),
         Verb::Permission(verb) => users::permission::run(&verb),

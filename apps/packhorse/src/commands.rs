@@ -21,6 +21,7 @@ pub(crate) mod policy;
 pub(crate) mod queue;
 pub(crate) mod receive;
 pub(crate) mod reference;
+pub(crate) mod replica;
 pub(crate) mod request;
 pub(crate) mod send;
 pub(crate) mod serve;

@@ -30,6 +30,7 @@ pub mod operations;
 pub mod policies;
 pub mod problem;
 pub mod queues;
+pub mod replicas;
 pub mod retention;
 pub mod routing;
 pub mod settings;

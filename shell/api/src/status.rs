@@ -1,6 +1,7 @@
 //! The health and the status of the broker.
 
 use crate::queues::Counts;
+use crate::replicas::ReplicaSetStatus;
 use crate::retention::RetainedSpace;
 use crate::transactions::Figures;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,8 @@ pub struct Status {
     pub database: Option<DatabaseStatus>,
     /// Null if the store is the journal, and while the database is unavailable.
     pub redundancy: Option<Redundancy>,
+    /// Null unless the broker is a replica set.
+    pub replica_set: Option<ReplicaSetStatus>,
     /// Blocked producers by cause, those with the most producers first; at most 100 causes.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required))]

@@ -1,7 +1,8 @@
 //! Accepts HTTP and HTTPS connections within one limit.
 
-use crate::Node;
+use crate::replicas::forward::Arrival;
 use crate::slots::{Slot, Slots};
+use crate::{Node, RelayedClient};
 use packhorse_tls::SharedServerTls;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 /// A new connection, before any handshake.
 pub(crate) struct Accepted {
     pub(crate) stream: TcpStream,
-    pub(crate) peer: SocketAddr,
+    pub(crate) arrival: Arrival,
     pub(crate) tls: Option<TlsAcceptor>,
     pub(crate) slot: Slot,
 }
@@ -36,11 +37,14 @@ impl Acceptor {
             Some(accepted) = https => accepted,
         };
 
-        let Ok((stream, peer)) = accepted else {
+        let Ok((stream, source)) = accepted else {
             // Out of descriptors or memory: the pause prevents a busy loop.
             tokio::time::sleep(Duration::from_millis(50)).await;
             return None;
         };
+        let arrival = identify(node, &stream, source, tls.is_some())?;
+        let peer = arrival.client.peer;
+
         let has_backlog = || node.checker().is_some_and(|checker| checker.has_backlog());
         let Some(slot) = slots.take(peer.ip(), has_backlog).await else {
             if tls.is_none() {
@@ -53,11 +57,39 @@ impl Acceptor {
         let _ = stream.set_nodelay(true);
         Some(Accepted {
             stream,
-            peer,
+            arrival,
             tls,
             slot,
         })
     }
+}
+
+/// Finds the client of a connection from `source`. Returns `None` if the socket has failed.
+fn identify(
+    node: &Node,
+    stream: &TcpStream,
+    source: SocketAddr,
+    is_encrypted: bool,
+) -> Option<Arrival> {
+    // A relay connects from this machine, so its own address would make any client look local.
+    if let Some(set) = node.replica_set()
+        && let Some(client) = set.take_origin(source)
+    {
+        return Some(Arrival {
+            client,
+            is_relayed: true,
+        });
+    }
+
+    let client = RelayedClient {
+        peer: source,
+        local: stream.local_addr().ok()?,
+        is_encrypted,
+    };
+    Some(Arrival {
+        client,
+        is_relayed: false,
+    })
 }
 
 fn refuse(stream: &TcpStream) {

@@ -16,7 +16,7 @@ pub(crate) use caller::Caller;
 pub(crate) use rules::{MONITORING_TAG, Rule};
 pub(crate) use temporary::hide_temporary_names;
 
-use crate::api::{App, no_method};
+use crate::api::{App, no_method, ready};
 use crate::arguments::BODY_BYTES;
 use crate::nodes::FromNode;
 use crate::problem::Problem;
@@ -27,7 +27,7 @@ use crate::upload::read_limited;
 use axum::RequestPartsExt;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderValue, StatusCode, header};
+use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use login::Scheme;
@@ -113,7 +113,8 @@ async fn serve(
     }
 
     let caller = Caller::new(principal, app.node.accounts(), channel, &head);
-    let response = match authorize(app, caller.principal(), scheme, route, &mut head).await {
+    let authorized = authorize(app, caller.principal(), scheme, route, &mut head).await;
+    let response = match authorized.and_then(|()| check_users_writable(app, &head.method, route)) {
         Ok(()) => {
             head.extensions.insert(caller.clone());
             next.run(Request::from_parts(head, body)).await
@@ -136,6 +137,16 @@ async fn serve(
         return Ok(temporary::hide_in(response).await);
     }
     Ok(response)
+}
+
+/// Refuses a change of users on a member of a replica set that runs no broker. The set keeps the
+/// users, and only its leader can write.
+fn check_users_writable(app: &App, method: &Method, route: Option<&str>) -> Result<(), Problem> {
+    let changes_users = route.is_some_and(|route| stale_users::may_change_users(method, route));
+    if changes_users && app.node.replica_set().is_some() {
+        return ready(app);
+    }
+    Ok(())
 }
 
 /// Logs the user in, unless that has happened elsewhere, and protects the connection from eviction.

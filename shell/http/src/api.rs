@@ -1,6 +1,7 @@
 //! What all handlers share: the application state, their result types and the common errors.
 
 use crate::problem::Problem;
+use crate::replicas::no_leader;
 use crate::{Gateway, Node, Phase};
 use axum::Json;
 use axum::extract::{Request, State};
@@ -71,6 +72,7 @@ pub(crate) async fn limit_time(request: Request, next: Next, timeout: Duration) 
 pub(crate) fn ready(app: &App) -> Result<(), Problem> {
     let (code, detail) = match app.node.phase() {
         Phase::Ready | Phase::Stopping => return Ok(()),
+        Phase::Standby if app.node.replica_set().is_some() => return Err(no_leader()),
         Phase::Standby => (
             "standby",
             "this process is a standby; ask the one that holds the node".into(),

@@ -48,6 +48,7 @@ mod queues;
 mod rabbitmq;
 mod reload;
 mod render;
+mod replicas;
 mod request;
 mod resources;
 mod routes;
@@ -84,7 +85,8 @@ pub use packhorse_api::status::{
     CompactionStatus, DatabaseStatus, DiskStatus, ProcessStatus, ScrubStatus,
 };
 pub use reload::ReloadRequest;
-pub use server::{HttpLimits, Server};
+pub use replicas::{Connecting, RelayedClient, ReplicaCommand, ReplicaSet};
+pub use server::{HttpLimits, Server, Stream};
 pub use traces::TraceCollector;
 pub use transactions::forward::answer_forwarded;
 pub use users::offline_request;

@@ -7,6 +7,7 @@ mod network;
 mod nodes;
 mod queues;
 mod redundancy;
+mod replicas;
 mod retention;
 mod topics;
 
@@ -24,6 +25,7 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+pub(crate) use replicas::ReplicaSeries;
 use std::fmt;
 pub(crate) use topics::Topics;
 
@@ -37,6 +39,7 @@ pub(crate) struct About {
     pub(crate) certificate_expiry: Option<u64>,
     /// The replication mode, and the standbys and replicas.
     pub(crate) redundancy: Option<(String, Redundancy)>,
+    pub(crate) replicas: Option<ReplicaSeries>,
     /// What all shards retain.
     pub(crate) retention: Option<RetainedSpace>,
     pub(crate) disk: Option<DiskStatus>,
@@ -104,6 +107,7 @@ pub fn describe_metrics() -> String {
         process,
         redundancy: Some(("sync".into(), redundancy)),
         version: env!("CARGO_PKG_VERSION"),
+        replicas: Some(ReplicaSeries::default()),
         certificate_expiry: Some(0),
         retention: Some(RetainedSpace::default()),
         disk: Some(DiskStatus::default()),
@@ -279,6 +283,9 @@ fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> 
 
     if let Some((mode, statistics)) = &about.redundancy {
         redundancy::encode(out, mode, statistics)?;
+    }
+    if let Some(replicas) = &about.replicas {
+        replicas.encode(out)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The state of the process outside its shards: its phase, configuration, users and store.
 
 use crate::operations::{Operations, Questions};
-use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
+use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest, ReplicaSet};
 use packhorse_access::Access;
 use packhorse_api::status::Redundancy;
 use packhorse_auth::{Accounts, Checker};
@@ -22,7 +22,7 @@ pub enum Phase {
     Stopping,
     /// The store has failed for this reason, and the process is about to exit.
     Failed(String),
-    /// Waiting for the lease of a node that another process holds.
+    /// Waiting for the lease of a node that another process holds, or following in a replica set.
     Standby,
 }
 
@@ -50,6 +50,7 @@ pub struct Node {
     pub(crate) directory: OnceLock<Arc<dyn DataDirectory>>,
     pub(crate) holder: OnceLock<Arc<dyn LeaseHolder>>,
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
+    replica_set: OnceLock<Arc<dyn ReplicaSet>>,
     pub(crate) operations: Operations,
     pub(crate) replay_questions: Questions,
     pub(crate) silent: crate::nodes::SilentNodes,
@@ -83,6 +84,7 @@ impl Node {
             directory: OnceLock::new(),
             holder: OnceLock::new(),
             standby_alarms: OnceLock::new(),
+            replica_set: OnceLock::new(),
             operations: Operations::default(),
             replay_questions: Questions::default(),
             silent: Default::default(),
@@ -237,8 +239,27 @@ impl Node {
         }
     }
 
+    /// Makes the process a member of a replica set. Only the first call has an effect.
+    pub fn set_replica_set(&self, set: Arc<dyn ReplicaSet>) {
+        self.replica_set.get_or_init(|| set);
+    }
+
+    pub(crate) fn replica_set(&self) -> Option<&Arc<dyn ReplicaSet>> {
+        self.replica_set.get()
+    }
+
+    /// Returns the alarms that need no shard: those of the database or the replica set.
+    pub(crate) fn process_alarms(&self) -> Vec<Alarm> {
+        let mut alarms = self.database_alarms();
+        if let Some(set) = self.replica_set() {
+            alarms.extend(set.alarms());
+        }
+        alarms
+    }
+
     pub(crate) fn is_suspended(&self) -> bool {
         self.holder.get().is_some_and(|holder| !holder.may_serve())
+            || self.replica_set().is_some_and(|set| !set.serves())
     }
 
     /// Returns the current phase.

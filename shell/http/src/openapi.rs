@@ -205,9 +205,16 @@ fn complete(operation: &mut Operation, method: &Method, path: &str) {
 
     // `Option` in the attribute would also allow the body `null`, which the API rejects.
     if let Some(RefOr::T(body)) = &mut operation.request_body
-        && ["/{name}", "/forget", "/retry", "/replay", "/restore"]
-            .iter()
-            .any(|end| path.ends_with(end))
+        && [
+            "/{name}",
+            "/forget",
+            "/retry",
+            "/replay",
+            "/restore",
+            "/hand-over",
+        ]
+        .iter()
+        .any(|end| path.ends_with(end))
     {
         body.required = None;
     }

@@ -14,8 +14,8 @@ use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
-    parameters, policies, purge, queues, reload, settings, status, stuck, topics, transactions,
-    vhosts,
+    parameters, policies, purge, queues, reload, replicas, settings, status, stuck, topics,
+    transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -223,6 +223,11 @@ routes! {
         POST "/cluster/abandon-peer" Admin => network::abandon_peer;
         POST "/cluster/bootstrap" Admin => network::bootstrap;
         POST "/cluster/discard-stranded" Admin => network::discard_stranded;
+        GET "/replicas" Viewer => replicas::get_replicas;
+        POST "/replicas/members" Admin => replicas::add_member;
+        DELETE "/replicas/members/{name}" Admin => replicas::remove_member;
+        POST "/replicas/hand-over" Admin => replicas::hand_over;
+        POST "/replicas/dissolve" Admin => replicas::dissolve;
     }
 
     // Other nodes of a database forward these.

@@ -3,6 +3,7 @@
 use crate::accept::{Accepted, Acceptor};
 use crate::api::App;
 use crate::monitored::{Layer, Monitored};
+use crate::replicas::forward::{self, Arrival};
 use crate::service::Service;
 use crate::slots::{Slot, Slots};
 use crate::{Gateway, Node, console, traces};
@@ -23,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-/// The remote address of a request's connection.
+/// The remote address of a request's connection, or of the client for which it is relayed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer(pub(crate) SocketAddr);
 
@@ -145,6 +146,7 @@ async fn accept(
     let rabbitmq = crate::rabbitmq::router(Arc::clone(&app), service.clone(), limits.request);
     let console = console::start(app, service.clone(), limits.request);
     let router = console.fallback_service(rabbitmq.fallback_service(service.into_router()));
+    let router = forward::around(router, Arc::clone(&node), limits);
 
     let mut slots = Slots::new(limits.connections);
     loop {
@@ -154,7 +156,7 @@ async fn accept(
         };
         let Some(Accepted {
             stream,
-            peer,
+            arrival,
             tls,
             slot,
         }) = accepted
@@ -163,13 +165,13 @@ async fn accept(
         };
 
         // Without users nobody logs in, so a missing login is no reason for eviction.
-        if tls.is_none() && node.access().is_open() {
+        if !arrival.client.is_encrypted && node.access().is_open() {
             slot.keep();
         }
 
         let slot = Arc::new(slot);
         let connection = Connection {
-            peer,
+            arrival,
             slot: Arc::clone(&slot),
             router: router.clone(),
             limits,
@@ -189,12 +191,12 @@ async fn accept(
 }
 
 /// A connection with or without TLS. One type for both lets hyper be compiled once.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 struct Connection {
-    peer: SocketAddr,
+    arrival: Arrival,
     slot: Arc<Slot>,
     router: axum::Router,
     limits: HttpLimits,
@@ -203,7 +205,7 @@ struct Connection {
 
 impl Connection {
     async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
-        let peer = self.peer;
+        let peer = self.arrival.client.peer;
         let layer = if tls.is_some() {
             Layer::Tls
         } else {
@@ -211,13 +213,13 @@ impl Connection {
         };
         let stream = Monitored::new(stream, layer, peer, Some(self.limits.stall));
         let Some(tls) = tls else {
-            return self.serve(Box::new(stream), None).await;
+            return self.serve(Box::new(stream)).await;
         };
 
         match tokio::time::timeout(self.limits.head, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
                 let stream = Monitored::new(stream, Layer::HttpInTls, peer, None);
-                self.serve(Box::new(stream), Some(Encrypted)).await
+                self.serve(Box::new(stream)).await
             }
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                 report_handshake(peer, &error)
@@ -226,9 +228,9 @@ impl Connection {
         }
     }
 
-    async fn serve(self, stream: Box<dyn Stream>, encrypted: Option<Encrypted>) {
+    async fn serve(self, stream: Box<dyn Stream>) {
         let Connection {
-            peer,
+            arrival,
             slot,
             router,
             limits,
@@ -237,10 +239,11 @@ impl Connection {
 
         let service = TowerToHyperService::new(router);
         let service = service_fn(move |mut request: Request<Incoming>| {
-            request.extensions_mut().insert(Peer(peer));
+            request.extensions_mut().insert(arrival);
+            request.extensions_mut().insert(Peer(arrival.client.peer));
             request.extensions_mut().insert(Arc::clone(&slot));
-            if let Some(encrypted) = encrypted {
-                request.extensions_mut().insert(encrypted);
+            if arrival.client.is_encrypted {
+                request.extensions_mut().insert(Encrypted);
             }
             service.call(request)
         });

@@ -132,6 +132,11 @@ impl Slot {
     pub(crate) fn keep(&self) {
         self.candidates.lock().remove(self.id);
     }
+
+    /// Returns whether the connection can no longer be chosen for eviction.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.candidates.lock().get_mut(self.id).is_none()
+    }
 }
 
 impl Drop for Slot {

@@ -2,12 +2,12 @@
 
 use crate::api::{Answer, App, Shared, ready, refusal};
 use crate::messages::retention::space::RetentionUsage;
-use crate::metrics::{self, About};
+use crate::metrics::{self, About, ReplicaSeries};
 use crate::monitoring::survey;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
 use crate::resources::Resources;
-use crate::{Node, Phase, network, render};
+use crate::{Node, Phase, network, render, replicas};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderValue, Uri, header};
@@ -39,7 +39,7 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
 #[cfg_attr(test, utoipa::path(
     get, path = "/readyz",
     params(("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready")),
-    responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster"))
+    responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster. A member of a replica set leads, or relays to the leader"))
 ))]
 pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
     let accepts_standby = Parameters::of(&uri)
@@ -54,7 +54,10 @@ pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
         }
         Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),
         _ => {
-            network::check_ready(&app).await?;
+            match app.node.replica_set() {
+                Some(set) => replicas::check_ready(&app, set.as_ref())?,
+                None => network::check_ready(&app).await?,
+            }
             "ready"
         }
     };
@@ -74,14 +77,23 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
     let node = &app.node;
     let (state, report) = match node.phase() {
         // The shards do not run yet, but an operator should see that the process is alive.
-        Phase::Recovering => (BrokerState::Recovering, ShardReport::default()),
+        Phase::Recovering => (
+            BrokerState::Recovering,
+            ShardReport {
+                alarms: node
+                    .replica_set()
+                    .map(|set| set.alarms())
+                    .unwrap_or_default(),
+                ..ShardReport::default()
+            },
+        ),
         Phase::Failed(_) => {
             return Err(ready(&app).err().unwrap_or_else(Problem::unexpected_reply));
         }
         Phase::Standby => (
             BrokerState::Standby,
             ShardReport {
-                alarms: node.database_alarms(),
+                alarms: node.process_alarms(),
                 ..ShardReport::default()
             },
         ),
@@ -118,6 +130,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
         scrub: directory.and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
         redundancy: node.redundancy().map(|(_, figures)| figures),
+        replica_set: node.replica_set().map(|set| set.status()),
         transactions: crate::transactions::figures(report.transactions),
         blocked: crate::clients::blocked_producers(&report.blocked),
         alarms: report
@@ -144,8 +157,14 @@ fn uptime_ms(node: &Node) -> u64 {
 ))]
 pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<Response, Problem> {
     let about = describe_process(&app);
-    let text = if app.node.phase() == Phase::Standby {
-        metrics::render_standby(about, &app.node.database_alarms())
+    let is_process_only = match app.node.phase() {
+        Phase::Standby => true,
+        // The state of a set matters most during a take-over.
+        Phase::Recovering => app.node.replica_set().is_some(),
+        _ => false,
+    };
+    let text = if is_process_only {
+        metrics::render_standby(about, &app.node.process_alarms())
     } else {
         scrape_broker(&app, &request, about).await?
     };
@@ -162,6 +181,10 @@ fn describe_process(app: &App) -> About {
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),
+        replicas: app
+            .node
+            .replica_set()
+            .map(|set| ReplicaSeries::of(set.status())),
         retention: None,
         certificate_expiry: app.node.certificate_expiry(),
         process,
@@ -222,7 +245,7 @@ async fn scrape_broker(
     ))
 }
 
-/// Returns the sum of all shards' reports, with the alarms of the store.
+/// Returns the sum of all shards' reports, with the alarms of the store and the replica set.
 pub(crate) async fn node_report(app: &App) -> Result<ShardReport, Problem> {
     let mut reports = Vec::new();
     for reply in app.gateway.ask_each(Command::Status).await? {
@@ -233,7 +256,7 @@ pub(crate) async fn node_report(app: &App) -> Result<ShardReport, Problem> {
     }
 
     let mut report = render::sum(reports);
-    report.alarms.extend(app.node.database_alarms());
+    report.alarms.extend(app.node.process_alarms());
     if let Some(directory) = app.node.directory.get() {
         report.alarms.extend(directory.alarm());
     }

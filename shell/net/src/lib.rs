@@ -28,7 +28,7 @@ pub use admission::Admission;
 pub use handshake::Layers;
 pub use handshaker::{HandshakeLimits, Handshaker};
 pub use listen::{Bound, Listener};
-pub use machine::{Host, Machine};
+pub use machine::{Ends, Host, Machine};
 pub use mailbox::{Door, Mailbox, Post, doors};
 pub use proxy::TrustedProxies;
 pub use reactor::{Limits, Reactor};

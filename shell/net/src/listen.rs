@@ -51,6 +51,13 @@ impl Bound {
         })
     }
 
+    /// Starts listening, and returns a second descriptor of the socket. What that does not accept
+    /// waits for [`Bound::listen`].
+    pub fn lend(&self) -> io::Result<std::net::TcpListener> {
+        self.socket.listen(BACKLOG)?;
+        Ok(self.socket.try_clone()?.into())
+    }
+
     /// Starts listening, and returns a blocking listener.
     pub fn open(self) -> io::Result<std::net::TcpListener> {
         self.socket.listen(BACKLOG)?;

@@ -5,11 +5,13 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::network::Network;
 use crate::postgres::Holder;
+use crate::ready::Ready;
+use crate::replica::Membership;
 use crate::shards::Event;
 use packhorse_auth::Accounts;
 use packhorse_http::{Gateway, Node};
 use packhorse_model::{BrokerId, ShardId};
-use packhorse_net::Mailbox;
+use packhorse_net::{Bound, Mailbox};
 use packhorse_store::{Failure, Store};
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -40,6 +42,12 @@ pub trait Backend: Send + 'static {
     /// Why the process must exit.
     fn connect(&mut self, _config: &ServeConfig) -> Result<(), ExitReason> {
         Ok(())
+    }
+
+    /// Returns this process's place in a replica set, once it is connected.
+    #[doc(hidden)]
+    fn membership(&self) -> Option<Arc<Membership>> {
+        None
     }
 
     /// Opens and recovers the store. Meanwhile HTTP reports that the broker is not ready, and AMQP
@@ -109,12 +117,17 @@ pub(crate) struct Services {
     /// The actual addresses of the optional listeners, by setting.
     pub(crate) layered: Vec<(&'static str, Vec<SocketAddr>)>,
     pub(crate) http: SocketAddr,
+    pub(crate) https: Option<SocketAddr>,
     pub(crate) events: Sender<Event>,
 }
 
 /// The runtime's services for [`Backend::open`].
 pub struct OpenContext<'a> {
     pub(crate) services: Services,
+    /// The sockets for messaging clients, by scheme.
+    pub(crate) sockets: Vec<(&'static str, &'a Bound)>,
+    /// What a process announces that is ready without a store.
+    pub(crate) ready: Ready,
     pub(crate) origin: Instant,
     pub(crate) events: &'a Receiver<Event>,
     pub(crate) canceled: Cell<bool>,

@@ -71,6 +71,7 @@ impl ServeConfig {
             .map_err(|why| invalid(&effective, "queues.expiry", why))?;
         let broker = broker(&effective);
         check_broker(&effective, &broker)?;
+        crate::replica::check_settings(&effective)?;
 
         let amqp = crate::listeners::amqp_addresses(&effective)?;
         let http = listen_addresses(

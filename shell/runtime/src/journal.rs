@@ -11,6 +11,7 @@ use directory::Directory;
 use packhorse_disk::{
     Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore,
 };
+use packhorse_http::Node;
 use packhorse_model::BrokerId;
 use packhorse_os::Medium;
 use packhorse_raft::RaftLog;
@@ -66,31 +67,18 @@ impl Backend for JournalBackend {
             .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
 
         let last_exit = LastExit::read(&config.data);
-        let crashed =
-            last_exit.is_crash() || config.effective.flag("queues.count_kills_as_crashes");
-        let exit = if crashed {
-            UncleanExit::Crash
-        } else {
-            UncleanExit::Kill
-        };
-
         let (store, mut handles, report) = DiskStore::open_since(
             context.origin(),
             &options(config),
             safeguards(config),
             context.waker(),
-            exit,
+            unclean_exit(last_exit, config),
         )
         .map_err(|error| exit_reason(&error, &dir))?;
 
         context.services.network.set_backup(backup?);
-        store.set_busy_poll(config.busy_poll());
         choose_flush_path(config, &store, &mut handles)?;
-        store.observe_compaction(log_compaction);
-        context
-            .services
-            .node
-            .set_directory(Arc::new(Directory::new(store.maintenance(), config)));
+        attach(&store, config, &context.services.node, |_| {});
 
         self.store = Some(store);
         self.marker = match ExitMarker::create(&config.data) {
@@ -107,7 +95,7 @@ impl Backend for JournalBackend {
         let log = Arc::new(catalog_log::raft(Some(log_dir), &context.services));
         self.catalog_log = Some(Arc::clone(&log));
 
-        warn_about_medium(&config.data);
+        warn_about_medium(&config.data, "journal");
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
             catalog_log: Some(Box::new(move |request| log.request(request))),
@@ -133,6 +121,30 @@ impl Backend for JournalBackend {
         }
         self.store.take().map_or(Ok(()), DiskStore::shutdown)
     }
+}
+
+/// Returns what the previous run's end counts as, unless that was a graceful shutdown.
+pub(crate) fn unclean_exit(last_exit: LastExit, config: &ServeConfig) -> UncleanExit {
+    if last_exit.is_crash() || config.effective.flag("queues.count_kills_as_crashes") {
+        UncleanExit::Crash
+    } else {
+        UncleanExit::Kill
+    }
+}
+
+/// Connects an open store with the log and the management API, and starts its scrub. `on_damage`
+/// gets the name of each damaged file.
+pub(crate) fn attach(
+    store: &DiskStore,
+    config: &ServeConfig,
+    node: &Node,
+    on_damage: impl Fn(&str) + Send + 'static,
+) {
+    store.set_busy_poll(config.busy_poll());
+    store.observe_compaction(log_compaction);
+
+    let directory = Directory::new(store.maintenance(), config, on_damage);
+    node.set_directory(Arc::new(directory));
 }
 
 /// Enables direct writes through io_uring if `data.io` and the system allow them, and logs the
@@ -180,7 +192,7 @@ fn choose_flush_path(
     Ok(())
 }
 
-fn options(config: &ServeConfig) -> OpenOptions {
+pub(crate) fn options(config: &ServeConfig) -> OpenOptions {
     let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
     let mut options = OpenOptions::new(&config.data, config.broker.shards, seed);
     options.segment_bytes = config.segment_bytes;
@@ -191,7 +203,7 @@ fn options(config: &ServeConfig) -> OpenOptions {
     options
 }
 
-fn safeguards(config: &ServeConfig) -> Safeguards {
+pub(crate) fn safeguards(config: &ServeConfig) -> Safeguards {
     let mut safeguards = Safeguards::default();
     safeguards.min_free_bytes = match config.effective.number("data.min_free_bytes") {
         0 => None,
@@ -202,7 +214,7 @@ fn safeguards(config: &ServeConfig) -> Safeguards {
     safeguards
 }
 
-fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {
+pub(crate) fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {
     // Most journal errors name a file relative to the data directory.
     let text = error.to_string();
     let text = if text.contains(dir) {
@@ -236,10 +248,10 @@ fn log_compaction(before: Compaction, after: Compaction) {
     }
 }
 
-/// Warns if a flush to the data directory may not make messages durable.
-fn warn_about_medium(data: &Path) {
+/// Warns if a flush to the journal's files in `subdirectory` may not make messages durable.
+pub(crate) fn warn_about_medium(data: &Path, subdirectory: &str) {
     // The journal's directory may be a link to another file system.
-    let Ok(journal) = std::fs::File::open(data.join("journal")) else {
+    let Ok(journal) = std::fs::File::open(data.join(subdirectory)) else {
         return;
     };
 
@@ -257,7 +269,7 @@ fn warn_about_medium(data: &Path) {
     }
 }
 
-fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
+pub(crate) fn log_recovery(report: &OpenReport, last_exit: LastExit, dir: &str) {
     let OpenReport {
         messages,
         suspects,

@@ -12,15 +12,16 @@ use crate::network::{Network, Reachable};
 use crate::ready::{self, Ready, ReadyFile};
 use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
+use crate::replica::Membership;
 use crate::shards::{self, Event, Process};
-use crate::{catalog_log, descriptors, listeners, postgres, tls, users};
+use crate::{catalog_log, descriptors, listeners, postgres, signals, tls, users};
 use packhorse_auth::Accounts;
 use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_net::{Bound, Handshaker, Mailbox, Post};
 use packhorse_tls::SharedServerTls;
 use sd_notify::NotifyState;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread::JoinHandle;
@@ -42,6 +43,13 @@ pub(crate) struct Running {
     shards: Vec<JoinHandle<()>>,
     events: Receiver<Event>,
     ready: Ready,
+    relayed: Option<Relayed>,
+}
+
+/// Where the other members of a replica set pass their clients.
+struct Relayed {
+    membership: Arc<Membership>,
+    listeners: Vec<(&'static str, SocketAddr)>,
 }
 
 impl Running {
@@ -75,19 +83,26 @@ impl Running {
 
         // Load the users, which may be in the database, before anything is served.
         backend.connect(config)?;
-        let (accounts, checker) = users::start(&config.effective, Arc::clone(&mailboxes))?;
+        let membership = backend.membership();
+        let (accounts, checker) = users::start(
+            &config.effective,
+            membership.clone(),
+            Arc::clone(&mailboxes),
+        )?;
         node.set_users(Arc::clone(&accounts), checker.clone());
-
-        let mut bound = Vec::from_iter(amqp.iter().map(|one| ("amqp", one.address())));
-        for (scheme, addresses) in layered.addresses() {
-            bound.extend(addresses.into_iter().map(|address| (scheme, address)));
+        if let Some(membership) = &membership {
+            node.set_replica_set(Arc::clone(membership) as _);
         }
+
+        let sockets = layered.sockets(&amqp);
+        let mut bound =
+            Vec::from_iter(sockets.iter().map(|(scheme, one)| (*scheme, one.address())));
         bound.push(("http", http_address));
         bound.extend(https_address.map(|address| ("https", address)));
 
         let addresses = bound.iter().map(|(_, address)| *address);
         users::check_exposure(&config.effective, &accounts, addresses)?;
-        node.set_listeners(bound);
+        node.set_listeners(bound.clone());
 
         let reachable = Reachable {
             plain: amqp.iter().map(Bound::address).collect(),
@@ -121,7 +136,7 @@ impl Running {
             tls.as_ref(),
         )?;
 
-        // Open the store. A standby waits here for its lease.
+        // Open the store. A standby waits here for its lease, and a follower until it leads.
         let services = Services {
             mailboxes,
             node,
@@ -130,11 +145,23 @@ impl Running {
             network,
             layered: layered.settings(),
             http: http_address,
+            https: https_address,
             events: sender,
+        };
+        let mut ready = Ready {
+            amqp: amqp.iter().map(Bound::address).collect(),
+            layered: layered.addresses(),
+            http: http_address,
+            https: https_address,
+            data: config.data.clone(),
+            messages: 0,
+            recovery_ms: 0,
         };
         let origin = Instant::now();
         let context = OpenContext {
             services,
+            sockets,
+            ready: ready.clone(),
             origin,
             events: &events,
             canceled: false.into(),
@@ -171,10 +198,9 @@ impl Running {
             ..
         } = context.services;
         let accepts_clients = holder.as_ref().is_none_or(|holder| !holder.is_adopter());
-        let data = match &holder {
-            Some(holder) => holder.lease.database().to_string().into(),
-            None => config.data.clone(),
-        };
+        if let Some(holder) = &holder {
+            ready.data = holder.lease.database().to_string().into();
+        }
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
 
         // Start the shards, which recover their queues.
@@ -189,6 +215,7 @@ impl Running {
             registry,
             network,
             holder,
+            membership: membership.clone(),
             catalog_log,
             events: sender,
         });
@@ -213,20 +240,13 @@ impl Running {
         } else {
             Default::default()
         };
-        let addresses = amqp.iter().map(Bound::address).collect();
+        ready.amqp = amqp.iter().map(Bound::address).collect();
         let amqp = layered.take_amqp(&config.effective, amqp)?;
         mailboxes[0].post(Post::Listen(listeners::open(amqp, Protocol::Amqp10)?));
 
-        let recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
-        let ready = Ready {
-            amqp: addresses,
-            layered: layered.addresses(),
-            http: http_address,
-            https: https_address,
-            data,
-            messages,
-            recovery_ms,
-        };
+        ready.layered = layered.addresses();
+        ready.messages = messages;
+        ready.recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
 
         let handshaker = layered.start(
             &config.effective,
@@ -236,6 +256,10 @@ impl Running {
             process,
         )?;
         Ok(Running {
+            relayed: membership.map(|membership| Relayed {
+                membership,
+                listeners: bound,
+            }),
             http,
             handshaker,
             node,
@@ -257,7 +281,10 @@ impl Running {
         self.serve(config)?;
 
         self.node.enter(Phase::Stopping);
-        ready::notify(&[NotifyState::Stopping]);
+        // After a hand-over the process goes on, and a service manager must not wait for its end.
+        if self.relayed.is_none() || signals::is_shutdown_requested() {
+            ready::notify(&[NotifyState::Stopping]);
+        }
         if let Some(handshaker) = self.handshaker.take() {
             handshaker.stop();
         }
@@ -285,6 +312,10 @@ impl Running {
     fn serve(&self, config: &ServeConfig) -> Result<(), ExitReason> {
         release_all_free_memory();
         self.node.enter(Phase::Ready);
+        if let Some(relayed) = &self.relayed {
+            relayed.membership.begin_serving(relayed.listeners.clone());
+        }
+
         let mut file = config
             .ready_file
             .as_deref()

@@ -293,6 +293,15 @@ impl Layered {
             .collect()
     }
 
+    /// Returns these sockets and those of plain AMQP, by scheme.
+    pub(crate) fn sockets<'a>(&'a self, amqp: &'a [Bound]) -> Vec<(&'static str, &'a Bound)> {
+        let mut sockets = Vec::from_iter(amqp.iter().map(|socket| (AMQP.name, socket)));
+        for (scheme, bound) in &self.0 {
+            sockets.extend(bound.iter().map(|socket| (scheme.name, socket)));
+        }
+        sockets
+    }
+
     /// Returns the actual addresses of each setting.
     pub(crate) fn settings(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
         self.0
@@ -388,7 +397,7 @@ fn no_such_family(error: &io::Error) -> bool {
         || errno == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
-fn cannot_listen(address: SocketAddr, what: &str, error: &io::Error) -> ExitReason {
+pub(crate) fn cannot_listen(address: SocketAddr, what: &str, error: &io::Error) -> ExitReason {
     let why = match error.kind() {
         io::ErrorKind::AddrInUse => "the port is in use".to_string(),
         _ => error.to_string(),

@@ -18,6 +18,7 @@ const STORE_ENTRIES: &[&str] = &[
     "journal",
     "pool",
     "large",
+    "replica",
     packhorse_disk::CATALOG_DIR,
     "users.toml",
     "users.lock",

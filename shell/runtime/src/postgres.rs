@@ -18,9 +18,10 @@ use crate::backend::{Backend, OpenContext, Opened, Services};
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
+use crate::relaunch::Start;
 use crate::secret::read_secret;
 use cluster::Cluster;
-use launch::{Claim, Launcher, Start};
+use launch::{Claim, Launcher};
 use packhorse_broker::Mail;
 use packhorse_http::{DatabaseStatus, Phase};
 use packhorse_sql::{
@@ -101,7 +102,7 @@ impl Backend for PostgresBackend {
         let options = self.lease_options(config)?;
 
         // Only a first start gives up on an unreachable database.
-        let timeout = if self.launcher.start == Start::First {
+        let timeout = if self.launcher.relaunch.start == Start::First {
             Duration::from_millis(config.effective.number("store.start_timeout_ms"))
         } else {
             Duration::MAX
@@ -123,6 +124,7 @@ impl Backend for PostgresBackend {
         };
 
         self.launcher
+            .relaunch
             .pass_on("store.replication", standby.replication().name());
         self.standby = Some(standby);
         Ok(())
@@ -135,7 +137,7 @@ impl Backend for PostgresBackend {
     ) -> Result<Opened<ShardStore>, ExitReason> {
         let standby = self.standby.take().expect("the runtime connects first");
         let services = &context.services;
-        let is_adopter = self.launcher.start == Start::Adopter;
+        let is_adopter = self.launcher.relaunch.start == Start::Adopter;
 
         let warning = match standby.replication() {
             Replication::Async => Some(ASYNC_WARNING),
@@ -150,7 +152,7 @@ impl Backend for PostgresBackend {
             warning,
         ));
 
-        self.launcher.keep_ports(services);
+        self.launcher.relaunch.keep_ports(services);
         if !is_adopter {
             redundancy::follow(&self.database, Arc::clone(&services.node))?;
         }
@@ -221,7 +223,7 @@ impl PostgresBackend {
                 config.effective.text("store.replication")
             )));
         }
-        options.adopts = self.launcher.start == Start::Adopter;
+        options.adopts = self.launcher.relaunch.start == Start::Adopter;
 
         let grace = millis("store.session_grace_ms");
         if !grace.is_zero() && !options.adopts {
@@ -266,7 +268,7 @@ pub(crate) fn pause(interval: Duration) {
     std::thread::sleep(interval);
 }
 
-fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ExitReason> {
+pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ExitReason> {
     let thread = std::thread::Builder::new().name(name.into()).spawn(run);
     thread
         .map(drop)

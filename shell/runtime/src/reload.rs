@@ -136,6 +136,7 @@ fn reload(current: &mut Effective, parts: &[Box<dyn Reloadable>]) -> Result<Vec<
         .map_err(|mistake| mistake.to_string())?
         .effective;
     let restart_required = new.revert(current, |name| !parts.iter().any(|part| part.applies(name)));
+    crate::replica::check_settings(&new).map_err(|mistake| mistake.to_string())?;
 
     let commits = parts
         .iter()

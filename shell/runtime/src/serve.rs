@@ -11,7 +11,7 @@ use crate::journal::JournalBackend;
 use crate::lifecycle::Running;
 use crate::reload::Reloader;
 use crate::shards::{Event, PROGRESS_INTERVAL};
-use crate::{descriptors, logging, panics, postgres, ready, signals};
+use crate::{descriptors, logging, panics, postgres, ready, replica, signals};
 use packhorse_http::{Node, Phase};
 use sd_notify::NotifyState;
 use std::io;
@@ -34,8 +34,8 @@ enum Notice {
 }
 
 /// Runs a broker on the configured store, until a signal or a failure ends it. Logs to standard
-/// error and prints the ready line on standard output. With PostgreSQL, it runs the current program
-/// again to step down or to adopt a node.
+/// error and prints the ready line on standard output. With PostgreSQL or in a replica set, it runs
+/// the current program again to step down or to adopt a node.
 ///
 /// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code
 /// 134) unless only a request has failed. The caller should exit afterwards, because a forced stop
@@ -43,6 +43,7 @@ enum Notice {
 pub fn serve(config: ServeConfig) -> ExitReason {
     match postgres::database(&config.effective) {
         Ok(Some(database)) => postgres::serve(config, database),
+        Ok(None) if replica::is_configured(&config.effective) => replica::serve(config),
         Ok(None) => serve_from(config, JournalBackend::default()),
         Err(mistake) => mistake.into(),
     }

@@ -89,6 +89,14 @@ pub const SETTINGS: &[Setting] = settings! {
     "store.session_grace_ms", Kind::Millis(0, HOUR_MS), Value::Number(500), "How long a standby waits for a holder whose database sessions have all ended; 0 always waits for the lease";
     "store.adopt_after_ms", Kind::Millis(0, YEAR_MS), Value::Number(30_000), "How long another node's lease must be free before this node adopts it; 0 disables adoption";
     "store.start_timeout_ms", Kind::Millis(0, YEAR_MS), Value::Number(5000), "How long a start waits for an unreachable database; a running broker waits without limit";
+    "replication.members", Kind::List, Value::List(Vec::new()), "Members of a replica set as NAME=HOST:PORT, including this one, whose name is broker.name; empty for none";
+    "replication.listen", Kind::Listeners("tcp"), Value::List(Vec::new()), "Listen address for the other members; empty means this member's port on all interfaces, or its address if that is loopback";
+    "replication.secret", Kind::Secret, text(""), "Secret of at least 16 bytes that all members share; it is never sent or shown";
+    "replication.secret_file", Kind::Text, text(""), "File that holds the secret, instead of replication.secret";
+    "replication.always_tls", Kind::Flag, Value::Flag(false), "Use TLS between members on loopback too";
+    "replication.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; it must be the same on all members";
+    "replication.log_bytes", Kind::Bytes(4 << 20, 1 << 40), Value::Number(512 << 20), "Size of the replicated log, from which a member catches up without copying files; reduced automatically on a small volume";
+    "replication.copy_bytes_per_second", Kind::Bytes(1 << 20, USIZE), Value::Number(128 << 20), "Rate at which a member copies files from another";
     "amqp.listen", Kind::Endpoints, Value::List(vec!["127.0.0.1:5672".into(), "[::1]:5672".into()]), "AMQP listen addresses; port 0 picks a free port";
     "amqp.listen_tls", Kind::Listeners("amqps"), Value::List(Vec::new()), "Listen addresses for AMQP over TLS; the default port is 5671";
     "amqp.listen_ws", Kind::Listeners("ws"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket; the default port is 5680";

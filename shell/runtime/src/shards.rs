@@ -10,6 +10,7 @@ use crate::logging;
 use crate::network::Network;
 use crate::postgres::Holder;
 use crate::registry::{BASE_ID, Registry};
+use crate::replica::Membership;
 use packhorse_auth::{Accounts, Checker};
 use packhorse_broker::{
     Forward, Level, LoginCheck, NetworkReply, Options, Reply, Shard, SharedDefinitions,
@@ -17,9 +18,10 @@ use packhorse_broker::{
 use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
-use packhorse_net::{Door, Host, Limits, Mailbox, Post, Reactor};
+use packhorse_net::{Door, Ends, Host, Limits, Mailbox, Post, Reactor};
 use packhorse_store::Store;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
@@ -53,6 +55,7 @@ pub(crate) struct Process {
     pub(crate) registry: Arc<Registry>,
     pub(crate) events: Sender<Event>,
     pub(crate) holder: Option<Arc<Holder>>,
+    pub(crate) membership: Option<Arc<Membership>>,
     pub(crate) catalog_log: LogRequests,
 }
 
@@ -117,9 +120,15 @@ impl Host for Process {
     }
 
     fn may_serve(&self) -> bool {
-        self.holder
-            .as_ref()
-            .is_none_or(|holder| holder.await_valid_lease())
+        match (&self.holder, &self.membership) {
+            (Some(holder), _) => holder.await_valid_lease(),
+            (None, Some(membership)) => membership.may_serve(),
+            (None, None) => true,
+        }
+    }
+
+    fn relayed_ends(&self, source: SocketAddr) -> Option<Ends> {
+        self.membership.as_ref()?.relayed_ends(source)
     }
 
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
@@ -142,12 +151,13 @@ impl Host for Process {
     }
 
     fn store_failed(&self, what: &str) {
-        match &self.holder {
+        match (&self.holder, &self.membership) {
             // The lease reports its own end, once it has ruled out a rewind and released the node.
-            Some(holder) => holder
+            (Some(holder), _) => holder
                 .lease
                 .fail(packhorse_sql::ErrorKind::Failed.error(what)),
-            None => self.send(Event::Exit(ExitReason::store_failed(what))),
+            (None, Some(membership)) => self.send(Event::Exit(membership.fail_journal(what))),
+            (None, None) => self.send(Event::Exit(ExitReason::store_failed(what))),
         }
     }
 }

@@ -7,10 +7,14 @@ use signal_hook::consts::{
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::signal_name;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 const SHUTDOWN: [i32; 4] = [SIGTERM, SIGINT, SIGQUIT, SIGXCPU];
 /// Typically sent by log rotation or an inherited timer.
 const LOGGED: [i32; 3] = [SIGUSR1, SIGUSR2, SIGALRM];
+
+static IS_SHUTDOWN_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Starts a thread that calls `on_shutdown` with the name of each shutdown signal, until that
 /// returns false.
@@ -18,6 +22,10 @@ pub(crate) fn watch(
     on_reload: impl Fn() + Send + 'static,
     on_shutdown: impl Fn(&'static str) -> bool + Send + 'static,
 ) -> io::Result<()> {
+    for signal in SHUTDOWN {
+        signal_hook::flag::register(signal, Arc::clone(&IS_SHUTDOWN_REQUESTED))?;
+    }
+
     // SIGXFSZ is not logged: the write that caused it reports an error, and may have been a write
     // to the log.
     let mut signals = Signals::new(SHUTDOWN.into_iter().chain(LOGGED).chain([SIGHUP, SIGXFSZ]))?;
@@ -40,6 +48,21 @@ pub(crate) fn watch(
         .name("signals".into())
         .spawn(watch)
         .map(drop)
+}
+
+/// Returns whether a signal has asked the process to stop.
+pub(crate) fn is_shutdown_requested() -> bool {
+    IS_SHUTDOWN_REQUESTED.load(Ordering::Relaxed)
+}
+
+/// Makes any further shutdown signal end the process at once. A handler would lose the signal if the
+/// program is replaced before it is acted on.
+pub(crate) fn exit_on_shutdown_signal() {
+    for signal in SHUTDOWN {
+        let always = Arc::new(AtomicBool::new(true));
+        signal_hook::flag::register_conditional_shutdown(signal, 0, always)
+            .expect("the signal is valid");
+    }
 }
 
 /// Starts a graceful shutdown from within the process.

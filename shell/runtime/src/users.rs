@@ -15,6 +15,7 @@ use crate::postgres::{self, UsersDatabase};
 use crate::providers;
 use crate::registry::Registry;
 use crate::reload::{Commit, Reloadable};
+use crate::replica::{self, Membership, ReplicatedUsers};
 use crate::users_file::UsersFile;
 use first_admin::{add_first_admin, align_first_admin};
 use packhorse_access::{Error, ErrorKind, Policy, Users, shell_word};
@@ -34,9 +35,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// A shorter cluster secret causes a warning.
 const MIN_SECRET_BYTES: usize = 16;
 
-/// Returns the users file, unless the users are in a database.
+/// Returns the users file, unless the users are in a database or a replica set.
 fn file(settings: &Effective) -> Option<UsersFile> {
-    if postgres::is_configured(settings) {
+    if postgres::is_configured(settings) || replica::is_configured(settings) {
         return None;
     }
     Some(UsersFile::new(settings.text("data.dir")))
@@ -88,15 +89,16 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
 
 /// Returns whether the node gets its users from others. Until then, only nodes can log in from
 /// beyond loopback.
-fn joins_cluster(settings: &Effective) -> bool {
+fn gets_users_from_others(settings: &Effective) -> bool {
     let has_users_file = file(settings).is_some();
-    has_users_file && !settings.list("cluster.join").is_empty()
+    let has_seeds = !settings.list("cluster.join").is_empty();
+    (has_users_file && has_seeds) || replica::is_configured(settings)
 }
 
 /// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in
 /// [`start`].
 pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
-    if joins_cluster(settings) {
+    if gets_users_from_others(settings) {
         return Ok(());
     }
     let Some(file) = file(settings) else {
@@ -127,7 +129,7 @@ pub(crate) fn check_exposure(
     mut listeners: impl Iterator<Item = SocketAddr>,
 ) -> Result<(), Mistake> {
     match listeners.find(|address| !address.ip().to_canonical().is_loopback()) {
-        Some(address) if accounts.access().is_open() && !joins_cluster(settings) => {
+        Some(address) if accounts.access().is_open() && !gets_users_from_others(settings) => {
             Err(Mistake(format!("{address}: {}", needs_user("--store URL"))))
         }
         _ => Ok(()),
@@ -154,13 +156,9 @@ pub(crate) fn check_files(settings: &Effective) -> Result<(), Mistake> {
 /// Loads the users and posts them to every shard. This must happen before any listener is served.
 pub(crate) fn start(
     settings: &Effective,
+    membership: Option<Arc<Membership>>,
     mailboxes: Arc<[Arc<Mailbox>]>,
 ) -> Result<(Arc<Accounts>, Checker), ExitReason> {
-    let exit = |error: Error| match error.kind {
-        ErrorKind::Storage => ExitReason::Storage(error.text),
-        _ => ExitReason::Config(error.text),
-    };
-
     let file = UsersFile::new(settings.text("data.dir"));
     let policy = policy(settings)?;
     let database = postgres::database(settings)?;
@@ -177,6 +175,13 @@ pub(crate) fn start(
             shard.post(Post::Mail(Mail::set_access(Arc::clone(&access))));
         }
     };
+
+    if let Some(membership) = membership {
+        let accounts =
+            Accounts::open(ReplicatedUsers(membership), policy, publish).map_err(exit)?;
+        let checker = start_checker(settings, &accounts)?;
+        return Ok((Arc::new(accounts), checker));
+    }
 
     let accounts = match &database {
         Some(database) => Accounts::open(UsersDatabase(UserTable::new(database)), policy, publish),
@@ -197,6 +202,27 @@ pub(crate) fn start(
 
     let checker = start_checker(settings, &accounts)?;
     Ok((accounts, checker))
+}
+
+/// Puts the users of a replica set in force on the member that has begun to lead it.
+pub(crate) fn take_over(settings: &Effective, accounts: &Accounts) -> Result<(), ExitReason> {
+    accounts.reload(None).map_err(exit)?;
+    add_first_admin(accounts, settings).map_err(exit)?;
+
+    if accounts.access().is_open() {
+        tracing::info!(
+            "the replica set has no users, so clients are accepted only from loopback; add one with \
+             `packhorse user add admin --role admin`"
+        );
+    }
+    Ok(())
+}
+
+fn exit(error: Error) -> ExitReason {
+    match error.kind {
+        ErrorKind::Storage => ExitReason::Storage(error.text),
+        _ => ExitReason::Config(error.text),
+    }
 }
 
 fn warn_of_doubtful_setup(
@@ -235,7 +261,7 @@ fn start_checker(settings: &Effective, accounts: &Accounts) -> Result<Checker, E
 
     for provider in providers::configured(settings)? {
         let kind = provider.kind().name();
-        if accounts.access().is_open() && !joins_cluster(settings) {
+        if accounts.access().is_open() && !gets_users_from_others(settings) {
             return Err(ExitReason::Config(format!(
                 "{kind} logins need a local administrator for when the provider is down; add one with `packhorse user add \
                  admin --role admin` and --data or --store, or set auth.admin_password_file"

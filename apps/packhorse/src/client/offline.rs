@@ -50,6 +50,14 @@ pub(crate) fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
         return Err(End::Code(CONFIGURATION));
     }
 
+    if packhorse_disk::is_member_directory(UsersFile::new(dir).dir()) {
+        return Err(End::Refused(format!(
+            "--data {}: this is the directory of a member of a replica set, and the set keeps its users; \
+             run the command without --data against a running member",
+            dir.display()
+        )));
+    }
+
     // Only adding a user may create the directory. For anything else, a missing one is a mistyped
     // path.
     if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {

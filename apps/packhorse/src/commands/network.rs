@@ -45,6 +45,6 @@ fn with_progress(mut row: Vec<String>, progress: &Progress) -> Vec<String> {
     clippy::disallowed_methods,
     reason = "the API has no notifications, so commands poll it"
 )]
-fn pause() {
+pub(super) fn pause() {
     std::thread::sleep(Duration::from_millis(50));
 }

@@ -68,6 +68,9 @@ pub(crate) struct Serve {
     /// Name of this broker, unique within its cluster [broker.name]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
+    /// All members of this broker's replica set, separated by commas; repeatable; needs --node and replication.secret [replication.members]
+    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',')]
+    pub(crate) replicas: Vec<String>,
     /// Cluster to belong to; needs cluster.secret, for example from PACKHORSE_CLUSTER__SECRET [cluster.name]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
@@ -172,6 +175,11 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
         }
     }
 
+    if !args.replicas.is_empty() {
+        let written = format!("--replicas {}", args.replicas.join(","));
+        let members = Value::List(args.replicas.clone());
+        flags.set("replication.members", members, &written);
+    }
     if let Some(shards) = args.shards {
         flags.set(
             "broker.shards",

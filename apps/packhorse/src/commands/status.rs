@@ -9,6 +9,7 @@ use crate::output::nodes;
 use crate::output::table::Table;
 use packhorse_api::field;
 use packhorse_api::nodes::{items, parts};
+use packhorse_api::replicas::ReplicaSetStatus;
 use packhorse_api::status::{BrokerState, Status, StuckQueues};
 use packhorse_model::SortedSet;
 
@@ -97,6 +98,10 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
         }
     }
 
+    if let Some(set) = &status.replica_set {
+        add_replica_rows(&mut table, set);
+    }
+
     for alarm in &status.alarms {
         table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
     }
@@ -105,6 +110,19 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
     }
     table.print();
     nodes::print_status(&answer.json);
+}
+
+fn add_replica_rows(table: &mut Table, set: &ReplicaSetStatus) {
+    let members = set.members.iter();
+    let members = members.map(|member| format!("{} ({})", member.name, member.role));
+    let members = Vec::from_iter(members).join(", ");
+
+    table.row(cells!["replica_set.leader", set.leader]);
+    table.row(cells!["replica_set.members", members]);
+    table.row(cells![
+        "replica_set.tolerated_failures",
+        set.tolerated_failures
+    ]);
 }
 
 /// Says in one line whether the broker, or any node of its cluster, needs an operator.
@@ -118,6 +136,11 @@ fn verdict(status: &Answer<Status>, stuck: Option<&StuckQueues>) -> String {
 
     if !matches!(status.body.state, BrokerState::Ready | BrokerState::Standby) {
         concerns.push(status.body.state.to_string());
+    }
+    if let Some(set) = &status.body.replica_set
+        && set.leader.is_none()
+    {
+        concerns.push("no leader".into());
     }
     let blocked = listed("blocked")
         .filter_map(|cause| cause["producers"].as_u64())

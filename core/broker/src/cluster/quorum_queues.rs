@@ -24,7 +24,7 @@ pub(super) fn alarm(cx: &Context, topology: &Topology) -> Option<Alarm> {
         code: "quorum-not-replicated",
         text: format!(
             "{subject} not replicated: each message has one copy, and is lost with its node's \
-             disk; store messages in a replicated PostgreSQL, or use classic queues"
+             disk; use a replica set, a replicated PostgreSQL, or classic queues"
         ),
     })
 }

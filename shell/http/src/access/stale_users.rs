@@ -53,7 +53,7 @@ pub(crate) async fn check_console(app: &App) -> Result<(), Problem> {
     }
 }
 
-fn may_change_users(method: &Method, route: &str) -> bool {
+pub(super) fn may_change_users(method: &Method, route: &str) -> bool {
     let starts = [
         "/api/v1/users",
         "/api/v1/permissions",

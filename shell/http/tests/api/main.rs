@@ -695,6 +695,11 @@ fn the_document_describes_what_is_served() {
             continue;
         }
 
+        // These need a replica set.
+        if path.starts_with("/api/v1/replicas") {
+            continue;
+        }
+
         for method in ["get", "put", "delete", "post"] {
             let operation = &operations[method];
             if !operation.is_null() && needs_messages(method, path) {

@@ -16,13 +16,24 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Also starts the scrub, unless it is turned off.
-    pub(super) fn new(store: Maintenance, config: &ServeConfig) -> Directory {
+    pub(super) fn new(
+        store: Maintenance,
+        config: &ServeConfig,
+        on_damage: impl Fn(&str) + Send + 'static,
+    ) -> Directory {
         let rate = config.effective.number("data.scrub_bytes_per_second");
         let interval = Duration::from_millis(config.effective.number("data.scrub_interval_ms"));
 
+        let report = move |found: &[ScrubDamage]| {
+            log_damage(found);
+            for damage in found {
+                on_damage(&damage.file.to_string());
+            }
+        };
+
         let mut scrub = None;
         if rate > 0 {
-            match store.scrub(rate, interval, log_damage) {
+            match store.scrub(rate, interval, report) {
                 Ok(started) => scrub = Some(started),
                 Err(error) => tracing::warn!("cannot start the scrub: {error}"),
             }

@@ -2,8 +2,9 @@
 //! any other process, but accepts no clients. Its messages reach consumers by lanes, and its
 //! branches are decided by forwarded requests.
 
-use super::launch::{Launcher, Start};
+use super::launch::Launcher;
 use crate::exit::ExitReason;
+use crate::relaunch::Start;
 use crate::signals;
 use packhorse_broker::Alarm;
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ pub(super) fn adopt(launcher: &Launcher, node: &str, has_tls: bool) {
         return;
     };
 
-    let mut command = launcher.command(Start::Adopter, &settings);
+    let mut command = launcher.relaunch.command(Start::Adopter, &settings);
     match command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

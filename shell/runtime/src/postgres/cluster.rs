@@ -1,12 +1,13 @@
 //! Follows what the database says about users, other nodes and standbys.
 
-use super::launch::{Launcher, Start};
+use super::launch::Launcher;
 use super::{adoption, pause, spawn};
 use crate::backend::Services;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::Effective;
 use crate::network::{self, Reachable};
+use crate::relaunch::Start;
 use packhorse_broker::{FailoverServer, HostPort, NetworkOptions, Secret};
 use packhorse_http::Phase;
 use packhorse_sql::{ClusterView, Database, Error, ErrorKind, Lease, MemberAddress, Membership};
@@ -42,7 +43,7 @@ impl Cluster {
     ) -> Result<Cluster, ExitReason> {
         let address = own_address(&config.effective, &services.network.listeners);
         let profile = Profile {
-            is_adopter: launcher.start == Start::Adopter,
+            is_adopter: launcher.relaunch.start == Start::Adopter,
             is_advertised: address.advertised,
             has_own_secret: !config.effective.secret("cluster.secret")?.is_empty(),
         };

@@ -1,11 +1,12 @@
 //! The process while it holds a node: it serves only on a current lease, and exchanges requests
 //! with other nodes.
 
-use super::launch::{Launcher, Start};
+use super::launch::Launcher;
 use super::pauses::Pauses;
 use super::{pause, spawn};
 use crate::backend::Services;
 use crate::exit::ExitReason;
+use crate::relaunch::Start;
 use crate::shards::Event;
 use crate::{panics, signals};
 use packhorse_broker::{
@@ -70,7 +71,7 @@ impl Holder {
     }
 
     pub(crate) fn is_adopter(&self) -> bool {
-        self.launcher.start == Start::Adopter
+        self.launcher.relaunch.start == Start::Adopter
     }
 
     /// Ends the lease, and returns why it has ended. That may be a rewind or a take-over of which

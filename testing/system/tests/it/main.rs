@@ -28,6 +28,7 @@ mod network;
 mod node_life;
 mod previews;
 mod repair;
+mod replica_sets;
 mod reports;
 mod settings;
 mod slow_cluster;

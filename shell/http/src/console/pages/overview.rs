@@ -20,6 +20,7 @@ use packhorse_api::field;
 
 use packhorse_api::nodes::{NodePart, items, parts};
 use packhorse_api::queues::Counts;
+use packhorse_api::replicas::ReplicaSetStatus;
 use packhorse_api::status::{
     AlarmLine, BlockedProducers, DiskStatus, ProcessStatus, Redundancy, Status, Store,
 };
@@ -132,6 +133,7 @@ struct Overview<'a> {
     database: Option<bool>,
     /// The replication mode, and the standbys and replicas.
     redundancy: Option<(String, Redundancy)>,
+    replica_set: Option<ReplicaSetStatus>,
     rates: [String; 2],
     /// What is full, with the number of its blocked producers.
     blocked: Vec<(String, u64)>,
@@ -231,6 +233,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         store: crate::render::store(snapshot.status.store),
         database: node.database.get().map(|_| outage(node).is_none()),
         redundancy: node.redundancy(),
+        replica_set: node.replica_set().map(|set| set.status()),
         rates: amounts(&visit.console.history.rates(None)),
         blocked,
         alarms,

@@ -1,0 +1,103 @@
+//! Any member serves any client, with the users and the guarantees of one broker.
+
+use super::fixture::{ADMIN_PASSWORD_FLAG, FOUNDERS, ReplicaSet, await_some};
+use crate::cluster_view::has;
+use packhorse_test_support::{HANG_TIMEOUT, read_ready_file};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+#[test]
+fn each_member_of_a_set_with_tls_is_ready_and_serves_clients() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=replication.always_tls=true");
+    set.start_all();
+
+    for name in FOUNDERS {
+        let ready_file = set.home(name).join("ready.json");
+        let facts = await_some("the ready file", || read_ready_file(&ready_file).ok());
+        assert_eq!(facts["amqp"][0], set.ports[name].amqp.address().to_string());
+        assert_eq!(set.report(name)["name"], name);
+
+        let status = set.done(name, "replica status");
+        for address in set.listed.values() {
+            has(&status, &address.to_string());
+        }
+        set.send(name, name);
+    }
+
+    set.assert_orders("a", &FOUNDERS);
+    set.await_identical_copies();
+}
+
+#[test]
+fn added_and_removed_users_hold_after_a_take_over() {
+    let mut set = ReplicaSet::new();
+    set.flags.push(ADMIN_PASSWORD_FLAG);
+    set.user = Some("admin");
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+
+    for user in ["ann", "bob"] {
+        set.done(
+            follower,
+            &format!("user add {user} --password-file password"),
+        );
+        let sent = set.run_as(follower, user, &format!("send orders {user}"));
+        assert!(sent.status.success(), "{sent:?}");
+    }
+    set.done(follower, "user remove bob");
+
+    set.kill(leader);
+    set.await_leader();
+
+    for member in set.others(leader) {
+        for line in ["send orders again", "queue list"] {
+            let removed = set.run_as(member, "bob", line);
+            assert!(!removed.status.success(), "{line}: {removed:?}");
+            let kept = set.run_as(member, "ann", line);
+            assert!(kept.status.success(), "{line}: {kept:?}");
+        }
+    }
+    set.assert_orders(follower, &["ann", "bob", "again", "again"]);
+}
+
+#[test]
+fn a_prepared_branch_and_a_duplicate_id_survive_a_take_over() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+    set.done(follower, "send orders original --property _AMQ_DUPL_ID=1");
+    set.done(follower, "tx prepare 1:aa:bb --send orders=prepared");
+
+    set.kill(leader);
+    set.await_leader();
+
+    set.done(follower, "send orders duplicate --property _AMQ_DUPL_ID=1");
+    set.assert_orders(follower, &["original"]);
+    set.done(follower, "tx commit 1:aa:bb --reason test");
+    let committed = set.done(follower, "receive orders --count 1 --timeout 2min");
+    assert_eq!(committed, "prepared\n");
+    set.assert_orders(follower, &[]);
+}
+
+#[test]
+fn a_relayed_connection_is_listed_with_the_address_of_its_client() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+
+    let mut client = TcpStream::connect(set.ports[follower].stomp.address()).unwrap();
+    client.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+    client
+        .write_all(b"CONNECT\naccept-version:1.2\n\n\0")
+        .unwrap();
+    let mut reply = String::new();
+    BufReader::new(&client).read_line(&mut reply).unwrap();
+    assert_eq!(reply, "CONNECTED\n");
+
+    let connection = await_some("the connection", || {
+        let page = set.get(follower, "/api/v1/connections")?;
+        page["connections"].get(0).cloned()
+    });
+    assert_eq!(connection["peer"], client.local_addr().unwrap().to_string());
+}

@@ -1,0 +1,118 @@
+//! A single broker becomes a set, and a set becomes a single broker: dissolved, recovered or restored.
+
+use super::fixture::{ADMIN_PASSWORD_FLAG, ReplicaSet, stop};
+use crate::cluster_view::has;
+use crate::common::{packhorse, refused, serve};
+use crate::users::online;
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log};
+use std::fs;
+use std::process::Command;
+
+#[test]
+fn a_single_broker_converts_in_place_and_back() {
+    let mut set = ReplicaSet::new();
+    let single = set.start_single("b", &[ADMIN_PASSWORD_FLAG]);
+    online(&single, "admin", "user add ann --password-stdin").unwrap();
+    online(&single, "ann", "send orders single").unwrap();
+    stop(single);
+
+    set.user = Some("admin");
+    set.start_all();
+    let sent = set.run_as("c", "ann", "send orders replicated");
+    assert!(sent.status.success(), "{sent:?}");
+
+    set.kill("b");
+    let log = Log::File(set.dir().join("refusal"));
+    let mut without_replicas = BrokerProcess::spawn(&mut serve(&set.home("b"), &[]), log).unwrap();
+    let refusal = without_replicas.wait_ready(HANG_TIMEOUT).unwrap_err();
+    has(&refusal, "start it with --replicas");
+    assert_eq!(without_replicas.exit_status().unwrap().code(), Some(65));
+
+    set.start("b");
+    let leader = set.await_healthy();
+    set.done(leader, "replica dissolve --force");
+    assert_eq!(set.await_exit(leader), Some(0));
+    assert!(!set.data(leader).join("replica").exists());
+
+    let single = set.start_single(leader, &[]);
+    assert!(!single.run(&["receive", "orders"]).status.success());
+    let received = online(&single, "ann", "receive orders").unwrap();
+    assert_eq!(received, "single\nreplicated\n");
+}
+
+#[test]
+fn a_recovered_survivor_founds_a_new_set() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let survivor = set.others(leader)[0];
+    let lost = set.others(survivor);
+    let blob = set.send_blob(leader, 3 << 20, 1);
+    set.send(leader, "before");
+    set.await_identical_copies();
+
+    set.kill_all();
+    for name in lost {
+        fs::remove_dir_all(set.data(name)).unwrap();
+    }
+
+    let data = set.data(survivor);
+    let recover = |flags: &[&str]| {
+        let mut command = packhorse();
+        command.args(["replica", "recover", "--data"]);
+        command.arg(&data).args(flags);
+        refused(command)
+    };
+    let (code, error) = recover(&[]);
+    assert_eq!(code, Some(1), "{error}");
+    assert!(data.join("replica").exists());
+    let (code, error) = recover(&["--force"]);
+    assert_eq!(code, Some(0), "{error}");
+    assert!(!data.join("replica").exists());
+
+    set.start_all();
+    let newcomer = set.others(survivor)[0];
+    set.hand_over_to(newcomer);
+    set.send(newcomer, "after");
+    set.assert_orders(newcomer, &["before", "after"]);
+    set.assert_blobs(newcomer, &[blob]);
+}
+
+#[test]
+fn a_backup_through_a_follower_restores_as_a_single_broker() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+    let blob = set.send_blob(follower, 3 << 20, 1);
+    set.send(follower, "one");
+    set.send(follower, "two");
+
+    set.done(follower, "backup restored/data");
+    set.send(follower, "later");
+    set.assert_orders(follower, &["one", "two", "later"]);
+    set.kill_all();
+
+    let restored = set.start_single("restored", &[]);
+    assert_eq!(restored.done(&["receive", "orders"]), "one\ntwo\n");
+    let received = restored.run(&["receive", "blobs", "--raw", "--count", "1"]);
+    assert!(received.stdout == blob, "the large body differs");
+}
+
+/// The archive has three members that were killed after a hand-over.
+#[test]
+fn a_set_of_format_1_opens_whole() {
+    let mut set = ReplicaSet::new();
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/fixtures/replica-set-format-1.tar.gz"
+    );
+    let mut tar = Command::new("tar");
+    tar.args(["-xzf", archive]).current_dir(set.dir());
+    assert!(tar.status().unwrap().success());
+
+    set.user = Some("admin");
+    set.start_all();
+    set.assert_orders("a", &["one", "two", "three"]);
+
+    set.user = None;
+    assert!(!set.run("a", "send orders anonymous").status.success());
+}

@@ -1,0 +1,149 @@
+//! A lagging, wiped, rolled-back, damaged or new member gets a complete copy.
+
+use super::fixture::{Name, ReplicaSet, SPARE, read_tree};
+use packhorse_test_support::until;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+
+/// Sends the message `last`, which only the votes of both present followers can confirm.
+#[track_caller]
+fn send_last_without_the_leader(set: &mut ReplicaSet) {
+    let leader = set.await_healthy();
+    set.kill(leader);
+    let successor = set.await_leader();
+    set.send(successor, "last");
+}
+
+/// Flips a bit of `body` in a member's copy of the journal.
+fn damage(set: &ReplicaSet, member: Name, body: &[u8]) {
+    for (name, content) in set.copy(member).unwrap() {
+        if let Some(offset) = content.windows(body.len()).position(|part| part == body) {
+            let path = set.data(member).join("replica").join(name);
+            let file = File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[body[0] ^ 1], offset as u64).unwrap();
+            return;
+        }
+    }
+    panic!("member {member} has not stored the body");
+}
+
+#[test]
+fn a_follower_that_has_missed_more_than_the_log_catches_up_by_copying() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let lagging = set.others(leader)[0];
+    set.send(leader, "before");
+    set.kill(lagging);
+    let earlier_log = set.log(lagging);
+
+    // That is three times the size of the log.
+    let blobs = Vec::from_iter((0..24).map(|seed| set.send_blob(leader, 512 << 10, seed)));
+    set.send(leader, "meanwhile");
+
+    set.start(lagging);
+    set.await_identical_copies();
+    let log = set.log(lagging);
+    assert!(log[earlier_log.len()..].contains("catching up: copying"));
+
+    set.hand_over_to(lagging);
+    set.assert_orders(lagging, &["before", "meanwhile"]);
+    set.assert_blobs(lagging, &blobs);
+}
+
+#[test]
+fn a_wiped_member_returns_as_a_voter() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let wiped = set.others(leader)[0];
+    set.send(leader, "before");
+
+    set.kill(wiped);
+    fs::remove_dir_all(set.data(wiped)).unwrap();
+    set.start(wiped);
+    set.await_healthy();
+    set.send(wiped, "after");
+    set.await_identical_copies();
+
+    send_last_without_the_leader(&mut set);
+    set.assert_orders(wiped, &["before", "after", "last"]);
+}
+
+#[test]
+fn a_member_with_an_older_directory_returns_as_a_voter() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let rolled_back = set.others(leader)[0];
+    let data = set.data(rolled_back);
+    set.send(leader, "before");
+
+    set.kill(rolled_back);
+    let older_files = read_tree(&data);
+    set.start(rolled_back);
+    set.await_healthy();
+    set.send(rolled_back, "forgotten");
+    set.await_identical_copies();
+
+    set.kill(rolled_back);
+    fs::remove_dir_all(&data).unwrap();
+    for (name, content) in older_files {
+        let path = data.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    set.start(rolled_back);
+    set.await_identical_copies();
+    set.await_healthy();
+    set.send(rolled_back, "after");
+
+    send_last_without_the_leader(&mut set);
+    set.assert_orders(rolled_back, &["before", "forgotten", "after", "last"]);
+}
+
+#[test]
+fn a_damaged_body_on_a_follower_is_repaired() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=data.scrub_interval_ms=200");
+    let leader = set.start_all();
+    let damaged = set.others(leader)[0];
+    for body in ["first", "<saddle>", "last"] {
+        set.send(leader, body);
+    }
+    set.await_identical_copies();
+
+    damage(&set, damaged, b"<saddle>");
+    until("the repair, and the comparison after it", || {
+        let log = set.log(damaged);
+        let repair = log.split_once("is repaired from another member");
+        repair.is_some_and(|(_, later)| later.contains("copy agrees with the others"))
+    });
+    set.await_identical_copies();
+
+    set.hand_over_to(damaged);
+    set.assert_orders(damaged, &["first", "<saddle>", "last"]);
+}
+
+#[test]
+fn a_fourth_member_replaces_another() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let followers = set.others(leader);
+    let (kept, removed) = (followers[0], followers[1]);
+    set.send(leader, "three");
+
+    let address = set.ports[SPARE].replication.address();
+    set.done(kept, &format!("replica add {SPARE}={address}"));
+    set.listed.insert(SPARE, address);
+    set.start(SPARE);
+    set.await_healthy();
+    set.send(SPARE, "four");
+
+    set.done(kept, &format!("replica remove {removed}"));
+    set.kill(removed);
+    set.await_healthy();
+    set.send(SPARE, "replaced");
+    set.await_identical_copies();
+
+    send_last_without_the_leader(&mut set);
+    set.assert_orders(SPARE, &["three", "four", "replaced", "last"]);
+}

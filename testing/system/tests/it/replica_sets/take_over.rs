@@ -1,0 +1,146 @@
+//! Confirmed messages survive the loss of the leader, and nothing is confirmed without a majority.
+
+use super::fixture::{ReplicaSet, await_some};
+use packhorse_test_support::{Signal, until};
+use std::net::TcpStream;
+
+#[test]
+fn confirmed_messages_survive_the_kill_of_each_leader_in_turn() {
+    let bodies = ["one", "two", "three"];
+    let mut set = ReplicaSet::new();
+    let mut leader = set.start_all();
+
+    let mut blobs = Vec::new();
+    for (seed, body) in (0..).zip(bodies) {
+        let followers = set.others(leader);
+        blobs.push(set.send_blob(followers[0], 3 << 20, seed));
+        set.send(followers[1], body);
+
+        set.kill(leader);
+        set.await_leader();
+        set.start(leader);
+        leader = set.await_healthy();
+    }
+
+    let followers = set.others(leader);
+    set.assert_orders(followers[0], &bodies);
+    set.assert_blobs(followers[1], &blobs);
+    set.await_identical_copies();
+}
+
+#[test]
+fn confirmed_messages_survive_the_kill_of_all_members() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let blob = set.send_blob(leader, 3 << 20, 1);
+    set.send(leader, "one");
+    set.send(leader, "two");
+
+    set.kill_all();
+    let leader = set.start_all();
+
+    set.send(leader, "three");
+    set.assert_orders(leader, &["one", "two", "three"]);
+    set.assert_blobs(leader, &[blob]);
+    set.await_identical_copies();
+}
+
+#[test]
+fn a_paused_leader_is_replaced_and_rejoins_as_a_follower() {
+    let mut set = ReplicaSet::new();
+    let deposed = set.start_all();
+    set.send(deposed, "before");
+
+    set.pause(deposed);
+    let successor = set.await_leader();
+    set.send(successor, "meanwhile");
+
+    set.resume(deposed);
+    assert_ne!(set.await_healthy(), deposed);
+    set.send(deposed, "after");
+    set.assert_orders(deposed, &["before", "meanwhile", "after"]);
+    set.await_identical_copies();
+}
+
+#[test]
+fn nothing_is_confirmed_without_a_majority() {
+    let mut set = ReplicaSet::new();
+    let survivor = set.start_all();
+    set.send(survivor, "before");
+
+    let followers = set.others(survivor);
+    for &follower in &followers {
+        set.kill(follower);
+    }
+
+    // The leader may still accept this message, and commit it later. So it has a queue of its own.
+    let early = set.run(survivor, "send undecided early");
+    assert!(!early.status.success(), "{early:?}");
+
+    until("the alarm", || {
+        set.has_alarm(survivor, "replica-no-majority")
+    });
+    assert!(!set.is_ready(survivor));
+    let late = set.run(survivor, "send orders late");
+    assert!(!late.status.success(), "{late:?}");
+
+    set.start(followers[0]);
+    set.await_leader();
+    assert!(!set.has_alarm(survivor, "replica-no-majority"));
+    let amqp = set.ports[survivor].amqp.address();
+    until("the listener", || TcpStream::connect(amqp).is_ok());
+    set.send(survivor, "after");
+    set.assert_orders(survivor, &["before", "after"]);
+}
+
+#[test]
+fn another_member_leads_after_a_graceful_stop() {
+    let mut set = ReplicaSet::new();
+    let stopped = set.start_all();
+    set.send(stopped, "before");
+
+    set.signal(stopped, Signal::TERM);
+    assert_eq!(set.await_exit(stopped), Some(0));
+
+    let successor = set.await_leader();
+    until("the alarm", || set.has_alarm(successor, "replica-degraded"));
+    assert_eq!(set.report(successor)["tolerated_failures"], 0);
+    set.send(successor, "after");
+    set.assert_orders(successor, &["before", "after"]);
+}
+
+#[test]
+fn a_hand_over_makes_the_named_member_the_leader() {
+    let mut set = ReplicaSet::new();
+    let first = set.start_all();
+    let followers = set.others(first);
+    let (second, third) = (followers[0], followers[1]);
+    set.send(first, "one");
+
+    set.done(first, &format!("replica hand-over --to {second}"));
+    assert_eq!(set.await_healthy(), second);
+    set.send(first, "two");
+
+    // This request reaches the leader through a follower.
+    set.done(first, &format!("replica hand-over --to {third}"));
+    assert_eq!(set.await_healthy(), third);
+    set.assert_orders(second, &["one", "two"]);
+}
+
+#[test]
+fn a_leader_without_a_majority_reports_only_its_state() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    set.send(leader, "secret");
+    assert!(set.get(leader, "/api/v1/queues/orders/messages").is_some());
+
+    for follower in set.others(leader) {
+        set.kill(follower);
+    }
+    await_some("the lease's end", || (!set.is_ready(leader)).then_some(()));
+
+    for path in ["/api/v1/queues/orders/messages", "/api/v1/users"] {
+        assert_eq!(set.get(leader, path), None, "{path}");
+    }
+    assert!(set.get(leader, "/api/v1/replicas").is_some());
+}
