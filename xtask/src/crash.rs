@@ -11,7 +11,7 @@ use std::process::Command;
 pub(crate) const USAGE: &str = "\
 cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | --transform N | --giant BYTES |
                   --failover N | --nodes N | --balanced N | --definitions N | --upgrade N | --store postgres |
-                  --planted [--seed S] [ARGS…]
+                  --replicas N | --planted [--seed S] [ARGS…]
 
   --kills N      kill the broker with SIGKILL N times under load, then check the clients' histories
   --power N      the same with power cuts, which lose unsynced data (needs root and /dev/fuse)
@@ -27,6 +27,8 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
   --definitions N  apply N faults to clusters whose clients contend for definitions and claims; takes --store, --bin
                  and --parallel [default: 3]; --slow adds slow links and disks, backlogs and pauses of 15 s
+  --replicas N   apply N faults to replica sets under the load of --kills, then compare the copies; takes --bin;
+                 --slow adds slow links and disks
   --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
@@ -121,6 +123,7 @@ impl Wanted {
                     "definitions under faults"
                 },
             ),
+            ("replicas", "replica sets under faults"),
             ("upgrade", "rolling upgrade"),
             ("patroni", "take-overs with Patroni"),
             ("postgres", "PostgreSQL take-over"),

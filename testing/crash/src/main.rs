@@ -7,6 +7,7 @@
 //! Start reading at [`Verb`], which lists the commands, and go on to [`kills`].
 
 use clap::{Parser, Subcommand};
+use packhorse_crash::harness::replicas;
 use packhorse_crash::harness::transform::{self, WorkerOptions};
 use packhorse_crash::harness::{self, Campaign, ClientOptions, Death, KillNine, Kind, Verdict};
 use packhorse_crash::nodes::{self, Topology};
@@ -51,6 +52,8 @@ enum Verb {
     Balanced(Balanced),
     /// Applies --count faults to clusters whose clients contend for definitions and claims
     Definitions(Definitions),
+    /// Applies --count faults to replica sets, under the clients and the checker of `kills`
+    Replicas(Replicas),
     /// Upgrades a cluster of an older binary under load, one node at a time, --count times
     Upgrade(Upgrade),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
@@ -173,6 +176,18 @@ struct Definitions {
 }
 
 #[derive(clap::Args)]
+struct Replicas {
+    #[command(flatten)]
+    run: Branches,
+    /// The broker binary; by default `packhorse` next to this program
+    #[arg(long, env = "PACKHORSE_BIN")]
+    bin: Option<PathBuf>,
+    /// Gives each set slow links and disks, and first checks that these alone cause no take-over
+    #[arg(long)]
+    slow: bool,
+}
+
+#[derive(clap::Args)]
 struct Upgrade {
     #[command(flatten)]
     run: Branches,
@@ -203,6 +218,7 @@ fn main() -> ExitCode {
         Verb::Nodes(options) => network(&options),
         Verb::Balanced(options) => behind_balancer(&options),
         Verb::Definitions(options) => contested_definitions(&options),
+        Verb::Replicas(options) => replica_sets(&options),
         Verb::Upgrade(Upgrade { run, store, from }) => {
             branches(&run, "upgrade", |dir, count, seed| {
                 if store == "postgres" {
@@ -363,6 +379,20 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
             seed,
         };
         definitions::run(dir, plan)
+    })
+}
+
+fn replica_sets(options: &Replicas) -> Result<bool, String> {
+    let [program, default_bin] = programs()?;
+    let campaign = replicas::Campaign {
+        bin: options.bin.clone().unwrap_or(default_bin),
+        program,
+        is_slow: options.slow,
+        can_cut_power: layers()?,
+    };
+
+    branches(&options.run, "replicas", |dir, faults, seed| {
+        campaign.run(dir, faults, seed)
     })
 }
 

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Minimum percentage of the confirmed persistent messages that the checker must have checked for loss.
-const MIN_CHECKED_PERCENT: u64 = 95;
+pub(super) const MIN_CHECKED_PERCENT: u64 = 95;
 /// Each kind of network fault must hit at least once per this many kills, for example 20 times in 400.
 const KILLS_PER_HIT: u64 = 20;
 /// Maximum number of kills attempted for each kill that must count.

@@ -103,7 +103,7 @@ impl Setup {
     }
 
     /// Returns the command that starts the broker.
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         let mut command = clean_command(&self.bin);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.arg("serve").arg("--data").arg(&self.data);
@@ -174,9 +174,13 @@ impl Broker {
     pub fn begin(setup: &Setup, death: &mut dyn Death) -> Result<Broker, String> {
         let mut command = setup.command();
         death.before_start(&mut command)?;
+        Broker::spawn(setup, &mut command)
+    }
 
+    /// Runs a command from [`Setup::command`] without waiting for it.
+    pub(super) fn spawn(setup: &Setup, command: &mut Command) -> Result<Broker, String> {
         Ok(Broker {
-            process: BrokerProcess::spawn(&mut command, Log::File(setup.log()))?,
+            process: BrokerProcess::spawn(command, Log::File(setup.log()))?,
             http: setup.http,
             ready_ns: 0,
         })

@@ -4,7 +4,7 @@
 use super::canary::{Canary, checker_options};
 use super::checkpoints::Checkpoints;
 use super::clock::now_ns;
-use super::dead_letters;
+use super::drain::Drain;
 use super::expiry::ExpiryWatch;
 use super::fleet::{Fleet, Sums, histories};
 use super::history::HistoryWriter;
@@ -15,7 +15,7 @@ use super::retention::{self, Retention};
 use super::tally::Tally;
 use super::topics::TopicLoad;
 use crate::Random;
-use packhorse_history::{BrokerChange, Counters, Event, Invariant, Report, check_files};
+use packhorse_history::{BrokerChange, Event, Invariant, Options, Report, check_files};
 use packhorse_test_support::{log_tail, pause};
 use rustix::process::Signal;
 use std::fs::{self, File};
@@ -36,10 +36,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_KILL_DELAY: Duration = Duration::from_millis(500);
 
 /// The redeliveries after which activemq-client dead-letters a message.
-const CLIENT_LIMIT: u32 = 6;
+pub(super) const CLIENT_LIMIT: u32 = 6;
 
 /// Gives some queues a redelivery delay, which is far below the checker's threshold for a stall.
-const ADDRESSES: &str = "
+pub(super) const ADDRESSES: &str = "
     { match = 'queue-0', redelivery_delay_ms = 5, redelivery_multiplier = 2 },
     { match = 'queue-1', redelivery_delay_ms = 50 },
 ";
@@ -236,13 +236,23 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
             .broken
             .push(format!("the broker's log says: {line}"));
     }
-    judge(&mut outcome, &histories(&dir)?, &killed_at)?;
+    judge(
+        &mut outcome,
+        &histories(&dir)?,
+        &killed_at,
+        &checker_options()?,
+    )?;
     outcome.took = begin.elapsed();
     Ok(outcome)
 }
 
 /// Reads the histories to count what was in flight and to run the checker.
-fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<(), String> {
+pub(super) fn judge(
+    outcome: &mut Outcome,
+    files: &[PathBuf],
+    killed_at: &[u64],
+    options: &Options,
+) -> Result<(), String> {
     outcome.tally = Tally::of(files.iter().map(PathBuf::as_path), killed_at)?;
     let sources = files.iter().map(|path| {
         let name = path
@@ -255,7 +265,7 @@ fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<
     let sources = sources
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| format!("cannot read a history: {e}"))?;
-    match check_files(sources, &checker_options()?) {
+    match check_files(sources, options) {
         Ok(report) => outcome.report = Some(report),
         Err(error) => outcome
             .broken
@@ -526,64 +536,16 @@ impl Run<'_> {
     /// Drains all queues, and records their idle counters before and after.
     fn finish(&mut self, broker: &Broker) -> Result<(), Broken> {
         self.calm()?;
-        self.fleet.end_producers(TIMEOUT)?;
-        // Report the clients' findings but carry on, so that the messages are still checked.
-        if let Err(found) = self.fleet.end_transactions(TIMEOUT) {
-            self.outcome.broken.push(found);
-        }
-        self.fleet.hold_consumers(TIMEOUT)?;
-        self.record_idle_counters(broker)?;
-        self.fleet.let_finish()?;
-        let until = Instant::now() + TIMEOUT;
-        for name in self.plan.all_queues() {
-            loop {
-                let at = now_ns();
-                let depth = broker
-                    .queue(name)?
-                    .map_or(Some(0), |queue| queue["depth"].as_u64());
-                if depth == Some(0) {
-                    self.writer.put(at, &Event::Drained { queue: name })?;
-                    break;
-                }
-                if Instant::now() > until {
-                    return Err(format!(
-                        "{name} still holds {depth:?} messages after {} s",
-                        TIMEOUT.as_secs()
-                    ));
-                }
-                pause(Duration::from_millis(2));
-            }
-        }
-        self.writer.flush()?;
-        self.fleet.end_consumers(TIMEOUT)?;
-        let (to, run) = (self.setup.amqp, self.plan.run);
-        let dead = dead_letters::read(
-            dead_letters::NAME,
-            to,
-            broker,
-            run,
-            &mut self.writer,
-            TIMEOUT,
-        )?;
-        dead_letters::read(
-            dead_letters::EXPIRY,
-            to,
-            broker,
-            run,
-            &mut self.writer,
-            TIMEOUT,
-        )?;
-        self.outcome.dead_letters = dead.len() as u64;
-        // Consumers reject messages and fail deliveries. Nothing else in a run justifies a dead letter.
-        if let Some(letter) = dead
-            .iter()
-            .find(|letter| !["rejected", "delivery-limit"].contains(&&*letter.reason))
-        {
-            self.outcome
-                .broken
-                .push(format!("a healthy message was dead-lettered: {letter:?}"));
-        }
-        self.record_idle_counters(broker)?;
+        let mut drain = Drain {
+            plan: self.plan,
+            fleet: &mut self.fleet,
+            writer: &mut self.writer,
+            outcome: &mut self.outcome,
+            amqp: self.setup.amqp,
+            timeout: TIMEOUT,
+        };
+        drain.run(broker)?;
+
         if let Some(retention) = &self.retention {
             retention.finish(self.plan, &mut self.writer)?;
         }
@@ -599,57 +561,6 @@ impl Run<'_> {
             pause(Duration::from_millis(5));
         }
         Ok(())
-    }
-
-    /// Records the counters of each queue once they have stopped changing. All clients must be idle.
-    fn record_idle_counters(&mut self, broker: &Broker) -> Result<(), Broken> {
-        let until = Instant::now() + TIMEOUT;
-        for name in self.plan.all_queues() {
-            let mut before = None;
-            loop {
-                let at = now_ns();
-                let Some(queue) = broker.queue(name)? else {
-                    break;
-                };
-                let count = |key: &str| queue[key].as_i64();
-                let counters = Counters {
-                    quiet: true,
-                    depth: count("depth"),
-                    ready: count("ready"),
-                    acquired: count("acquired"),
-                    enqueued: count("enqueued_total"),
-                    acknowledged: count("acknowledged_total"),
-                    dead_lettered: count("dead_lettered_total"),
-                };
-                // The broker may still be moving dead letters although the clients are idle.
-                let still = [
-                    count("scheduled"),
-                    count("moving"),
-                    count("staged"),
-                    count("removing"),
-                ]
-                .iter()
-                .all(|n| n.unwrap_or(0) == 0);
-                if still && before == Some(counters) {
-                    self.writer.put(
-                        at,
-                        &Event::Counters {
-                            queue: name,
-                            counters,
-                        },
-                    )?;
-                    break;
-                }
-                if Instant::now() > until {
-                    return Err(format!(
-                        "the counters of {name} do not come to rest: {queue}"
-                    ));
-                }
-                before = Some(counters);
-                pause(Duration::from_millis(1));
-            }
-        }
-        self.writer.flush()
     }
 }
 

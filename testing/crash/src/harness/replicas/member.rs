@@ -1,0 +1,138 @@
+//! One member: its process, and the ports and directory that it keeps over restarts.
+
+use super::files;
+use super::status::StatusClient;
+use crate::harness::{Broker, Setup};
+use crate::power::{self, Layer};
+use packhorse_test_support::{ReservedPort, Signal, log_tail};
+use std::fs;
+use std::path::Path;
+
+pub(super) struct Member {
+    pub(super) name: &'static str,
+    /// `None` while the member is down. Declared before `layer`, so that it ends first.
+    process: Option<Broker>,
+    /// The file system of the data directory, in a run with power cuts.
+    pub(super) layer: Option<Layer>,
+    pub(super) setup: Setup,
+    /// Further arguments of `packhorse serve`.
+    pub(super) flags: Vec<String>,
+    pub(super) replication: ReservedPort,
+    pub(super) client: StatusClient,
+    /// Whether the run has flipped a byte in its files, which explains errors in its log.
+    pub(super) was_damaged: bool,
+    _listeners: [ReservedPort; 4],
+}
+
+impl Member {
+    /// Reserves ports and creates `<parent>/<name>`, but starts nothing.
+    pub(super) fn new(name: &'static str, bin: &Path, parent: &Path) -> Result<Member, String> {
+        let dir = parent.join(name);
+        fs::create_dir_all(&dir).map_err(|error| files::describe(&dir, &error))?;
+
+        let listeners: [ReservedPort; 4] = std::array::from_fn(|_| ReservedPort::any());
+        let [amqp, openwire, stomp, http] = listeners.each_ref().map(ReservedPort::address);
+        let setup = Setup {
+            bin: bin.to_owned(),
+            data: dir.join("data"),
+            dir,
+            settings: Vec::new(),
+            shards: 1,
+            environment: Vec::new(),
+            amqp,
+            openwire,
+            stomp,
+            http,
+        };
+
+        Ok(Member {
+            name,
+            process: None,
+            layer: None,
+            setup,
+            flags: Vec::new(),
+            replication: ReservedPort::any(),
+            client: StatusClient::new(http),
+            was_damaged: false,
+            _listeners: listeners,
+        })
+    }
+
+    /// Puts the data directory on a file system that can lose power. It is mounted outside the
+    /// run's directory, so that a stale mount does not block the next run.
+    pub(super) fn mount_layer(&mut self) -> Result<(), String> {
+        let name = format!("packhorse-power-{}-{}", std::process::id(), self.name);
+        let layer = Layer::mount(&std::env::temp_dir().join(name), power::Options::default())?;
+
+        self.setup.data = layer.path().join("data");
+        self.layer = Some(layer);
+        Ok(())
+    }
+
+    /// Starts the process without waiting for it.
+    pub(super) fn start(&mut self) -> Result<(), String> {
+        let mut command = self.setup.command();
+        command.args(&self.flags);
+        self.process = Some(Broker::spawn(&self.setup, &mut command)?);
+        Ok(())
+    }
+
+    pub(super) fn broker(&self) -> &Broker {
+        self.process.as_ref().expect("the member is running")
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.broker().signal(signal);
+    }
+
+    /// Sends SIGKILL and reaps the process, unless the member is down.
+    pub(super) fn kill(&mut self) {
+        self.process = None;
+    }
+
+    /// Sends SIGTERM, and waits for a successful exit.
+    pub(super) fn terminate(&mut self) -> Result<(), String> {
+        let process = self.process.take().expect("the member is running");
+        let status = process.stop()?;
+        if status.success() {
+            return Ok(());
+        }
+        Err(self.with_log(&format!("ended a graceful shutdown with {status}")))
+    }
+
+    /// Fails if the process has exited by itself.
+    pub(super) fn check_running(&mut self) -> Result<(), String> {
+        let Some(status) = self.process.as_mut().and_then(Broker::ended) else {
+            return Ok(());
+        };
+        Err(self.with_log(&format!("ended by itself ({status})")))
+    }
+
+    /// Copies a data directory that exists only in memory to the member's directory.
+    pub(super) fn keep_data(&self) -> Result<(), String> {
+        if self.layer.is_none() {
+            return Ok(());
+        }
+
+        let kept = self.setup.dir.join("data");
+        files::copy_tree(&self.setup.data, &kept).map_err(|error| files::describe(&kept, &error))
+    }
+
+    fn with_log(&self, problem: &str) -> String {
+        let tail = log_tail(&self.setup.log());
+        format!("member {} {problem}: {tail}", self.name)
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.kill();
+
+        if let Some(layer) = self.layer.take() {
+            let mount_point = layer.path().to_owned();
+            drop(layer);
+            // At worst, this leaves an empty directory behind.
+            let _ = fs::remove_dir(mount_point);
+        }
+    }
+}

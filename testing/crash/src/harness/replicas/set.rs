@@ -1,0 +1,177 @@
+//! The three members of a run, and the wait for their health.
+
+use super::files;
+use super::member::Member;
+use super::network::Network;
+use super::scenario::Scenario;
+use crate::Random;
+use crate::harness::run::ADDRESSES;
+use packhorse_test_support::{Conditions, SlowFlush, Wait};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const SECRET: &str = "a secret of the replica set";
+/// Timeout for anything that must eventually happen.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const SLOW_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The state of a set in which any member may fail.
+#[derive(Clone, Copy)]
+pub(super) struct Health {
+    pub(super) leader: usize,
+    pub(super) lowest_applied: u64,
+    pub(super) highest_applied: u64,
+}
+
+pub(super) struct ReplicaSet {
+    pub(super) members: Vec<Member>,
+    pub(super) network: Network,
+    /// Timeout for anything that must eventually happen.
+    pub(super) timeout: Duration,
+    /// Present in a slow run.
+    disk: Option<SlowFlush>,
+}
+
+impl ReplicaSet {
+    /// Prepares the members in `dir`, without starting them.
+    pub(super) fn new(
+        bin: &Path,
+        scenario: &Scenario,
+        dir: &Path,
+        random: &mut Random,
+    ) -> Result<ReplicaSet, String> {
+        let mut set = ReplicaSet {
+            members: Vec::new(),
+            network: Network::default(),
+            timeout: TIMEOUT,
+            disk: None,
+        };
+
+        let config = dir.join("packhorse.toml");
+        fs::write(&config, format!("address = [{ADDRESSES}]"))
+            .map_err(|error| files::describe(&config, &error))?;
+
+        for name in NAMES {
+            let mut member = Member::new(name, bin, dir)?;
+            member.setup.settings.clone_from(&scenario.plan.settings);
+            member.setup.shards = *random.pick(&scenario.plan.shards);
+            member.setup.environment = vec![
+                ("PACKHORSE_CONFIG".into(), config.display().to_string()),
+                ("PACKHORSE_REPLICATION__SECRET".into(), SECRET.into()),
+            ];
+            if scenario.has_power_cuts {
+                member.mount_layer()?;
+            }
+            set.members.push(member);
+        }
+
+        set.connect_through_proxies()?;
+        if scenario.conditions.is_some() {
+            set.install_slow_disk(dir)?;
+            set.timeout = SLOW_TIMEOUT;
+        }
+        Ok(set)
+    }
+
+    /// Gives all members the same list, which has the addresses of their proxies.
+    fn connect_through_proxies(&mut self) -> Result<(), String> {
+        let mut list = Vec::new();
+        for member in &self.members {
+            let proxy = self
+                .network
+                .add_proxy(member.replication.address())
+                .map_err(|error| format!("cannot start a proxy: {error}"))?;
+            list.push(format!("{}={proxy}", member.name));
+        }
+
+        for member in &mut self.members {
+            let listener = member.replication.address();
+            member.flags.extend([
+                format!("--node={}", member.name),
+                format!("--replicas={}", list.join(",")),
+                format!("--set=replication.listen={listener}"),
+            ]);
+        }
+        Ok(())
+    }
+
+    fn install_slow_disk(&mut self, dir: &Path) -> Result<(), String> {
+        let disk = SlowFlush::build(dir)?;
+        for member in &mut self.members {
+            let (variable, library) = disk.variable();
+            member.setup.environment.push((variable.into(), library));
+            member.flags.push(SlowFlush::SERVE_ARGUMENT.into());
+        }
+
+        self.disk = Some(disk);
+        Ok(())
+    }
+
+    pub(super) fn slow_down(&self, conditions: Conditions) {
+        let disk = self.disk.as_ref().expect("the run is slow");
+        conditions.impose(self.network.link(), disk);
+    }
+
+    pub(super) fn check_running(&mut self) -> Result<(), String> {
+        self.members.iter_mut().try_for_each(Member::check_running)
+    }
+
+    /// Waits until any member may fail, and returns the leader.
+    pub(super) fn await_healthy(&mut self) -> Result<usize, String> {
+        let first = self.await_health("a healthy set", |_| true)?;
+
+        // A member that was just rolled back may still look like a voter. It has really returned
+        // once it has applied what the others had.
+        let has_caught_up = |health: Health| health.lowest_applied >= first.highest_applied;
+        let health = self.await_health("all members to catch up", has_caught_up)?;
+        Ok(health.leader)
+    }
+
+    /// Waits until the set is healthy and `condition` holds. Fails at once if a member has exited.
+    pub(super) fn await_health(
+        &mut self,
+        what: &str,
+        condition: impl Fn(Health) -> bool,
+    ) -> Result<Health, String> {
+        let wait = Wait::up_to(self.timeout).backing_off_ms(20, 200);
+        let outcome = wait.until_some(|| {
+            if let Err(error) = self.check_running() {
+                return Some(Err(error));
+            }
+            self.health().filter(|health| condition(*health)).map(Ok)
+        });
+
+        outcome.unwrap_or_else(|| Err(self.describe_timeout(what)))
+    }
+
+    /// Returns `None` unless all members are ready, tolerate a failure, and name the same leader.
+    fn health(&self) -> Option<Health> {
+        let mut statuses = Vec::new();
+        let mut applied = Vec::new();
+        for member in &self.members {
+            let status = member.client.status().ok()?;
+            if !status.is_healthy() || !member.client.is_ready() {
+                return None;
+            }
+            applied.push(status.applied()?);
+            statuses.push(status);
+        }
+
+        let is_agreed = |name: &&str| statuses.iter().all(|status| status.leader() == Some(*name));
+        Some(Health {
+            leader: NAMES.iter().position(is_agreed)?,
+            lowest_applied: *applied.iter().min()?,
+            highest_applied: *applied.iter().max()?,
+        })
+    }
+
+    pub(super) fn describe_timeout(&self, what: &str) -> String {
+        let mut text = format!("timed out after {:?} waiting for {what}", self.timeout);
+        for member in &self.members {
+            text += &format!("\n    {}: {}", member.name, member.client.describe());
+        }
+        text
+    }
+}
