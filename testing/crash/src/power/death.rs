@@ -206,10 +206,16 @@ fn draw(random: &mut Random) -> Fault {
         _ => *random.pick(&[1, u64::MAX]),
     };
     let pages = *random.pick(&[Pages::Dirty, Pages::Dropped, Pages::Dropped]);
+
+    // A start syncs both checkpoints, and survives the failure of one.
+    let spared = match (op, path) {
+        (Faulty::Sync, "ckpt.") => 2,
+        _ => 0,
+    };
     Fault {
         op,
         path: path.into(),
-        after: random.below(4) as u64,
+        after: spared + random.below(4) as u64,
         times,
         pages,
     }
