@@ -57,7 +57,8 @@ impl Drain<'_> {
         }
         self.writer.flush()?;
         self.fleet.end_consumers(self.timeout)?;
-        let (to, run) = (self.amqp, self.plan.run);
+        let to = self.amqp;
+        let run = self.plan.run;
         let dead = dead_letters::read(
             dead_letters::NAME,
             to,

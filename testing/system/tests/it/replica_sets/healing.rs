@@ -128,7 +128,8 @@ fn a_fourth_member_replaces_another() {
     let mut set = ReplicaSet::new();
     let leader = set.start_all();
     let followers = set.others(leader);
-    let (kept, removed) = (followers[0], followers[1]);
+    let kept = followers[0];
+    let removed = followers[1];
     set.send(leader, "three");
 
     let address = set.ports[SPARE].replication.address();

@@ -114,7 +114,8 @@ fn a_hand_over_makes_the_named_member_the_leader() {
     let mut set = ReplicaSet::new();
     let first = set.start_all();
     let followers = set.others(first);
-    let (second, third) = (followers[0], followers[1]);
+    let second = followers[0];
+    let third = followers[1];
     set.send(first, "one");
 
     set.done(first, &format!("replica hand-over --to {second}"));
