@@ -66,6 +66,22 @@ impl Remaining {
         }
     }
 
+    /// Returns whether further copies would follow a persistent message that arrived after the
+    /// storing began, and so could displace it.
+    fn would_displace_newcomer(&self, queue: &Queue) -> bool {
+        let is_storing = self
+            .survey
+            .as_ref()
+            .is_some_and(|survey| survey.is_complete);
+        if !is_storing {
+            return false;
+        }
+
+        // The head of a paged entry is not at hand, so it counts as persistent.
+        queue.first_paged(self.end).is_some()
+            || queue.entries(self.end).any(|entry| entry.head.persistent())
+    }
+
     /// Returns how many messages were not stored, because they could displace others.
     fn passed_over(&self) -> u64 {
         let found = self
@@ -275,6 +291,9 @@ impl Preservation {
         };
         if self.is_loading || queue.is_loading_pins() {
             return PreservationStep::Wait;
+        }
+        if remaining.would_displace_newcomer(queue) {
+            return PreservationStep::Done;
         }
 
         let paged = queue.first_paged(remaining.next);
