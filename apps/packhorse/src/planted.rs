@@ -105,6 +105,12 @@ const FIXED: [(bool, Planted); Planted::VARIANTS.len()] = [
         cfg!(feature = "planted-route-before-join"),
         Planted::RouteBeforeJoin,
     ),
+    (cfg!(feature = "planted-proposal-gap"), Planted::ProposalGap),
+    (cfg!(feature = "planted-omit-head"), Planted::OmitHead),
+    (
+        cfg!(feature = "planted-await-silent-follower"),
+        Planted::AwaitSilentFollower,
+    ),
 ];
 
 /// Returns the names of all faults.

@@ -79,6 +79,13 @@ pub enum Planted {
     IgnoreStoreClock,
     /// A node routes topic messages before it knows the subscriptions on the other nodes.
     RouteBeforeJoin,
+    /// The members of a replica set apply the proposals that follow one which Raft has refused.
+    ProposalGap,
+    /// The blocks of a replica set do not advance `HEAD`, so a new leader takes a damaged last
+    /// block for a torn one.
+    OmitHead,
+    /// The leader of a replica set keeps its log for a follower that does not answer.
+    AwaitSilentFollower,
 }
 
 /// Whether `fault` happens here and now.
@@ -103,7 +110,7 @@ mod choice {
     static CHECKS: AtomicU32 = AtomicU32::new(0);
 
     /// Each fault in the order of the enum, with its [`Planted::name`] and [`Planted::usual`].
-    const TABLE: [(Planted, &str, u32); 33] = [
+    const TABLE: [(Planted, &str, u32); 36] = [
         (Planted::SkipFlush, "skip-flush", 1),
         (Planted::ConfirmEarly, "confirm-early", 100),
         (Planted::DropLastRecord, "drop-last-record", 20),
@@ -145,6 +152,9 @@ mod choice {
         (Planted::CountRestarts, "count-restarts", 1),
         (Planted::IgnoreStoreClock, "ignore-store-clock", 1),
         (Planted::RouteBeforeJoin, "route-before-join", 1),
+        (Planted::ProposalGap, "proposal-gap", 1),
+        (Planted::OmitHead, "omit-head", 1),
+        (Planted::AwaitSilentFollower, "await-silent-follower", 1),
     ];
 
     impl Planted {

@@ -26,6 +26,7 @@ mod member;
 mod members;
 mod mirror;
 mod peers;
+mod planted;
 mod relay;
 mod replica;
 mod report;

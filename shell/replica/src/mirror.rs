@@ -275,7 +275,7 @@ impl Mirror {
             })?;
             if numbered.number == next_proposal {
                 next_proposal += 1;
-                changes = numbered.changes;
+                changes = crate::planted::leave_gap(numbered);
             }
         }
         for change in &changes {

@@ -428,7 +428,7 @@ impl ReplicatedFiles for Tenure {
         };
 
         let head = set(Key::Head, Some(head.encode().into()));
-        self.propose_write(name, offset, pieces, Some(head))
+        self.propose_write(name, offset, pieces, crate::planted::omit_head(head))
     }
 
     fn await_block(&self, number: u64) -> IoResult {

@@ -59,6 +59,8 @@ pub(crate) fn expected(fault: Planted) -> &'static [&'static str] {
         Planted::RouteBeforeJoin => &["I15"],
         // When two messages share a sequence number, an operation on one is applied to the other.
         Planted::ReuseSequence => &["I1", "I2", "I3"],
+        // The simulator has no replica sets. `cargo xtask campaign replicas` must detect these.
+        Planted::ProposalGap | Planted::OmitHead | Planted::AwaitSilentFollower => &[],
     }
 }
 
@@ -183,7 +185,9 @@ impl fmt::Display for Row {
 /// A name in `only` is not a planted fault.
 pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     only.iter().try_for_each(|name| plant(name))?;
-    let all = std::iter::once(NONE).chain(Planted::VARIANTS.iter().copied().map(Planted::name));
+    let faults = Planted::VARIANTS.iter().copied();
+    let simulated = faults.filter(|fault| !expected(*fault).is_empty());
+    let all = std::iter::once(NONE).chain(simulated.map(Planted::name));
     let queue: VecDeque<&str> = all
         .filter(|name| only.is_empty() || only.iter().any(|one| one == name))
         .collect();
