@@ -99,6 +99,14 @@ impl Pieces {
     pub(crate) fn length(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
+
+    /// Copies nothing if there is one piece, as there is after decoding.
+    pub(crate) fn joined(&self) -> Bytes {
+        match &self.0[..] {
+            [only] => only.clone(),
+            pieces => pieces.concat().into(),
+        }
+    }
 }
 
 impl Codec for Pieces {

@@ -8,7 +8,7 @@ use crate::disk::{Directory, Disk, Name};
 use crate::end::End;
 use crate::log::{Identity, LogFiles, Record};
 use crate::members::Members;
-use crate::mirror::{Manifest, Mirror};
+use crate::mirror::{self, Manifest, Mirror};
 use crate::storage;
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
@@ -212,7 +212,12 @@ fn first_manifest(set_id: u64, founder: ReplicaId, name: &str, members: &Members
     }
 }
 
-fn link_into_mirror(data: &Path, directory: &Directory, manifest: &mut Manifest) -> io::Result<()> {
+fn link_into_mirror(
+    data: &Path,
+    directory: &Arc<Directory>,
+    manifest: &mut Manifest,
+) -> io::Result<()> {
+    let files = mirror::Files::new(directory.clone());
     for (name, length) in journal_files(data)? {
         if name == FileName::Head {
             continue;
@@ -220,8 +225,7 @@ fn link_into_mirror(data: &Path, directory: &Directory, manifest: &mut Manifest)
 
         let target = Name::File(manifest.next_file);
         link(&data.join(name.to_string()), &directory.path_of(target))?;
-        // A killed broker may have left writes unflushed.
-        directory.sync(target)?;
+        files.adopt(manifest.next_file, length)?;
         manifest.add_file(name.into(), length, 0);
     }
     Ok(())

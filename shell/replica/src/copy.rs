@@ -6,15 +6,17 @@
 //! copies what has changed since.
 
 use crate::Raft;
-use crate::disk::{Disk, Name, is_zeros};
+use crate::change::Key;
+use crate::disk::{Name, is_zeros};
 use crate::local::Local;
 use crate::machine::decode_manifest;
-use crate::mirror::{Copying, FileEntry, Manifest, Mirror};
+use crate::mirror::{Copying, FileEntry, Files, Manifest, Mirror};
 use crate::transport::client::Caller;
 use crate::transport::connection::unexpected;
 use crate::transport::message::{
     ChunkContent, ChunkRequest, ChunkResponse, Digest, Install, Request, Response, Status,
 };
+use bytes::Bytes;
 use packhorse_consensus::types::Vote;
 use std::io;
 use std::sync::Arc;
@@ -78,6 +80,12 @@ pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Res
                 content: ChunkContent::Absent,
             });
         };
+        if !chunk.is_intact {
+            let name = Name::File(request.number);
+            return Err(io::Error::other(format!(
+                "replica/{name} fails its checksums"
+            )));
+        }
 
         let content = if request
             .known
@@ -141,6 +149,9 @@ pub(crate) async fn install(
         }
 
         let manifest = decode_manifest(snapshot.snapshot.clone())?;
+        let users = manifest.values.get(&Key::Users).cloned();
+        local.change(|state| state.offered_users = users);
+
         let copied = copy_files(local, leader, manifest).await;
         copied.inspect_err(|error| {
             let leader = &leader.name;
@@ -169,13 +180,23 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
         .get(&leader.name)
         .or(leader.members.get(&leader.name));
     let connected = Caller::connect_to(local, address.ok_or_else(unexpected)?).await;
-    let mut source = connected.map_err(io::Error::other)?;
+    let source = connected.map_err(io::Error::other)?;
+
+    let mirror = &local.storage().mirror;
+    if mirror.is_complete() {
+        local.change(|state| state.copy_rounds = 0);
+    }
+
+    // A later round copies what clients have written meanwhile, and must outrun them.
+    let bytes_per_second = match local.with(|state| state.copy_rounds) {
+        0 => local.options.copy_bytes_per_second,
+        _ => u64::MAX,
+    };
 
     let _end = EndOfCopy(local);
     let mut files = Vec::from_iter(manifest.files.values().copied());
     let copy = with_mirror(local, move |mirror| mirror.begin_copy(&manifest)).await?;
 
-    let mirror = &local.storage().mirror;
     files.retain(|file| mirror.file_by_number(file.number) != Some(*file));
     tracing::info!(
         "catching up: copying {} files of {} bytes from member {}",
@@ -184,67 +205,119 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
         leader.name
     );
 
-    let mut throttle = Throttle::new();
+    let mut round = Round {
+        local,
+        source,
+        copy,
+        throttle: Throttle::new(),
+        bytes_per_second,
+    };
     for file in files {
-        copy_file(local, &mut source, &mut throttle, copy, file).await?;
+        round.copy_file(file).await?;
     }
-    with_mirror(local, move |mirror| mirror.continue_copy(copy, |_| Ok(()))).await
+    round.change(|_| Ok(())).await?;
+
+    local.change(|state| state.copy_rounds += 1);
+    Ok(())
 }
 
-async fn copy_file(
-    local: &Local,
-    source: &mut Caller,
-    throttle: &mut Throttle,
+/// One round of copying.
+struct Round<'a> {
+    local: &'a Local,
+    source: Caller,
     copy: Copying,
-    file: FileEntry,
-) -> io::Result<()> {
-    let name = Name::File(file.number);
-    let prepare = move |disk: &dyn Disk| {
-        let is_new = !disk.read(name, 0, 1).is_ok_and(|bytes| !bytes.is_empty());
-        disk.allocate(name, file.length)?;
-        disk.set_length(name, file.length)?;
-        Ok(is_new)
-    };
-    let is_new = with_mirror(local, move |mirror| mirror.continue_copy(copy, prepare)).await?;
+    throttle: Throttle,
+    bytes_per_second: u64,
+}
 
-    for offset in (0..file.length).step_by(CHUNK_BYTES as usize) {
-        let length = (file.length - offset).min(CHUNK_BYTES.into()) as u32;
-        let mut request = ChunkRequest {
-            number: file.number,
-            offset,
-            length,
-            known: None,
-        };
-        if !is_new {
-            let read =
-                move |mirror: &Mirror| Ok(digest(&mirror.disk().read(name, offset, length)?));
-            request.known = with_mirror(local, read).await.ok();
-        }
-
-        let response = fetch_chunk(local, source, request).await?;
-        let bytes = match response.content {
-            // A later entry unlinks the file.
-            ChunkContent::Absent => break,
-            ChunkContent::Unreadable => {
-                return Err(io::Error::other(format!("it cannot read replica/{name}")));
-            }
-            ChunkContent::Known => continue,
-            ChunkContent::Zeros(_) if is_new => continue,
-            ChunkContent::Zeros(count) => vec![0; count.min(length) as usize].into(),
-            ChunkContent::Data(bytes) => bytes,
-        };
-
-        with_mirror(local, move |mirror| {
-            mirror.continue_copy(copy, |disk| disk.write(name, offset, &bytes))?;
-            if offset > 0 && offset % SYNC_BYTES == 0 {
-                mirror.disk().sync(name)?;
-            }
-            Ok(())
-        })
-        .await?;
-        let rate = local.options.copy_bytes_per_second;
-        throttle.charge(length.into(), rate).await;
+impl Round<'_> {
+    /// Changes files, unless the round has been overtaken.
+    async fn change<T: Send + 'static>(
+        &mut self,
+        change: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let copy = self.copy;
+        with_mirror(self.local, move |mirror| mirror.continue_copy(copy, change)).await
     }
 
-    with_mirror(local, move |mirror| mirror.disk().sync(name)).await
+    async fn copy_file(&mut self, file: FileEntry) -> io::Result<()> {
+        let FileEntry { number, length, .. } = file;
+        let prepare = move |files: &Files| {
+            let is_new = !files
+                .read(number, 0, 1)
+                .is_ok_and(|read| !read.bytes.is_empty());
+            if is_new {
+                files.remove(number)?;
+            }
+            files.allocate(number, length)?;
+            files.set_length(number, length)?;
+            Ok(is_new)
+        };
+        let is_new = self.change(prepare).await?;
+
+        for offset in (0..length).step_by(CHUNK_BYTES as usize) {
+            let length = (length - offset).min(CHUNK_BYTES.into()) as u32;
+            if !self.copy_chunk(number, offset, length, is_new).await? {
+                break;
+            }
+            if offset > 0 && offset % SYNC_BYTES == 0 {
+                self.sync(number).await?;
+            }
+        }
+        self.sync(number).await
+    }
+
+    /// Returns false if the leader no longer has the file. A later entry then unlinks it.
+    async fn copy_chunk(
+        &mut self,
+        number: u64,
+        offset: u64,
+        length: u32,
+        is_new: bool,
+    ) -> io::Result<bool> {
+        let mut own: Option<Bytes> = None;
+        if !is_new {
+            let read = move |mirror: &Mirror| mirror.read(number, offset, length);
+            own = match with_mirror(self.local, read).await {
+                Ok(read) if read.is_intact => Some(read.bytes),
+                _ => None,
+            };
+        }
+
+        let request = ChunkRequest {
+            number,
+            offset,
+            length,
+            known: own.as_deref().map(digest),
+        };
+        let response = fetch_chunk(self.local, &mut self.source, request).await?;
+
+        match response.content {
+            ChunkContent::Absent => return Ok(false),
+            ChunkContent::Unreadable => {
+                let name = Name::File(number);
+                return Err(io::Error::other(format!("it cannot read replica/{name}")));
+            }
+            ChunkContent::Known => {
+                // An interrupted copy may have stored the content without its checksums.
+                let own = own.ok_or_else(unexpected)?;
+                self.change(move |files| files.update_checksums(number, offset, &own, 0))
+                    .await?;
+            }
+            ChunkContent::Zeros(_) if is_new => {}
+            content => {
+                let bytes = content.into_bytes(length).ok_or_else(unexpected)?;
+                self.change(move |files| files.write(number, offset, &bytes, 0))
+                    .await?;
+                self.throttle
+                    .charge(length.into(), self.bytes_per_second)
+                    .await;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn sync(&mut self, number: u64) -> io::Result<()> {
+        with_mirror(self.local, move |mirror| mirror.files().sync(number)).await
+    }
 }

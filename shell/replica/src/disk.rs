@@ -23,6 +23,8 @@ pub(crate) enum Name {
     Manifest(u8),
     /// A file of the journal. Its number is never reused.
     File(u64),
+    /// The checksums of the file with this number.
+    Checksums(u64),
     /// The content that a repair has replaced.
     Replaced {
         number: u64,
@@ -37,6 +39,7 @@ impl Name {
             "log" => Name::Log(rest.parse().ok()?),
             "manifest" => Name::Manifest(rest.parse().ok()?),
             "file" => Name::File(rest.parse().ok()?),
+            "checksums" => Name::Checksums(rest.parse().ok()?),
             "replaced" => {
                 let (number, offset) = rest.split_once('.')?;
                 Name::Replaced {
@@ -60,6 +63,7 @@ impl fmt::Display for Name {
             Name::Log(slot) => write!(f, "log.{slot}"),
             Name::Manifest(slot) => write!(f, "manifest.{slot}"),
             Name::File(number) => write!(f, "file.{number}"),
+            Name::Checksums(number) => write!(f, "checksums.{number}"),
             Name::Replaced { number, offset } => write!(f, "replaced.{number}.{offset}"),
         }
     }

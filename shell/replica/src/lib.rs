@@ -10,7 +10,7 @@
 //! 1. `tenure.rs` turns the journal's operations into proposals.
 //! 2. `log.rs` stores them, `machine.rs` takes the committed ones, and `mirror.rs` applies them.
 //! 3. `member.rs` starts the thread. It runs `joining.rs` once, and then `replica.rs`.
-//! 4. `copy.rs` and `verify.rs` heal a mirror, and `relay.rs` passes clients to the leader.
+//! 4. `copy.rs`, `restore.rs` and `verify.rs` heal a mirror, and `relay.rs` passes clients to the leader.
 
 mod change;
 mod conversion;
@@ -30,6 +30,7 @@ mod planted;
 mod relay;
 mod replica;
 mod report;
+mod restore;
 mod storage;
 mod tenure;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::timing::Timing;
 use crate::transport::handshake::Credentials;
 use crate::transport::message::{Assets, Greeting, Stage, Standing, Status};
 use crate::{POISONED, Raft, lock};
+use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::random;
 use packhorse_os::continuous_now;
@@ -68,6 +69,10 @@ pub(crate) struct State {
     pub(crate) clock: Option<BrokerTime>,
     /// When the last copy from the leader has ended.
     pub(crate) copied_at: Option<Instant>,
+    /// How many copies in a row have not made the mirror complete.
+    pub(crate) copy_rounds: u32,
+    /// The users of the last manifest that a leader has offered.
+    pub(crate) offered_users: Option<Bytes>,
 }
 
 #[derive(Clone)]
@@ -244,7 +249,7 @@ impl Local {
         Box::new(Greeting {
             status,
             receiver: storage.and_then(|storage| storage.log.sighting(id_of(receiver))),
-            extension: bytes::Bytes::new(),
+            extension: Bytes::new(),
         })
     }
 

@@ -159,6 +159,16 @@ impl Member {
         self.local.storage.get()?.mirror.value(key)
     }
 
+    /// Returns the users file. A member that is still getting its first copy has the leader's, so that
+    /// it does not go without logins meanwhile.
+    pub fn users(&self) -> Option<Bytes> {
+        let mirror = &self.local.storage.get()?.mirror;
+        if mirror.applied().is_some() {
+            return mirror.value(Key::Users);
+        }
+        self.local.with(|state| state.offered_users.clone())
+    }
+
     /// Returns the broker's time in milliseconds, unless all members have restarted since a leader
     /// served.
     pub fn broker_ms(&self) -> Option<u64> {

@@ -5,9 +5,11 @@
 //! ahead of the manifest, which is harmless: repeating positioned writes in order gives the same
 //! result, a rename changes only the manifest, and a file is deleted only after a checkpoint.
 
+mod files;
 mod manifest;
 mod slots;
 
+pub(crate) use files::{Checked, Files, PAGE_BYTES, checksums_length};
 pub(crate) use manifest::{FileEntry, Manifest};
 pub(crate) use slots::Stored;
 
@@ -27,7 +29,7 @@ use std::sync::{Arc, Condvar, Mutex};
 const UNKNOWN: u64 = u64::MAX;
 
 pub(crate) struct Mirror {
-    disk: Arc<dyn Disk>,
+    files: Files,
     state: Mutex<State>,
     /// Notified after each entry.
     applied: Condvar,
@@ -120,6 +122,8 @@ pub(crate) struct Backlog {
 /// A part of a file, as [`Mirror::read_chunk`] has found it.
 pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
+    /// It passes its checksums.
+    pub(crate) is_intact: bool,
     /// The file's [`FileEntry::changed`], unless an entry has changed it during the read.
     pub(crate) changed: Option<u64>,
 }
@@ -135,7 +139,7 @@ impl Mirror {
         state.set_manifest(stored.manifest.clone());
 
         let mirror = Mirror {
-            disk,
+            files: Files::new(disk),
             state: Mutex::new(state),
             applied: Condvar::new(),
             writing: Mutex::default(),
@@ -152,23 +156,15 @@ impl Mirror {
     /// Deletes the files that the manifest has had and no longer has. A file with a later number
     /// stays, for a replay or an interrupted copy.
     fn remove_strays(&self) -> io::Result<()> {
-        for name in self.disk.list()? {
-            let Name::File(number) = name else { continue };
+        self.files.remove_where(|number| {
             let state = lock(&self.state);
-            let is_stray =
-                number < state.manifest.next_file && !state.by_number.contains_key(&number);
-            drop(state);
-
-            if is_stray {
-                self.disk.remove(name)?;
-            }
-        }
-        Ok(())
+            number < state.manifest.next_file && !state.by_number.contains_key(&number)
+        })
     }
 
     /// Returns whether the disk lacks a file of the manifest.
     pub(crate) fn lacks_files(&self) -> io::Result<bool> {
-        let names = self.disk.list()?;
+        let names = self.disk().list()?;
         let state = lock(&self.state);
         let mut numbers = state.by_number.keys();
         Ok(numbers.any(|number| names.binary_search(&Name::File(*number)).is_err()))
@@ -176,12 +172,16 @@ impl Mirror {
 
     /// Returns whether the disk has any file of a journal, whether or not the manifest knows it.
     pub(crate) fn has_any_file(&self) -> io::Result<bool> {
-        let names = self.disk.list()?;
+        let names = self.disk().list()?;
         Ok(names.iter().any(|name| matches!(name, Name::File(_))))
     }
 
+    pub(crate) fn files(&self) -> &Files {
+        &self.files
+    }
+
     pub(crate) fn disk(&self) -> &dyn Disk {
-        &*self.disk
+        self.files.disk()
     }
 
     /// Looks at the present manifest.
@@ -239,7 +239,7 @@ impl Mirror {
     /// Returns how much space the journal's files could have on this disk, if that is known. It does
     /// not depend on how far the mirror has come.
     pub(crate) fn capacity_bytes(&self) -> Option<u64> {
-        let free_bytes = self.disk.volume()?.free_bytes;
+        let free_bytes = self.disk().volume()?.free_bytes;
         Some(free_bytes + self.used_bytes() + self.backlog().unlinked_bytes)
     }
 
@@ -309,35 +309,31 @@ impl Mirror {
         state.changing = Some(number);
         drop(state);
 
-        let name = Name::File(number);
-        match self.write_change(name, change) {
+        match self.write_change(number, change) {
             // After a start from the older of the two manifests, a later entry unlinks the file.
             // Otherwise it is lost, which the comparison with the other members finds.
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.disk.allocate(name, 0)?;
-                self.write_change(name, change)
+                self.files.allocate(number, 0)?;
+                self.write_change(number, change)
             }
             result => result,
         }
     }
 
-    fn write_change(&self, name: Name, change: &Change) -> io::Result<()> {
+    fn write_change(&self, number: u64, change: &Change) -> io::Result<()> {
         match change {
             Change::Create(file) => {
                 // A replay finds the file with later content.
-                self.disk.allocate(name, 0)?;
-                self.disk.set_length(name, 0)?;
-                self.disk.allocate(name, file.length)
+                self.files.allocate(number, 0)?;
+                self.files.set_length(number, 0)?;
+                self.files.allocate(number, file.length)
             }
             Change::Write(write) => {
-                let mut offset = write.offset;
-                for piece in write.pieces.0.iter().filter(|piece| !piece.is_empty()) {
-                    self.disk.write(name, offset, piece)?;
-                    offset += piece.len() as u64;
-                }
-                self.disk.write_zeros(name, offset, write.zeros.into())
+                let bytes = write.pieces.joined();
+                self.files
+                    .write(number, write.offset, &bytes, write.zeros.into())
             }
-            Change::Truncate(file) => self.disk.set_length(name, file.length),
+            Change::Truncate(file) => self.files.set_length(number, file.length),
             Change::Rename(_) | Change::Unlink(_) | Change::Set(_) => Ok(()),
         }
     }
@@ -357,7 +353,7 @@ impl Mirror {
         drop(state);
 
         for number in unsynced {
-            self.disk.sync(Name::File(number))?;
+            self.files.sync(number)?;
         }
         self.save(&mut saved, &next)?;
 
@@ -372,13 +368,13 @@ impl Mirror {
         drop(guard);
 
         for file in unlinked {
-            self.disk.remove(Name::File(file.number))?;
+            self.files.remove(file.number)?;
         }
         Ok(lock(&self.snapshot).clone())
     }
 
     fn save(&self, saved: &mut Saved, next: &Stored) -> io::Result<()> {
-        slots::save(&*self.disk, next)?;
+        slots::save(self.disk(), next)?;
         saved.generation = next.generation;
         saved.complete_at = next.complete_at;
 
@@ -403,12 +399,8 @@ impl Mirror {
         self.checkpoint()?;
 
         let kept = BTreeSet::from_iter(target.files.values().map(|file| file.number));
-        for name in self.disk.list()? {
-            if matches!(name, Name::File(number) if number < target.next_file && !kept.contains(&number))
-            {
-                self.disk.remove(name)?;
-            }
-        }
+        self.files
+            .remove_where(|number| number < target.next_file && !kept.contains(&number))?;
 
         let copy = Copying {
             number: lock(&self.saved).generation,
@@ -422,13 +414,13 @@ impl Mirror {
     pub(crate) fn continue_copy<T>(
         &self,
         copy: Copying,
-        change: impl FnOnce(&dyn Disk) -> io::Result<T>,
+        change: impl FnOnce(&Files) -> io::Result<T>,
     ) -> io::Result<T> {
         let _writing = lock(&self.writing);
         if lock(&self.state).copy != Some(copy) {
             return Err(overtaken());
         }
-        change(&*self.disk)
+        change(&self.files)
     }
 
     /// Returns whether an entry has been applied since the last copy began.
@@ -448,7 +440,7 @@ impl Mirror {
         // The files that a copy has kept may have changes that only the discarded log has flushed.
         let unsynced = lock(&self.state).unsynced.clone();
         for number in unsynced {
-            self.disk.sync(Name::File(number))?;
+            self.files.sync(number)?;
         }
 
         let next = Stored {
@@ -501,6 +493,18 @@ impl Mirror {
         self.is_complete() && saved.is_ok_and(|saved| saved.complete_at == UNKNOWN)
     }
 
+    /// Reads up to `length` bytes of a file, and checks them.
+    pub(crate) fn read(&self, number: u64, offset: u64, length: u32) -> io::Result<Checked> {
+        let read = self.files.read(number, offset, length)?;
+        if read.is_intact {
+            return Ok(read);
+        }
+
+        // An entry may have come between the content and its checksums.
+        let _writing = lock(&self.writing);
+        self.files.read(number, offset, length)
+    }
+
     /// Reads a part of a file for another member. Returns `None` if the file is unlinked, and fails
     /// if the disk has less of it than it should.
     pub(crate) fn read_chunk(
@@ -512,7 +516,7 @@ impl Mirror {
         let Some(before) = self.file_by_number(number) else {
             return Ok(None);
         };
-        let read = self.disk.read(Name::File(number), offset, length);
+        let read = self.read(number, offset, length);
 
         let state = lock(&self.state);
         let Some(after) = state.by_number.get(&number).copied() else {
@@ -521,7 +525,7 @@ impl Mirror {
         let is_steady = after == before && state.changing != Some(number);
         drop(state);
 
-        let bytes = read?;
+        let Checked { bytes, is_intact } = read?;
         let expected = after.length.saturating_sub(offset).min(length.into());
         if is_steady && (bytes.len() as u64) < expected {
             let text = format!("replica/{} is too short", Name::File(number));
@@ -529,27 +533,53 @@ impl Mirror {
         }
 
         let changed = if is_steady { Some(after.changed) } else { None };
-        Ok(Some(Chunk { bytes, changed }))
+        Ok(Some(Chunk {
+            bytes,
+            is_intact,
+            changed,
+        }))
     }
 
     /// Overwrites a part of `file` durably. Returns false if an entry has changed the file since.
     pub(crate) fn repair(&self, file: FileEntry, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-        let name = Name::File(file.number);
         let writing = lock(&self.writing);
         if self.file_by_number(file.number) != Some(file) {
             return Ok(false);
         }
-        self.disk.allocate(name, 0)?;
-        self.disk.write(name, offset, bytes)?;
+        self.files.allocate(file.number, 0)?;
+        self.files.write(file.number, offset, bytes, 0)?;
         drop(writing);
 
+        self.sync_repaired(file.number)?;
+        Ok(true)
+    }
+
+    /// Like [`Files::restore`], but durable. Returns whether any page was replaced.
+    pub(crate) fn restore(&self, number: u64, offset: u64, other: &[u8]) -> io::Result<bool> {
+        let writing = lock(&self.writing);
+        let Some(file) = self.file_by_number(number) else {
+            return Ok(false);
+        };
+
+        // The other member's file may be longer by now.
+        let length = other.len().min(file.length.saturating_sub(offset) as usize);
+        if self.files.restore(number, offset, &other[..length])? == 0 {
+            return Ok(false);
+        }
+        drop(writing);
+
+        self.sync_repaired(number)?;
+        Ok(true)
+    }
+
+    fn sync_repaired(&self, number: u64) -> io::Result<()> {
         // No checkpoint deletes the file meanwhile.
         let _saved = lock(&self.saved);
-        if self.file_by_number(file.number).is_some() {
-            self.disk.sync(name)?;
-            self.disk.sync_names()?;
+        if self.file_by_number(number).is_some() {
+            self.files.sync(number)?;
+            self.disk().sync_names()?;
         }
-        Ok(true)
+        Ok(())
     }
 }
 

@@ -8,6 +8,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::types::ReplicaId;
 use std::collections::BTreeSet;
 
+/// A member that has copied this often without catching up raises an alarm.
+const MAX_COPY_ROUNDS: u32 = 5;
+
 /// What a member does in its set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -113,6 +116,7 @@ pub(crate) fn report(local: &Local) -> Report {
         .alarms
         .extend(availability_alarm(local, &report, voting >= majority));
     report.alarms.extend(damage_alarm(local));
+    report.alarms.extend(lag_alarm(local));
     report.alarms.extend(settings_alarm(local, &contacts));
     report
 }
@@ -232,8 +236,20 @@ fn damage_alarm(local: &Local) -> Option<Alarm> {
     let why = local.with(|state| state.suspicion.clone())?;
     Some(Alarm {
         code: "replica-damage",
+        text: format!("this member's copy may be damaged, and is compared with the others: {why}"),
+    })
+}
+
+fn lag_alarm(local: &Local) -> Option<Alarm> {
+    let rounds = local.with(|state| state.copy_rounds);
+    if rounds < MAX_COPY_ROUNDS || local.storage.get()?.mirror.is_complete() {
+        return None;
+    }
+
+    Some(Alarm {
+        code: "replica-cannot-catch-up",
         text: format!(
-            "this member's copy may be damaged, and is compared with the others, which needs two of them: {why}"
+            "clients write faster than this member copies, which it has tried {rounds} times; raise replication.log_bytes on the leader, reduce the load, or check this member's disk and link"
         ),
     })
 }

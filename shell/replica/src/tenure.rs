@@ -9,9 +9,9 @@ pub(crate) mod proposer;
 mod split;
 
 use crate::change::{Change, Key, Length, Numbered, Path, Rename, Value};
-use crate::disk::Name;
 use crate::lock;
-use crate::mirror::{FileEntry, Manifest, Mirror};
+use crate::mirror::{FileEntry, Manifest, Mirror, checksums_length};
+use crate::restore::Restorer;
 use crate::timing::Timing;
 use bytes::Bytes;
 use lease::Lease;
@@ -22,7 +22,7 @@ use packhorse_journal::{
 };
 use std::collections::VecDeque;
 use std::fmt;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -38,6 +38,7 @@ const MAX_EARLY_BYTES: u64 = 4 << 20;
 pub struct Tenure {
     pub(crate) leader: LeaderId,
     mirror: Arc<Mirror>,
+    restorer: Restorer,
     lease: Lease,
     queue: Mutex<Queue>,
     has_queued: Notify,
@@ -95,10 +96,16 @@ fn set(key: Key, content: Option<Bytes>) -> Change {
 
 impl Tenure {
     /// The mirror must have applied the leader's first entry.
-    pub(crate) fn new(leader: LeaderId, mirror: Arc<Mirror>, timing: Timing) -> Tenure {
+    pub(crate) fn new(
+        leader: LeaderId,
+        mirror: Arc<Mirror>,
+        restorer: Restorer,
+        timing: Timing,
+    ) -> Tenure {
         Tenure {
             leader,
             mirror,
+            restorer,
             lease: Lease::new(timing),
             queue: Mutex::default(),
             has_queued: Notify::new(),
@@ -284,9 +291,11 @@ impl Tenure {
     /// A committed change cannot be refused, so the space is checked before it is proposed.
     fn require_space(&self, bytes: u64) -> Result<(), IoError> {
         self.limit_early_writes()?;
+
+        let needed = bytes + checksums_length(bytes);
         if self
             .volume()
-            .is_some_and(|volume| volume.free_bytes < bytes)
+            .is_some_and(|volume| volume.free_bytes < needed)
         {
             return Err(io_error(ErrorKind::StorageFull.into()));
         }
@@ -311,6 +320,22 @@ impl Tenure {
             bytes,
         });
         self.limit_early_writes()
+    }
+
+    /// Reads a file, and first has damaged pages restored. What stays damaged is left to the journal.
+    fn read_restoring(&self, file: FileEntry, offset: u64, length: u32) -> io::Result<Bytes> {
+        if let Ok(read) = self.mirror.read(file.number, offset, length)
+            && read.is_intact
+        {
+            return Ok(read.bytes);
+        }
+
+        // The file may have been unlinked meanwhile.
+        if self.mirror.file_by_number(file.number).is_some() {
+            let end = file.length.min(offset + u64::from(length));
+            self.restorer.restore(file.number, offset..end);
+        }
+        Ok(self.mirror.read(file.number, offset, length)?.bytes)
     }
 
     /// Runs an operation that changes `HEAD`. The journal only ever replaces all of it.
@@ -352,8 +377,7 @@ impl ReplicatedFiles for Tenure {
         }
 
         self.await_early_writes(Some(name))?;
-        let file = Name::File(self.file(name)?.number);
-        let bytes = self.mirror.disk().read(file, offset, length);
+        let bytes = self.read_restoring(self.file(name)?, offset, length);
 
         // The next leader may have changed the file.
         if self.has_ended() {

@@ -82,9 +82,10 @@ fn empty_mirror() -> Mirror {
 fn contents(mirror: &Mirror) -> Contents {
     let mut contents = Contents::new();
     for (path, file) in mirror.with(|manifest| manifest.files.clone()) {
-        let bytes = mirror.disk().read(Name::File(file.number), 0, u32::MAX);
-        let bytes = bytes.unwrap().to_vec();
+        let read = mirror.read(file.number, 0, 1 << 20).unwrap();
+        let bytes = read.bytes.to_vec();
 
+        assert!(read.is_intact, "the checksums of {path:?}");
         assert_eq!(bytes.len() as u64, file.length, "the length of {path:?}");
         contents.insert(path.0, bytes);
     }

@@ -1,12 +1,14 @@
-//! Compares the mirror with those of the others in the background, and repairs it.
+//! Checks the mirror in the background, and repairs it.
 //!
-//! Only files that the same entry has last changed are compared. A part is replaced if two other
-//! members agree against it, or if it cannot be read at all.
+//! A part that fails its checksums is restored. All parts are also compared with the other members',
+//! if the same entry has last changed the file there. That repairs what the checksums cannot: a part
+//! is replaced if two other members agree against it, or if it stays damaged.
 
 use crate::copy::{CHUNK_BYTES, Throttle, digest, fetch_chunk, with_mirror};
 use crate::disk::Name;
 use crate::local::Local;
-use crate::mirror::{FileEntry, Mirror};
+use crate::mirror::{Chunk, FileEntry, Mirror};
+use crate::restore::{log_repair, restore};
 use crate::transport::client::Caller;
 use crate::transport::message::{ChunkContent, ChunkRequest};
 use bytes::Bytes;
@@ -45,6 +47,9 @@ pub(crate) async fn run(local: Arc<Local>) {
         }
 
         pause = options.verify_interval;
+        if !local.storage().mirror.is_complete() {
+            pause = pause.min(FIRST_PASS_AFTER);
+        }
         if is_suspect(&local) {
             sleep(SUSPECT_INTERVAL).await;
             pause = Duration::ZERO;
@@ -54,6 +59,14 @@ pub(crate) async fn run(local: Arc<Local>) {
 
 fn is_suspect(local: &Local) -> bool {
     local.with(|state| state.suspicion.is_some())
+}
+
+fn is_damaged(read: &io::Result<Option<Chunk>>) -> bool {
+    match read {
+        Ok(Some(chunk)) => !chunk.is_intact,
+        Ok(None) => false,
+        Err(_) => true,
+    }
 }
 
 struct Pass<'a> {
@@ -99,27 +112,25 @@ impl Pass<'_> {
 
         for offset in (0..file.length).step_by(CHUNK_BYTES as usize) {
             let length = (file.length - offset).min(CHUNK_BYTES.into()) as u32;
-            let read = move |mirror: &Mirror| mirror.read_chunk(file.number, offset, length);
-            let own = match with_mirror(self.local, read).await {
-                Ok(Some(chunk)) if chunk.changed == Some(file.changed) => Some(chunk.bytes),
-                Ok(_) => return Ok(()),
-                Err(_) => None,
-            };
+            let mut own = self.read(file, offset, length).await;
+            if is_damaged(&own) {
+                restore(self.local, file.number, offset..offset + u64::from(length)).await;
+                own = self.read(file, offset, length).await;
+            }
 
-            let request = ChunkRequest {
-                number: file.number,
-                offset,
-                length,
-                known: own.as_deref().map(digest),
-            };
-            match self.judge(file, request).await {
-                Verdict::Intact => {}
-                Verdict::Changing => return Ok(()),
-                Verdict::InDoubt => {
-                    self.is_conclusive = false;
-                    return Ok(());
+            let was_damaged = is_damaged(&own);
+            let verdict = match own {
+                Ok(None) => return Ok(()),
+                Ok(Some(own)) if own.changed != Some(file.changed) => Verdict::Changing,
+                own => {
+                    self.compare(file, offset, length, own.ok().flatten())
+                        .await?
                 }
-                Verdict::Replace(bytes) => self.repair(file, offset, own, bytes).await?,
+            };
+            match verdict {
+                Verdict::Intact | Verdict::Replace(_) => {}
+                Verdict::Changing => self.is_conclusive &= !was_damaged,
+                Verdict::InDoubt => self.is_conclusive = false,
             }
 
             let options = &self.local.options;
@@ -131,6 +142,41 @@ impl Pass<'_> {
             self.throttle.charge(length.into(), rate).await;
         }
         Ok(())
+    }
+
+    async fn read(
+        &mut self,
+        file: FileEntry,
+        offset: u64,
+        length: u32,
+    ) -> io::Result<Option<Chunk>> {
+        let read = move |mirror: &Mirror| mirror.read_chunk(file.number, offset, length);
+        with_mirror(self.local, read).await
+    }
+
+    /// Compares a part with the others', and replaces it if they say so. `own` is `None` if it cannot
+    /// be read.
+    async fn compare(
+        &mut self,
+        file: FileEntry,
+        offset: u64,
+        length: u32,
+        own: Option<Chunk>,
+    ) -> io::Result<Verdict> {
+        let intact = own.as_ref().filter(|own| own.is_intact);
+        let request = ChunkRequest {
+            number: file.number,
+            offset,
+            length,
+            known: intact.map(|own| digest(&own.bytes)),
+        };
+
+        let verdict = self.judge(file, request).await;
+        if let Verdict::Replace(bytes) = &verdict {
+            let replaced = own.map(|own| own.bytes);
+            self.repair(file, offset, replaced, bytes.clone()).await?;
+        }
+        Ok(verdict)
     }
 
     async fn judge(&mut self, file: FileEntry, request: ChunkRequest) -> Verdict {
@@ -145,12 +191,15 @@ impl Pass<'_> {
                 return Verdict::Changing;
             }
 
-            let bytes = match content {
-                _ if changed != Some(file.changed) => continue,
-                ChunkContent::Known => return Verdict::Intact,
-                ChunkContent::Zeros(count) => vec![0; count.min(request.length) as usize].into(),
-                ChunkContent::Data(bytes) => bytes,
-                ChunkContent::Absent | ChunkContent::Unreadable => continue,
+            if changed != Some(file.changed) {
+                continue;
+            }
+            if content == ChunkContent::Known {
+                return Verdict::Intact;
+            }
+
+            let Some(bytes) = content.into_bytes(request.length) else {
+                continue;
             };
             if bytes.len() != request.length as usize {
                 continue;
@@ -198,7 +247,7 @@ impl Pass<'_> {
         own: Option<Bytes>,
         bytes: Bytes,
     ) -> io::Result<()> {
-        let length = bytes.len();
+        let length = bytes.len() as u32;
         let repair = move |mirror: &Mirror| {
             if let Some(own) = own {
                 keep_replaced(mirror, file.number, offset, &own)?;
@@ -209,10 +258,7 @@ impl Pass<'_> {
             return Ok(());
         }
 
-        tracing::error!(
-            "replica/{} was damaged in the {length} bytes from {offset} on, and is repaired from another member; check the disk",
-            Name::File(file.number)
-        );
+        log_repair(file.number, offset, length);
         self.local
             .change(|state| state.has_repaired |= state.serving_term.is_some());
         self.local
@@ -221,8 +267,8 @@ impl Pass<'_> {
     }
 }
 
-/// Two members agree on wrong content if one has copied it from the other. So the content that a
-/// repair replaces is kept.
+/// Two members can agree on wrong content if one has lost its checksums, and the other has copied from
+/// it. So the content that a repair replaces is kept.
 fn keep_replaced(mirror: &Mirror, number: u64, offset: u64, content: &[u8]) -> io::Result<()> {
     let disk = mirror.disk();
     let names = disk.list()?;

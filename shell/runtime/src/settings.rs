@@ -96,7 +96,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "replication.always_tls", Kind::Flag, Value::Flag(false), "Use TLS between members on loopback too";
     "replication.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; it must be the same on all members";
     "replication.log_bytes", Kind::Bytes(4 << 20, 1 << 40), Value::Number(512 << 20), "Size of the replicated log, from which a member catches up without copying files; reduced automatically on a small volume";
-    "replication.copy_bytes_per_second", Kind::Bytes(1 << 20, USIZE), Value::Number(128 << 20), "Rate at which a member copies files from another";
+    "replication.copy_bytes_per_second", Kind::Bytes(1 << 20, USIZE), Value::Number(128 << 20), "Rate at which a member copies files from another; what clients write meanwhile is copied at full speed";
     "amqp.listen", Kind::Endpoints, Value::List(vec!["127.0.0.1:5672".into(), "[::1]:5672".into()]), "AMQP listen addresses; port 0 picks a free port";
     "amqp.listen_tls", Kind::Listeners("amqps"), Value::List(Vec::new()), "Listen addresses for AMQP over TLS; the default port is 5671";
     "amqp.listen_ws", Kind::Listeners("ws"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket; the default port is 5680";

@@ -1,5 +1,6 @@
 //! The state of a mirror after some entry: its table of files, and its values.
 
+use super::files::checksums_length;
 use crate::change::{Change, Key, Path, Value};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
@@ -45,8 +46,10 @@ struct_codec!(FileEntry {
 });
 
 impl FileEntry {
+    /// Returns the space that the file and its checksums take.
     pub(crate) fn disk_bytes(self) -> u64 {
-        self.length.next_multiple_of(BLOCK_BYTES)
+        let content_bytes = self.length.next_multiple_of(BLOCK_BYTES);
+        content_bytes + checksums_length(self.length).next_multiple_of(BLOCK_BYTES)
     }
 }
 

@@ -6,6 +6,7 @@ use crate::change::Key;
 use crate::local::{Local, Resignation};
 use crate::members::Members;
 use crate::peers::OtherMember;
+use crate::restore::Restorer;
 use crate::tenure::{Tenure, proposer};
 use crate::timing::Timing;
 use crate::voters;
@@ -27,6 +28,7 @@ const TAKE_OVER: Duration = Duration::from_secs(1);
 pub(super) struct Leadership {
     local: Arc<Local>,
     raft: Raft,
+    restorer: Restorer,
     tenure: Option<(Arc<Tenure>, JoinHandle<()>)>,
     /// The term of the last tenure. Its proposals are numbered, so a term can have only one.
     used_term: Option<u64>,
@@ -63,6 +65,7 @@ impl Leadership {
     pub(super) fn new(local: Arc<Local>, raft: Raft) -> Leadership {
         Leadership {
             min_time_scale: local.timing.scale,
+            restorer: Restorer::start(Arc::clone(&local)),
             local,
             raft,
             tenure: None,
@@ -221,6 +224,7 @@ impl Leadership {
         let tenure = Arc::new(Tenure::new(
             metrics.vote.leader_id,
             mirror,
+            self.restorer.clone(),
             self.local.timing,
         ));
         let proposer = proposer::run(Arc::clone(&tenure), self.raft.clone(), storage.log.clone());

@@ -21,7 +21,12 @@ struct Committer {
 impl Committer {
     fn start(mirror: Arc<Mirror>, term: u64) -> Committer {
         let timing = Timing { scale: 1 };
-        let tenure = Arc::new(Tenure::new(leader(term), Arc::clone(&mirror), timing));
+        let tenure = Arc::new(Tenure::new(
+            leader(term),
+            Arc::clone(&mirror),
+            crate::restore::Restorer::idle(),
+            timing,
+        ));
         let (stop, stopped) = oneshot::channel();
 
         let source = Arc::clone(&tenure);

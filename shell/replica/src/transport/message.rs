@@ -220,3 +220,14 @@ enum_codec!(ChunkContent {
     4 => Absent,
     5 => Unreadable,
 });
+
+impl ChunkContent {
+    /// Returns the content, if the response to a request for `length` bytes has it.
+    pub(crate) fn into_bytes(self, length: u32) -> Option<Bytes> {
+        match self {
+            ChunkContent::Zeros(count) => Some(vec![0; count.min(length) as usize].into()),
+            ChunkContent::Data(bytes) => Some(bytes),
+            ChunkContent::Known | ChunkContent::Absent | ChunkContent::Unreadable => None,
+        }
+    }
+}

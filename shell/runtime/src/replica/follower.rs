@@ -9,7 +9,7 @@ use crate::listeners::cannot_listen;
 use crate::ready::{self, ReadyFile};
 use bytes::Bytes;
 use packhorse_http::Phase;
-use packhorse_replica::{Key, Member, Relaying, Tenure};
+use packhorse_replica::{Member, Relaying, Tenure};
 use sd_notify::NotifyState;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,7 +84,7 @@ fn relay_clients(member: &Member, context: &OpenContext<'_>) -> Result<Relaying,
 
 /// A follower checks the logins for what its management API answers itself, such as metrics.
 fn reload_users(member: &Member, context: &OpenContext<'_>, seen: &mut Option<Bytes>) {
-    let present = member.value(Key::Users);
+    let present = member.users();
     if present == *seen {
         return;
     }

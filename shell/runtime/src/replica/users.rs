@@ -17,7 +17,7 @@ impl UserStore for ReplicatedUsers {
     }
 
     fn load(&self) -> Result<Option<Users>, Error> {
-        let Some(content) = self.0.member.value(Key::Users) else {
+        let Some(content) = self.0.member.users() else {
             return Ok(None);
         };
 

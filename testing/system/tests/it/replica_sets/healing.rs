@@ -124,6 +124,43 @@ fn a_damaged_body_on_a_follower_is_repaired() {
 }
 
 #[test]
+fn damage_on_the_leader_does_not_spread_through_a_wiped_member() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let wiped = set.others(leader)[0];
+    for body in ["first", "<saddle>", "last"] {
+        set.send(leader, body);
+    }
+    set.await_identical_copies();
+
+    damage(&set, leader, b"<saddle>");
+    set.kill(wiped);
+    fs::remove_dir_all(set.data(wiped)).unwrap();
+    set.start(wiped);
+    set.await_healthy();
+    set.await_identical_copies();
+
+    set.hand_over_to(wiped);
+    set.assert_orders(wiped, &["first", "<saddle>", "last"]);
+}
+
+#[test]
+fn a_body_that_is_damaged_on_two_members_is_delivered_in_its_turn() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let successor = set.others(leader)[0];
+    for body in ["first", "<saddle>", "last"] {
+        set.send(leader, body);
+    }
+    set.await_identical_copies();
+
+    damage(&set, leader, b"<saddle>");
+    damage(&set, successor, b"<saddle>");
+    set.hand_over_to(successor);
+    set.assert_orders(successor, &["first", "<saddle>", "last"]);
+}
+
+#[test]
 fn a_fourth_member_replaces_another() {
     let mut set = ReplicaSet::new();
     let leader = set.start_all();

@@ -1,0 +1,129 @@
+//! Fetches pages that fail their checksums from the other members.
+//!
+//! The checksums say which content is right. So one other member is enough, and the file may be in use.
+
+use crate::copy::{CHUNK_BYTES, fetch_chunk, with_mirror};
+use crate::disk::Name;
+use crate::local::Local;
+use crate::mirror::{Mirror, PAGE_BYTES};
+use crate::transport::client::Caller;
+use crate::transport::message::ChunkRequest;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+struct Request {
+    number: u64,
+    range: Range<u64>,
+    /// Dropping it ends the caller's wait.
+    _done: mpsc::Sender<()>,
+}
+
+/// Restores pages for the threads of the journal, each of which waits for its request.
+#[derive(Clone)]
+pub(crate) struct Restorer(UnboundedSender<Request>);
+
+impl Restorer {
+    pub(crate) fn start(local: Arc<Local>) -> Restorer {
+        let (sender, requests) = unbounded_channel();
+        tokio::spawn(serve(local, requests));
+        Restorer(sender)
+    }
+
+    /// Returns one that restores nothing, for a test without other members.
+    #[cfg(test)]
+    pub(crate) fn idle() -> Restorer {
+        Restorer(unbounded_channel().0)
+    }
+
+    /// Blocks until the pages are restored, or no member has them.
+    pub(crate) fn restore(&self, number: u64, range: Range<u64>) {
+        let (done, ended) = mpsc::channel();
+        let request = Request {
+            number,
+            range,
+            _done: done,
+        };
+        if self.0.send(request).is_ok() {
+            let _ = ended.recv();
+        }
+    }
+}
+
+async fn serve(local: Arc<Local>, mut requests: UnboundedReceiver<Request>) {
+    while let Some(request) = requests.recv().await {
+        restore(&local, request.number, request.range.clone()).await;
+    }
+}
+
+/// Restores the damaged pages that `range` touches, as far as other members have them.
+pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) {
+    // The rest of the copy is compared too.
+    local.suspect("a file of the journal was damaged".into());
+
+    for other in local.peers.in_set(local.storage().identity.set_id) {
+        match restore_from(local, &other.name, number, range.clone()).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(
+                "cannot repair replica/{} from member {}: {error}",
+                Name::File(number),
+                other.name
+            ),
+        }
+    }
+}
+
+/// Returns whether the range is intact afterwards.
+async fn restore_from(
+    local: &Local,
+    member: &str,
+    number: u64,
+    range: Range<u64>,
+) -> io::Result<bool> {
+    let connected = Caller::connect(local, member).await;
+    let mut source = connected.map_err(io::Error::other)?;
+
+    let start = range.start - range.start % PAGE_BYTES;
+    let end = range.end.next_multiple_of(PAGE_BYTES);
+    let mut is_intact = true;
+
+    for offset in (start..end).step_by(CHUNK_BYTES as usize) {
+        let length = (end - offset).min(CHUNK_BYTES.into()) as u32;
+        if is_part_intact(local, number, offset, length).await {
+            continue;
+        }
+
+        let request = ChunkRequest {
+            number,
+            offset,
+            length,
+            known: None,
+        };
+        let response = fetch_chunk(local, &mut source, request).await?;
+        let Some(bytes) = response.content.into_bytes(length) else {
+            is_intact = false;
+            continue;
+        };
+
+        let restore = move |mirror: &Mirror| mirror.restore(number, offset, &bytes);
+        if with_mirror(local, restore).await? {
+            log_repair(number, offset, length);
+        }
+        is_intact &= is_part_intact(local, number, offset, length).await;
+    }
+    Ok(is_intact)
+}
+
+async fn is_part_intact(local: &Local, number: u64, offset: u64, length: u32) -> bool {
+    let read = with_mirror(local, move |mirror| mirror.read(number, offset, length)).await;
+    read.is_ok_and(|read| read.is_intact)
+}
+
+pub(crate) fn log_repair(number: u64, offset: u64, length: u32) {
+    tracing::error!(
+        "replica/{} was damaged in the {length} bytes from {offset} on, and is repaired from another member; check the disk",
+        Name::File(number)
+    );
+}
