@@ -89,6 +89,11 @@ impl<N: Copy + PartialEq + Display> Descriptors<N> {
         self.open_cached(name, OFlags::RDWR)
     }
 
+    /// Opens an existing file for writes that bypass the page cache. The cache does not keep it.
+    pub fn open_direct(&self, name: N) -> io::Result<File> {
+        self.open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)
+    }
+
     /// Updates the cache after a rename, which has replaced any file called `to`.
     pub(crate) fn renamed(&self, from: N, to: N) {
         self.close(to);

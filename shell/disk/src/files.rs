@@ -200,9 +200,7 @@ impl Files {
     /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if
     /// the process is killed.
     pub(crate) fn open_direct(&self, name: FileName) -> io::Result<DirectSegment> {
-        let file = self
-            .descriptors
-            .open(&name.to_string(), OFlags::RDWR | packhorse_os::DIRECT)?;
+        let file = self.descriptors.open_direct(name)?;
         file.try_lock_shared()?;
 
         Ok(DirectSegment {

@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -12,6 +14,23 @@ use std::path::Path;
 /// system refuses, its cache is trusted.
 pub fn evict_cached_pages(file: &File) {
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+/// Has the changed pages in a range of a file written soon, without waiting for that. A later flush
+/// reports any error.
+#[expect(unsafe_code, reason = "rustix has no wrapper for this call")]
+pub fn start_writeback(file: &File, range: Range<u64>) {
+    let offset = range.start as libc::off64_t;
+    let length = (range.end - range.start) as libc::off64_t;
+    // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
+    unsafe {
+        libc::sync_file_range(
+            file.as_raw_fd(),
+            offset,
+            length,
+            libc::SYNC_FILE_RANGE_WRITE,
+        )
+    };
 }
 
 /// Returns the process that holds the `flock` on a file.

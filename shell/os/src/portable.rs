@@ -6,6 +6,9 @@ use std::io;
 /// Does nothing: the page cache is trusted.
 pub fn evict_cached_pages(_: &File) {}
 
+/// Does nothing.
+pub fn start_writeback(_: &File, _: std::ops::Range<u64>) {}
+
 /// Returns `None`: the system does not list lock holders.
 pub fn lock_holder(_: &File) -> Option<u32> {
     None

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 /// One chunk is on its way at a time, which leaves a slow link to the heartbeats in between.
 pub(crate) const CHUNK_BYTES: u32 = 256 << 10;
-/// A file is flushed after this many bytes, so that the log's flushes do not wait for a burst.
+/// A file is flushed after this many bytes, so that a slow disk slows the copy down, and not the log.
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// A checksum would not do: the journal's own ones make different contents have the same.

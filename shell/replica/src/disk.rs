@@ -1,5 +1,6 @@
 //! The files of a member, behind a trait, so that tests can cut the power at any operation.
 
+mod direct;
 mod directory;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -10,7 +11,10 @@ use bytes::Bytes;
 use packhorse_journal::Volume;
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 
+/// The unit of the log's frames and of the mirror's checksums. It suits direct writes.
+pub(crate) const PAGE_BYTES: usize = 4096;
 /// The zeros of one write.
 const ZEROS_BYTES: usize = 128 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
@@ -94,6 +98,14 @@ pub(crate) trait Disk: Send + Sync {
 
     fn volume(&self) -> Option<Volume>;
 
+    /// Writes whole pages that will be flushed at once and hardly ever read, and then `zeros` bytes.
+    fn write_pages(&self, name: Name, offset: u64, bytes: &[u8], zeros: usize) -> io::Result<()> {
+        write_pages_through_cache(self, name, offset, bytes, zeros)
+    }
+
+    /// Begins to write a range out, so that the next flush of the file has less to do.
+    fn start_writeback(&self, _name: Name, _range: Range<u64>) {}
+
     fn write_zeros(&self, name: Name, offset: u64, length: u64) -> io::Result<()> {
         for start in (0..length).step_by(ZEROS_BYTES) {
             let count = (length - start).min(ZEROS_BYTES as u64) as usize;
@@ -101,6 +113,23 @@ pub(crate) trait Disk: Send + Sync {
         }
         Ok(())
     }
+}
+
+fn write_pages_through_cache(
+    disk: &(impl Disk + ?Sized),
+    name: Name,
+    offset: u64,
+    bytes: &[u8],
+    zeros: usize,
+) -> io::Result<()> {
+    disk.write(name, offset, bytes)?;
+
+    // Linux would cache one large write as one folio, and scan it for each small flush.
+    let end = offset + bytes.len() as u64;
+    for start in (0..zeros as u64).step_by(PAGE_BYTES) {
+        disk.write(name, end + start, &ZEROS[..PAGE_BYTES])?;
+    }
+    Ok(())
 }
 
 pub(crate) fn is_zeros(bytes: &[u8]) -> bool {

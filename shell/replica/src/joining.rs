@@ -68,7 +68,12 @@ pub(crate) async fn resume(local: &Arc<Local>) -> Result<Option<Storage>, End> {
 }
 
 fn open_parts(local: &Arc<Local>) -> io::Result<(Log, Mirror)> {
-    let disk: Arc<dyn Disk> = Arc::new(Directory::open(&local.options.data)?);
+    let mut directory = Directory::open(&local.options.data)?;
+    if local.options.may_write_directly {
+        directory.allow_direct_writes()?;
+    }
+
+    let disk: Arc<dyn Disk> = Arc::new(directory);
     let shared = Arc::downgrade(local);
     storage::open_parts(&disk, local.options.log_bytes, move |error| {
         if let Some(local) = shared.upgrade() {

@@ -40,6 +40,8 @@ pub struct Options {
     pub time_scale: u32,
     /// The size of the log. A small volume gets a smaller one.
     pub log_bytes: u64,
+    /// Whether the log may bypass the page cache.
+    pub may_write_directly: bool,
     /// The rate at which files are copied from another member.
     pub copy_bytes_per_second: u64,
     /// The rate at which the mirror is compared with the others, or 0 for only when it is suspect.
@@ -63,7 +65,7 @@ pub struct Member {
 
 impl Member {
     /// The descriptors that a member needs beside those of the journal and of relayed clients: its
-    /// unfinished handshakes, and the connections to and from five others.
+    /// unfinished handshakes, its log, and the connections to and from five others.
     pub const DESCRIPTORS: u64 = server::MAX_HANDSHAKES as u64 + 80;
 
     /// Locks and reads the data directory, and begins to take part in the set.

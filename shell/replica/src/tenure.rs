@@ -9,6 +9,7 @@ pub(crate) mod proposer;
 mod split;
 
 use crate::change::{Change, Key, Length, Numbered, Path, Rename, Value};
+use crate::disk::is_zeros;
 use crate::lock;
 use crate::mirror::{FileEntry, Manifest, Mirror, checksums_length};
 use crate::restore::Restorer;
@@ -402,6 +403,13 @@ impl ReplicatedFiles for Tenure {
             DiskOp::CreateDir { .. } | DiskOp::SyncDir { .. } | DiskOp::Uncache { .. } => {
                 Ok(IoDone::Done)
             }
+
+            // Pre-writing a spare segment speeds up flushes, which a mirror hardly makes.
+            DiskOp::Write {
+                name: FileName::PoolTemp(_),
+                pieces,
+                ..
+            } if pieces.iter().all(|piece| is_zeros(piece)) => Ok(IoDone::Done),
 
             DiskOp::Create { name, .. } | DiskOp::Write { name, .. } | DiskOp::Unlink { name }
                 if name == FileName::Head =>

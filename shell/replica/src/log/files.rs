@@ -1,9 +1,9 @@
 //! Appends records to the log's files, which are allocated in advance and reused in turn.
 
-use super::frames::{Header, Location, PAGE_BYTES};
+use super::frames::{Header, Location};
 use super::record::{Record, State, index};
 use super::recovery::{self, Found};
-use crate::disk::{self, Disk, Name};
+use crate::disk::{self, Disk, Name, PAGE_BYTES};
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::rollback::Watermark;
 use packhorse_consensus::types::{EntryId, random};
@@ -281,18 +281,17 @@ impl LogFiles {
         let name = Name::Log(slot);
         let current = self.current.as_mut().expect("a file is current");
         let end = current.end + self.buffer.len();
-        self.disk.write(name, current.end as u64, &self.buffer)?;
 
+        let mut zeros = 0;
         if end > current.written && self.buffer.len() < PRE_WRITE_BYTES / 8 {
-            let limit = (end + PRE_WRITE_BYTES).min(self.layout.file_bytes as usize);
-            // Linux would cache one large write as one folio, and scan it for each small flush.
-            for offset in (end..limit).step_by(PAGE_BYTES) {
-                self.disk.write(name, offset as u64, &[0; PAGE_BYTES])?;
-            }
-            current.written = limit;
+            let room = (self.layout.file_bytes as usize).saturating_sub(end);
+            zeros = PRE_WRITE_BYTES.min(room);
         }
+        self.disk
+            .write_pages(name, current.end as u64, &self.buffer, zeros)?;
         self.disk.sync(name)?;
 
+        current.written = current.written.max(end + zeros);
         current.end = end;
         self.watermark = Watermark {
             epoch: current.header.epoch,

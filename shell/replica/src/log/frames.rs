@@ -1,7 +1,8 @@
-//! The layout of a log file: a header, and then one frame for each flush.
+//! The layout of a log file: a header, and then one frame for each flush. Each of them begins a
+//! page, so that a torn write cannot damage an earlier one.
 
 use super::record::Record;
-use crate::disk::{self, Disk, Name};
+use crate::disk::{self, Disk, Name, PAGE_BYTES};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::struct_codec;
@@ -9,8 +10,6 @@ use std::io;
 
 const MAGIC: [u8; 8] = *b"phREPLOG";
 const FORMAT: u32 = 1;
-/// The header and each frame begin a page, so that a torn write cannot damage an earlier one.
-pub(super) const PAGE_BYTES: usize = 4096;
 const HEADER_BYTES: u32 = 32;
 /// The salt, the checksum and the length.
 const FRAME_HEADER_BYTES: usize = 16;

@@ -1,9 +1,9 @@
 //! Reads the log's files at a start.
 
 use super::files::UsedFile;
-use super::frames::{End, Header, Location, PAGE_BYTES};
+use super::frames::{End, Header, Location};
 use super::record::{Record, State, index};
-use crate::disk::{Disk, Name};
+use crate::disk::{Disk, Name, PAGE_BYTES};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use packhorse_consensus::types::EntryId;

@@ -3,15 +3,18 @@
 //! A comparison alone cannot tell which of two copies is right, and a third that was copied from one
 //! of them adds nothing. So the checksums are computed from the entries, and kept in a second file.
 
-use crate::disk::{Disk, Name};
+use crate::disk::{self, Disk, Name};
 use bytes::Bytes;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, LazyLock};
 
-pub(crate) const PAGE_BYTES: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = disk::PAGE_BYTES as u64;
 const CHECKSUM_BYTES: u64 = 4;
 /// Stands for a page that has not been written, or whose checksum is lost. Any content passes.
 const UNKNOWN: u32 = 0;
+/// A part of this size is written out once it is full. The log's flushes would otherwise wait for a
+/// burst at each checkpoint.
+const WRITEBACK_BYTES: u64 = 1 << 20;
 /// The size of one read when the checksums of an existing file are computed.
 const ADOPTION_BYTES: u32 = 1 << 20;
 
@@ -101,6 +104,12 @@ impl Files {
         }
         self.0
             .write_zeros(name, offset + bytes.len() as u64, zeros)?;
+
+        let end = offset + bytes.len() as u64 + zeros;
+        let full = offset - offset % WRITEBACK_BYTES..end - end % WRITEBACK_BYTES;
+        if !full.is_empty() {
+            self.0.start_writeback(name, full);
+        }
         self.update_checksums(number, offset, bytes, zeros)
     }
 
