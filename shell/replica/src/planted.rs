@@ -26,6 +26,12 @@ pub(crate) fn omit_head(head: Change) -> Option<Change> {
     Some(head)
 }
 
+/// Returns whether damage passes unnoticed. The checksums would otherwise make up for the missing `HEAD`.
+#[inline]
+pub(crate) fn ignores_checksums() -> bool {
+    planted(Planted::OmitHead)
+}
+
 /// Returns the oldest request that a follower has not answered. The fault hides it, so that neither
 /// a deadline nor a full log ends the stream.
 #[inline]
