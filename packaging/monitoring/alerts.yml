@@ -9,8 +9,8 @@ groups:
         annotations:
           summary: Prometheus cannot scrape the broker.
       - alert: PackhorseAlarm
-        # quorum-not-replicated describes the deployment, and would page forever.
-        expr: packhorse_alarm{code!="quorum-not-replicated"} == 1
+        # quorum-not-replicated describes the deployment, and would page forever. The other three have rules below.
+        expr: packhorse_alarm{code!~"quorum-not-replicated|replica-(damage|degraded|no-majority)"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -118,3 +118,42 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The broker uses over 80 % of its file descriptors.
+  # Targets whose labels differ only in instance and pod count as one replica set. The rules use the leader's view of
+  # the other members, because a member that is cut off sees all of them as down.
+  - name: packhorse-replica-sets
+    rules:
+      - alert: PackhorseReplicaNoLeader
+        expr: max without (instance, pod) (packhorse_replica_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The replica set has no leader, so it serves no clients.
+      - alert: PackhorseReplicaNoRedundancy
+        expr: min without (instance, pod) (packhorse_replica_tolerated_failures and packhorse_replica_leader == 1) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The replica set stops if one more member fails.
+      - alert: PackhorseReplicaMemberDown
+        expr: min without (instance, pod) (packhorse_replica_member_up and ignoring (member) packhorse_replica_leader == 1) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader cannot reach member {{ $labels.member }}.
+      - alert: PackhorseReplicaLag
+        # The lag in bytes cannot exceed the size of the log, which is smaller on a small volume.
+        expr: >-
+          max without (instance, pod) (
+            (packhorse_replica_member_lag_bytes > 64 * 1024 * 1024 or packhorse_replica_member_lag_entries > 10000)
+            and ignoring (member) packhorse_replica_leader == 1
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Member {{ $labels.member }} is far behind. Check its disk space, its disk and its network.
+      - alert: PackhorseReplicaDamage
+        # The alarm ends with the repair, but the disk still needs a check.
+        expr: max_over_time(packhorse_alarm{code="replica-damage"}[1h]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: This member has found signs of damage in its copy within the last hour. Check its disk.

@@ -15,6 +15,9 @@ tests:
     input_series:
       - {series: 'packhorse_alarm{code="disk-full"}', values: '_x10 1x50'}
       - {series: 'packhorse_alarm{code="quorum-not-replicated"}', values: '1x60'}
+      - {series: 'packhorse_alarm{code="replica-damage"}', values: '1x60'}
+      - {series: 'packhorse_alarm{code="replica-degraded"}', values: '1x60'}
+      - {series: 'packhorse_alarm{code="replica-no-majority"}', values: '1x60'}
     alert_rule_test:
       - {alertname: PackhorseAlarm, eval_time: 7m, exp_alerts: []}
       - alertname: PackhorseAlarm
@@ -188,3 +191,74 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: "The broker uses over 80 % of its file descriptors."}
+  # The leader of shop changes, and is then lost. The set depot keeps its leader.
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_replica_leader{service="shop",instance="a",pod="a"}', values: '1x4 0x55'}
+      - {series: 'packhorse_replica_leader{service="shop",instance="b",pod="b"}', values: '0x5 1x3 stale'}
+      - {series: 'packhorse_replica_leader{service="depot",instance="c",pod="c"}', values: '1x60'}
+      - {series: 'packhorse_replica_leader{service="depot",instance="d",pod="d"}', values: '0x60'}
+    alert_rule_test:
+      - {alertname: PackhorseReplicaNoLeader, eval_time: 5m, exp_alerts: []}
+      - {alertname: PackhorseReplicaNoLeader, eval_time: 9m, exp_alerts: []}
+      - alertname: PackhorseReplicaNoLeader
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {service: shop, severity: critical}
+            exp_annotations: {summary: "The replica set has no leader, so it serves no clients."}
+  # Follower b has a wrong view from the start. Then the leader loses c.
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_replica_leader{instance="a"}', values: '1x60'}
+      - {series: 'packhorse_replica_tolerated_failures{instance="a"}', values: '1x9 0x50'}
+      - {series: 'packhorse_replica_member_up{instance="a",member="b"}', values: '1x60'}
+      - {series: 'packhorse_replica_member_up{instance="a",member="c"}', values: '1x9 0x50'}
+      - {series: 'packhorse_replica_leader{instance="b"}', values: '0x60'}
+      - {series: 'packhorse_replica_tolerated_failures{instance="b"}', values: '0x60'}
+      - {series: 'packhorse_replica_member_up{instance="b",member="c"}', values: '0x60'}
+    alert_rule_test:
+      - {alertname: PackhorseReplicaNoRedundancy, eval_time: 12m, exp_alerts: []}
+      - {alertname: PackhorseReplicaMemberDown, eval_time: 12m, exp_alerts: []}
+      - alertname: PackhorseReplicaNoRedundancy
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The replica set stops if one more member fails."}
+      - alertname: PackhorseReplicaMemberDown
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {member: c, severity: warning}
+            exp_annotations: {summary: "The leader cannot reach member c."}
+  # Member b falls behind by large changes, c by small ones, and d keeps up under load.
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_replica_leader{instance="a"}', values: '1x60'}
+      - {series: 'packhorse_replica_member_lag_bytes{instance="a",member="b"}', values: '0x9 100000000x50'}
+      - {series: 'packhorse_replica_member_lag_entries{instance="a",member="b"}', values: '0x9 800x50'}
+      - {series: 'packhorse_replica_member_lag_bytes{instance="a",member="c"}', values: '0x9 4000000x50'}
+      - {series: 'packhorse_replica_member_lag_entries{instance="a",member="c"}', values: '0x9 20000x50'}
+      - {series: 'packhorse_replica_member_lag_bytes{instance="a",member="d"}', values: '20000000x60'}
+      - {series: 'packhorse_replica_member_lag_entries{instance="a",member="d"}', values: '1000x60'}
+      - {series: 'packhorse_replica_leader{instance="b"}', values: '0x60'}
+      - {series: 'packhorse_replica_member_lag_entries{instance="b",member="d"}', values: '20000x60'}
+    alert_rule_test:
+      - {alertname: PackhorseReplicaLag, eval_time: 15m, exp_alerts: []}
+      - alertname: PackhorseReplicaLag
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {member: b, severity: warning}
+            exp_annotations: {summary: "Member b is far behind. Check its disk space, its disk and its network."}
+          - exp_labels: {member: c, severity: warning}
+            exp_annotations: {summary: "Member c is far behind. Check its disk space, its disk and its network."}
+  # The repair takes a minute.
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_alarm{instance="b",code="replica-damage"}', values: '_x10 1 stale'}
+    alert_rule_test:
+      - {alertname: PackhorseReplicaDamage, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseReplicaDamage
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {instance: b, code: replica-damage, severity: warning}
+            exp_annotations: {summary: "This member has found signs of damage in its copy within the last hour. Check its disk."}
+      - {alertname: PackhorseReplicaDamage, eval_time: 75m, exp_alerts: []}

@@ -71,7 +71,23 @@ export class Broker {
     const args = ["serve", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--shards=2", ...flags, ...all.map((one) => `--set=${one}`)];
     const server = await serve(t, process.env.PACKHORSE_BIN, args, /ready amqp=(\S+) http=(\S+) .*\n/);
     const [, amqp, http] = server.ready;
-    return Object.assign(new Broker(), { t, server, amqp, http, url: `http://${http}`, port: Number(amqp.split(":")[1]) });
+    return Object.assign(new Broker(), { t, name, server, amqp, http, url: `http://${http}`, port: Number(amqp.split(":")[1]) });
+  }
+
+  /** Starts a replica set of three. Once it tolerates a failure, returns its members, the leader first. */
+  static async startReplicaSet(t, { open = false } = {}) {
+    const names = ["a", "b", "c"];
+    const list = names.map((name) => `${name}=${privateHost()}:25680`);
+    // On a busy machine, the default timeouts could cause an election that no test expects.
+    const settings = [`replication.members=${list}`, "replication.secret=a secret of the replica set", "replication.log_bytes=4MiB", "replication.time_scale=3"];
+    const members = await Promise.all(names.map((name) => Broker.start(t, { name, open, settings })));
+
+    const status = await until("a healthy replica set", async () => {
+      const status = await members[0].api("GET", "/replicas").catch(() => undefined);
+      return status?.leader && status.tolerated_failures === 1 && status;
+    });
+    const [leader] = members.splice(names.indexOf(status.leader), 1);
+    return [leader, ...members];
   }
 
   /** Returns the host and port of a listener in the ready line. */

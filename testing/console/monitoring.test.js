@@ -5,9 +5,26 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { Broker, PASSWORD, run, serve, until } from "./broker.js";
+import { Broker, PASSWORD, run, scratch, serve, until } from "./broker.js";
 
 const shipped = (name) => fileURLToPath(new URL(`../../packaging/monitoring/${name}`, import.meta.url));
+
+/** Starts a Prometheus that scrapes the brokers and evaluates the shipped rules. */
+async function startPrometheus(t, brokers) {
+  const config = join(scratch(), "prometheus.yml");
+  const job = { job_name: "packhorse", scrape_interval: "1s", static_configs: [{ targets: brokers.map((broker) => broker.http) }] };
+  writeFileSync(config, JSON.stringify({ global: { evaluation_interval: "1s" }, rule_files: [shipped("alerts.yml")], scrape_configs: [job] }));
+  const flags = [`--config.file=${config}`, "--web.listen-address=127.0.0.1:0", "--storage.tsdb.path=data"];
+  const { ready } = await serve(t, "prometheus", flags, /^(?=[^]*Server is ready)[^]*Listening on.*address=(\S+)/);
+
+  const evaluate = async (query) => {
+    const answer = await (await fetch(`http://${ready[1]}/api/v1/query?${new URLSearchParams({ query })}`)).json();
+    assert.equal(answer.status, "success", `${query}: ${answer.error}`);
+    return answer.data.result;
+  };
+  const returnsData = (query) => until(query, async () => (await evaluate(query)).some(({ value }) => value[1] !== "NaN"));
+  return { evaluate, returnsData };
+}
 
 test("the alert rules pass their unit tests", () => run("promtool", ["test", "rules", "alerts.test.yml"]));
 
@@ -18,17 +35,8 @@ test("Prometheus scrapes the broker, and every dashboard query returns data", as
   broker.flow("orders");
   execFileSync("promtool", ["check", "metrics"], { input: await (await fetch(`${broker.url}/metrics`)).text() });
 
-  const config = join(broker.server.dir, "prometheus.yml");
-  const job = { job_name: "packhorse", scrape_interval: "1s", static_configs: [{ targets: [broker.http] }] };
-  writeFileSync(config, JSON.stringify({ global: { evaluation_interval: "1s" }, rule_files: [shipped("alerts.yml")], scrape_configs: [job] }));
-  const flags = [`--config.file=${config}`, "--web.listen-address=127.0.0.1:0", "--storage.tsdb.path=data"];
-  const { ready } = await serve(t, "prometheus", flags, /^(?=[^]*Server is ready)[^]*Listening on.*address=(\S+)/);
-  const returnsData = (query) =>
-    until(query, async () => {
-      const answer = await (await fetch(`http://${ready[1]}/api/v1/query?${new URLSearchParams({ query })}`)).json();
-      assert.equal(answer.status, "success", `${query}: ${answer.error}`);
-      return answer.data.result.some(({ value }) => value[1] !== "NaN");
-    });
+  const members = await Broker.startReplicaSet(t, { open: true });
+  const { returnsData } = await startPrometheus(t, [broker, ...members]);
 
   const { panels, templating } = JSON.parse(readFileSync(shipped("dashboard.json")));
   const queries = panels.flatMap((panel) => panel.targets).map((target) => target.expr);
@@ -36,6 +44,25 @@ test("Prometheus scrapes the broker, and every dashboard query returns data", as
   for (const query of queries) await returnsData(query.replaceAll("$__rate_interval", "1m").replace(/\$(instance|queue)/g, ".*"));
   await returnsData('ALERTS{alertname="PackhorseDeadLetters"}');
   t.diagnostic(`${queries.length} queries returned data`);
+});
+
+test("a replica set has alerts only once it loses members", async (t) => {
+  const members = await Broker.startReplicaSet(t, { open: true });
+  const [leader, ...followers] = members;
+  for (const member of members) execFileSync("promtool", ["check", "metrics"], { input: await (await fetch(`${member.url}/metrics`)).text() });
+
+  const { evaluate, returnsData } = await startPrometheus(t, members);
+  await returnsData("count(count_over_time(packhorse_replica_leader[1m]) >= 5) == 3");
+  // These depend on the machine. On a busy one, a scrape can also time out.
+  const alerts = 'ALERTS{alertname!~"Packhorse(DiskFilling|MemoryHigh|SlowFlushes|Down)"}';
+  await until("no alert", async () => (await evaluate(alerts)).length === 0);
+
+  await followers[0].server.kill();
+  await returnsData('ALERTS{alertname="PackhorseReplicaNoRedundancy"}');
+  await returnsData(`ALERTS{alertname="PackhorseReplicaMemberDown",member="${followers[0].name}"}`);
+
+  await leader.server.kill();
+  await returnsData('ALERTS{alertname="PackhorseReplicaNoLeader"}');
 });
 
 test("schemathesis finds no server error", async (t) => {
