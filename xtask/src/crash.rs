@@ -27,8 +27,9 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
   --definitions N  apply N faults to clusters whose clients contend for definitions and claims; takes --store, --bin
                  and --parallel [default: 3]; --slow adds slow links and disks, backlogs and pauses of 15 s
-  --replicas N   apply N faults to replica sets under the load of --kills, then compare the copies; takes --bin;
-                 --slow adds slow links and disks
+  --replicas N   apply N faults to replica sets under the load of --kills, then compare the copies; takes --bin,
+                 --parallel [default: 1], --only KIND,… and --full-load; --slow adds slow links and disks;
+                 with --planted, checks instead that up to N seeds detect each planted hazard of replica sets
   --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
@@ -168,6 +169,10 @@ impl Wanted {
             None => Err(USAGE.to_owned()),
         }
     }
+
+    fn needs_planted_faults(&self) -> bool {
+        self.arguments[0] == PLANTED || self.arguments.iter().any(|word| word == "--planted")
+    }
 }
 
 /// Builds and starts what the arguments ask for.
@@ -192,7 +197,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         &wanted.profile
     };
     let mut broker = target.join(folder).join("packhorse");
-    if wanted.arguments[0] == PLANTED {
+    if wanted.needs_planted_faults() {
         let mut build = planted_cargo("build", &root, &target);
         command::watch(build.args([
             "--profile",
@@ -352,6 +357,9 @@ mod tests {
             parse("--pipeline 1000"),
             Ok(wanted("campaign", "pipeline --count 1000"))
         );
+        let hazards = parse("--replicas 3 --planted").expect("flags of ours");
+        assert_eq!(hazards.arguments, ["replicas", "--count", "3", "--planted"]);
+        assert!(hazards.needs_planted_faults());
         assert!(parse("").is_err());
         assert!(parse("--kills").is_err());
         assert!(parse("--planted --record").is_err());

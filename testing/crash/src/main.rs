@@ -185,6 +185,18 @@ struct Replicas {
     /// Gives each set slow links and disks, and first checks that these alone cause no take-over
     #[arg(long)]
     slow: bool,
+    /// Lets the clients send as fast as they can
+    #[arg(long)]
+    full_load: bool,
+    /// Injects only these kinds of faults, in turn, such as `full-disks,wipes`
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<replicas::Kind>,
+    /// Number of sets that run at the same time
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    parallel: u8,
+    /// Checks instead that up to --count seeds find each hazard in a broker built with the feature `planted`
+    #[arg(long)]
+    planted: bool,
 }
 
 #[derive(clap::Args)]
@@ -384,15 +396,26 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
 
 fn replica_sets(options: &Replicas) -> Result<bool, String> {
     let [program, default_bin] = programs()?;
+    let timeout_seconds = if options.slow { 180 } else { 45 };
     let campaign = replicas::Campaign {
         bin: options.bin.clone().unwrap_or(default_bin),
         program,
+        environment: Vec::new(),
+        only: options.only.clone(),
+        parallel: options.parallel.into(),
+        timeout: Duration::from_secs(timeout_seconds),
         is_slow: options.slow,
+        has_full_load: options.full_load,
         can_cut_power: layers()?,
+        can_fill_disks: volumes()?,
     };
 
-    branches(&options.run, "replicas", |dir, faults, seed| {
-        campaign.run(dir, faults, seed)
+    branches(&options.run, "replicas", |dir, count, seed| {
+        if options.planted {
+            campaign.find_hazards(dir, count, seed)
+        } else {
+            campaign.run(dir, count, seed)
+        }
     })
 }
 
@@ -478,6 +501,20 @@ fn layers() -> Result<bool, String> {
         return Err(format!("power cannot be cut: {why}"));
     }
     println!("SKIPPED: power cannot be cut: {why}; run as root, with /dev/fuse");
+    Ok(false)
+}
+
+/// Returns whether small volumes can be mounted. If not, prints `SKIPPED`, or fails in CI.
+fn volumes() -> Result<bool, String> {
+    if replicas::can_mount_volumes() {
+        return Ok(true);
+    }
+
+    let why = "disks cannot be filled; run as root, with loop devices and e2fsprogs";
+    if std::env::var("CI").is_ok_and(|value| value == "true") {
+        return Err(why.into());
+    }
+    println!("SKIPPED: {why}");
     Ok(false)
 }
 

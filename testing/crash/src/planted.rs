@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The environment variable that selects the planted fault.
-const VARIABLE: &str = "PACKHORSE_PLANTED";
+pub(crate) const VARIABLE: &str = "PACKHORSE_PLANTED";
 /// A fault that `kill -9` cannot expose, because the page cache survives a kill.
 const SKIP_FLUSH: &str = "skip-flush";
 /// A fault that `kill -9` rarely exposes. The broker submits a batch before it sends the turn's
@@ -128,7 +128,7 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
 }
 
 /// Returns the planted faults that a broker binary lists.
-fn faults(broker: &Path) -> Result<Vec<String>, String> {
+pub(crate) fn faults(broker: &Path) -> Result<Vec<String>, String> {
     let output = Command::new(broker).args(["version", "--json"]).output();
     let output = output.map_err(|e| format!("{}: {e}", broker.display()))?;
     let said: Value = serde_json::from_slice(&output.stdout)

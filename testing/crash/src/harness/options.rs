@@ -34,6 +34,9 @@ pub struct ClientOptions {
     /// A queue with at-most-once delivery: its sending and receiving links are pre-settled.
     #[arg(long)]
     pub once: Option<String>,
+    /// Makes the load moderate: a producer sends small bursts at about this interval.
+    #[arg(long)]
+    pub burst_interval_ms: Option<u64>,
 }
 
 /// Maximum number of links, and of transactions, in one client process.

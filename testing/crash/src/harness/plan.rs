@@ -60,6 +60,9 @@ pub struct Plan {
     pub faults: bool,
     /// Whether all queues retain their messages, and kills interrupt replays.
     pub retention: bool,
+    /// See [`ClientOptions::burst_interval_ms`](super::ClientOptions::burst_interval_ms). Only the built-in clients
+    /// know it.
+    pub(super) burst_interval_ms: Option<u64>,
     /// Path of this program, whose subcommands are the clients.
     program: PathBuf,
     clients: Clients,
@@ -111,6 +114,7 @@ impl Plan {
             life_ms: (50, 2_000),
             faults: false,
             retention: false,
+            burst_interval_ms: None,
             program,
             clients,
         }
@@ -195,6 +199,9 @@ impl Plan {
             Some(words) => command.args(&words[1..]).arg(kind.name()),
             None => command.args([kind.name(), "--protocol", self.protocol(number).name()]),
         };
+        if let Some(interval_ms) = self.burst_interval_ms {
+            command.arg(format!("--burst-interval-ms={interval_ms}"));
+        }
         command
     }
 

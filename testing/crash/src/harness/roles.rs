@@ -80,14 +80,53 @@ const HABITS: Habits = Habits {
     huge_percent: 4,
 };
 
+/// How much work the clients ask for.
+struct Pace {
+    /// The approximate number of messages that a producer sends on each link at once.
+    burst: u64,
+    burst_interval_us: u64,
+    /// The approximate time between two steps of a local transaction.
+    transaction_step_us: u64,
+    /// The approximate time between two steps of an XA branch.
+    branch_step_us: u64,
+    habits: Habits,
+}
+
+impl Pace {
+    fn of(options: &ClientOptions) -> Pace {
+        let Some(interval_ms) = options.burst_interval_ms else {
+            return Pace {
+                burst: 100,
+                burst_interval_us: 2_000,
+                transaction_step_us: 3_000,
+                branch_step_us: 2_000,
+                habits: HABITS,
+            };
+        };
+
+        Pace {
+            burst: 25,
+            burst_interval_us: interval_ms * 1_000,
+            transaction_step_us: 15_000,
+            branch_step_us: 10_000,
+            // Fewer messages need a greater share of large ones for a fault to meet any.
+            habits: Habits {
+                huge_percent: 12,
+                ..HABITS
+            },
+        }
+    }
+}
+
 pub(super) fn draw(kind: Kind, options: &ClientOptions, draw: &mut Draw) -> Role {
     let own = Draw::new(options.seed, 1);
+    let pace = Pace::of(options);
     match kind {
         Kind::Producer => Role::Produce(Producer::new(
-            outs(options, draw),
+            outs(options, pace.habits, draw),
             own,
-            100,
-            2_000,
+            pace.burst,
+            pace.burst_interval_us,
             3_000_000,
         )),
         Kind::Consumer => Role::Consume(Consumer::new(
@@ -101,10 +140,11 @@ pub(super) fn draw(kind: Kind, options: &ClientOptions, draw: &mut Draw) -> Role
             0,
             own,
             UNLIMITED,
-            3_000,
+            pace.transaction_step_us,
         ))),
         Kind::Manager => {
-            let mut manager = Manager::new(work(options), 0, own, UNLIMITED, 2_000, None);
+            let mut manager =
+                Manager::new(work(options), 0, own, UNLIMITED, pace.branch_step_us, None);
             manager.postponed = 4;
             Role::Manage(Box::new(manager))
         }
@@ -125,7 +165,7 @@ pub(super) fn final_consumer(options: &ClientOptions, draw: &mut Draw) -> Role {
 
 /// Returns a producer's links. Most producers do not resend, because that would hide a loss. One in three does, and the
 /// broker must not store its messages twice.
-fn outs(options: &ClientOptions, draw: &mut Draw) -> Vec<Out> {
+fn outs(options: &ClientOptions, habits: Habits, draw: &mut Draw) -> Vec<Out> {
     let out = |(queue, presettled)| {
         if presettled {
             // Half of the messages are pre-settled. The window of one applies to the other half, and limits the rate.
@@ -141,7 +181,7 @@ fn outs(options: &ClientOptions, draw: &mut Draw) -> Vec<Out> {
                 UNLIMITED,
             );
         }
-        let out = Out::new(queue, HABITS, draw.range(48, 208) as usize, UNLIMITED);
+        let out = Out::new(queue, habits, draw.range(48, 208) as usize, UNLIMITED);
         match options.protocol {
             _ if !options.number.is_multiple_of(3) => out,
             Protocol::Amqp => out.numbered(u128::from(draw.number()).to_be_bytes()),

@@ -283,7 +283,7 @@ impl Run<'_> {
             reasons: "",
         })?;
         let mut broker = self.start()?;
-        let topics = TopicLoad::start(self.setup.amqp, self.open_history("topics")?);
+        let topics = TopicLoad::start(self.setup.amqp, self.open_history("topics")?, None);
         let expiry =
             ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_history("expiry")?);
         let kills = self.plan.kills;

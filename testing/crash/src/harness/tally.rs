@@ -12,6 +12,9 @@ pub const UNCONFIRMED_LEAST: u64 = 200;
 /// Minimum number of unacknowledged deliveries for a kill to count.
 pub const UNACKNOWLEDGED_LEAST: u64 = 200;
 
+/// The broker keeps a longer body in a file of its own.
+const LARGE_BYTES: u32 = 1 << 20;
+
 /// What was in flight at one kill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlight {
@@ -39,6 +42,8 @@ pub struct Tally {
     pub kills: Vec<InFlight>,
     /// Persistent messages that were confirmed. Those sent in a transaction are confirmed by its commit.
     pub confirmed_persistent: u64,
+    /// Persistent messages of more than 1 MiB that were confirmed outside transactions.
+    pub confirmed_large: u64,
     /// Deliveries flagged as redelivered.
     pub redelivered: u64,
     /// Local transactions whose commit was confirmed, including by a later status query.
@@ -53,6 +58,7 @@ struct Sender {
     open: u64,
     answered: bool,
     volatile: HashSet<u64>,
+    large: HashSet<u64>,
     /// Messages that were unconfirmed when a connection was lost. They may be sent again.
     lost: HashSet<u64>,
     at_kills: Vec<(usize, u64)>,
@@ -216,6 +222,7 @@ impl Tally {
                 Event::Send {
                     message,
                     persistent,
+                    size_bytes,
                     queue,
                     tx,
                     ..
@@ -225,6 +232,8 @@ impl Tally {
                     sender.open += u64::from(queue != ONCE && tx.is_none());
                     if !persistent || tx.is_some() {
                         sender.volatile.insert(message.sequence);
+                    } else if size_bytes > LARGE_BYTES {
+                        sender.large.insert(message.sequence);
                     }
                 }
                 Event::SentOk { message } => {
@@ -233,6 +242,7 @@ impl Tally {
                     sender.answered = true;
                     self.confirmed_persistent +=
                         u64::from(!sender.volatile.remove(&message.sequence));
+                    self.confirmed_large += u64::from(sender.large.remove(&message.sequence));
                 }
                 Event::SentRejected { message, .. } => {
                     senders

@@ -46,10 +46,16 @@ pub(super) struct TopicLoad {
 }
 
 impl TopicLoad {
-    pub(super) fn start(to: SocketAddr, writer: HistoryWriter) -> TopicLoad {
+    /// Without a `round_pause`, the workload runs as fast as it can.
+    pub(super) fn start(
+        to: SocketAddr,
+        writer: HistoryWriter,
+        round_pause: Option<Duration>,
+    ) -> TopicLoad {
         let stop = Stop::default();
         let worker = Worker {
             to,
+            round_pause,
             stop: stop.0.clone(),
             oracle: FanOut::default(),
             links: 0,
@@ -78,6 +84,7 @@ impl TopicLoad {
 
 struct Worker {
     to: SocketAddr,
+    round_pause: Option<Duration>,
     stop: Arc<AtomicBool>,
     oracle: FanOut,
     links: u32,
@@ -159,6 +166,9 @@ impl Worker {
             }
             if is_last {
                 break;
+            }
+            if let Some(round_pause) = self.round_pause {
+                sleep(round_pause).await;
             }
         }
         Ok(())

@@ -17,6 +17,7 @@ mod poison;
 mod postgres;
 mod power;
 mod process;
+mod replicas;
 mod stop;
 mod storage;
 mod times;

@@ -11,6 +11,14 @@ pub(super) const MIRROR: &str = "file.";
 /// How the names of the replicated log's files begin.
 pub(super) const LOG: &str = "log.";
 
+/// A segment of the journal begins with this, and each of its blocks with [`BLOCK_MAGIC`].
+const SEGMENT_MAGIC: &[u8] = b"phSEGMNT";
+const BLOCK_MAGIC: &[u8] = b"phBK";
+const BLOCK_ALIGNMENT: usize = 4096;
+/// The offsets of two fields in the header of a block.
+const BLOCK_NUMBER: usize = 8;
+const BLOCK_TIME: usize = 24;
+
 /// Returns the message for an error on a file or directory.
 pub(super) fn describe(path: &Path, error: &io::Error) -> String {
     format!("{}: {error}", path.display())
@@ -66,4 +74,53 @@ pub(super) fn flip_byte(data: &Path, prefix: &str, random: &mut Random) -> io::R
         return Ok(format!("byte {offset} of {}", path.display()));
     }
     Err(io::Error::other(format!("no {prefix}N has any content")))
+}
+
+/// A block of the journal.
+struct Block {
+    number: u64,
+    path: PathBuf,
+    offset: usize,
+}
+
+/// Flips a byte in the header of the journal's last block. Recovery would correct a single bit.
+pub(super) fn flip_last_block(data: &Path) -> io::Result<()> {
+    let mut blocks = Vec::new();
+    for path in list(data, MIRROR)? {
+        match fs::read(&path) {
+            Ok(content) => blocks.extend(find_blocks(&path, &content)),
+            // The member is running, and may have deleted the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    let last = blocks.into_iter().max_by_key(|block| block.number);
+    let last = last.ok_or_else(|| io::Error::other("the journal has no blocks"))?;
+
+    let file = File::options().read(true).write(true).open(&last.path)?;
+    let offset = (last.offset + BLOCK_TIME) as u64;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)?;
+    file.write_all_at(&[!byte[0]], offset)
+}
+
+fn find_blocks(path: &Path, content: &[u8]) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    if !content.starts_with(SEGMENT_MAGIC) {
+        return blocks;
+    }
+
+    for (index, unit) in content.chunks(BLOCK_ALIGNMENT).enumerate() {
+        if unit.starts_with(BLOCK_MAGIC)
+            && let Some(number) = unit[BLOCK_NUMBER..].first_chunk()
+        {
+            blocks.push(Block {
+                number: u64::from_le_bytes(*number),
+                path: path.to_owned(),
+                offset: index * BLOCK_ALIGNMENT,
+            });
+        }
+    }
+    blocks
 }

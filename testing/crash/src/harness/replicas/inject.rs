@@ -1,67 +1,224 @@
 //! Applies one fault to a healthy set, and undoes it. All members run again afterwards.
 
+use super::disks::Filler;
+use super::fault::{Fault, Kind, Outage, Target};
 use super::files;
+use super::member::Member;
 use super::network::Cut;
 use super::run::Run;
-use super::scenario::{Fault, Kind, Target};
+use super::scenario::LONG_FAULT_MS;
+use super::set::ReplicaSet;
+use super::tenures::GRACEFUL;
 use crate::power::{Moment, Side};
 use packhorse_history::Event;
 use packhorse_test_support::{Signal, pause};
 use serde_json::json;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Maximum time that a power cut waits for a sync, before which there is always data to lose.
 const SYNC_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a member outlives its disk. One that does not wait for the disk acknowledges entries in
 /// this time, which the cut is certain to lose.
 const TIME_WITHOUT_DISK: Duration = Duration::from_millis(200);
+/// By this time after the loss of the majority, the lease has ended and all confirms have arrived.
+const LAST_CONFIRM: Duration = Duration::from_secs(2);
+/// The second of two outages begins up to this long after the first, so before or after a take-over.
+const MAX_OVERLAP_DELAY_MS: usize = 2_000;
+/// The second of two outages ends up to this long after the first.
+const MAX_OVERLAP_REST_MS: usize = 500;
+/// A copy is interrupted up to this long after it has begun.
+const MAX_COPY_MS: usize = 20;
+/// These messages take more than twice the space of the small log.
+const CONFIRMS_DURING_LONG_PAUSE: u64 = 8_000;
+
+/// An outage that has begun.
+struct Active {
+    outage: Outage,
+    members: Vec<usize>,
+    fillers: Vec<Filler>,
+    began: Instant,
+}
 
 impl Run<'_> {
     pub(super) fn inject(&mut self, fault: Fault, leader: usize) -> Result<(), String> {
         let count = self.set.members.len();
-        let follower = (leader + 1 + self.random.below(count - 1)) % count;
+        let follower = self.other_member(leader);
         let targets = match fault.target {
             Target::Leader => vec![leader],
             Target::Follower => vec![follower],
+            Target::Followers => Vec::from_iter((0..count).filter(|member| *member != leader)),
             Target::All => Vec::from_iter(0..count),
         };
         let target = targets[0];
 
         match fault.kind {
-            Kind::Pause => {
-                self.set.members[target].signal(Signal::STOP);
-                pause(fault.duration);
-                self.set.members[target].signal(Signal::CONT);
-                return Ok(());
-            }
-            Kind::Partition(partition) => {
-                let member = &self.set.members[target];
-                self.set.network.separate(Cut {
-                    partition,
-                    listener: member.replication.address(),
-                    pid: member.broker().pid(),
-                });
-                pause(fault.duration);
-                self.set.network.heal();
-                return Ok(());
-            }
+            Kind::Outage(outage) => return self.run_outage(outage, targets, fault),
+            Kind::Overlap => return self.overlap(target, fault),
+            Kind::LongPause => return self.pause_beyond_log(target),
             Kind::HandOver => return self.hand_over(leader, follower),
-            Kind::Kill | Kind::KillAll => self.kill(&targets),
-            Kind::PowerCut | Kind::PowerCutAll => self.cut_power(&targets),
-            Kind::Terminate => self.set.members[target].terminate()?,
+            Kind::KillCatchingUp => return self.interrupt_copy(target, fault.duration),
+            Kind::FlipLastBlock => unreachable!("this fault runs before the load"),
             Kind::Wipe => self.wipe(target)?,
             Kind::RollBack => self.roll_back(target)?,
             Kind::FlipFile => self.flip_byte(target, files::MIRROR)?,
             Kind::FlipLog => self.flip_byte(target, files::LOG)?,
         }
 
-        // The remaining faults have left their targets down.
+        // The remaining faults have left their target down.
         pause(fault.duration);
-        for target in targets {
-            self.set.members[target].start()?;
+        self.set.start(&targets)
+    }
+
+    fn other_member(&mut self, member: usize) -> usize {
+        let count = self.set.members.len();
+        (member + 1 + self.random.below(count - 1)) % count
+    }
+
+    fn run_outage(
+        &mut self,
+        outage: Outage,
+        members: Vec<usize>,
+        fault: Fault,
+    ) -> Result<(), String> {
+        let active = self.begin(outage, members)?;
+        self.hold(&[&active], fault.duration)?;
+        self.end(active)
+    }
+
+    /// Two outages leave five members their majority. They stop three, but must lose nothing.
+    fn overlap(&mut self, first_member: usize, fault: Fault) -> Result<(), String> {
+        let outages = self.scenario.outages();
+        let first = *self.random.pick(&outages);
+        let second = *self.random.pick(&outages);
+
+        let may_hand_over = |outage| Kind::Outage(outage).ending(Target::Leader) == GRACEFUL;
+        if may_hand_over(first) || may_hand_over(second) {
+            self.tenures.set_ending(GRACEFUL);
+        }
+
+        let first = self.begin(first, vec![first_member])?;
+        self.pause_up_to_ms(MAX_OVERLAP_DELAY_MS);
+
+        let second_member = match self.set.find_leader_except(Some(first_member)) {
+            Some(leader) if self.random.below(3) > 0 => leader,
+            _ => self.other_member(first_member),
+        };
+        let second = self.begin(second, vec![second_member])?;
+        self.hold(&[&first, &second], fault.duration)?;
+
+        let mut both = vec![first, second];
+        let earlier = both.swap_remove(self.random.below(2));
+        self.end(earlier)?;
+        self.pause_up_to_ms(MAX_OVERLAP_REST_MS);
+        self.end(both.remove(0))
+    }
+
+    fn begin(&mut self, outage: Outage, members: Vec<usize>) -> Result<Active, String> {
+        self.note(&format!("{outage:?} begins"), &members)?;
+        let began = Instant::now();
+        let mut fillers = Vec::new();
+
+        match outage {
+            Outage::Kill => self.set.kill(&members),
+            Outage::PowerCut => self.cut_power(&members),
+            Outage::Terminate => self.set.members[members[0]].terminate()?,
+            Outage::Pause => self.set.signal(&members, Signal::STOP),
+            Outage::Partition(partition) => {
+                let member = &self.set.members[members[0]];
+                self.set.network.separate(Cut {
+                    partition,
+                    listener: member.replication.address(),
+                    pid: member.broker().pid(),
+                });
+            }
+            Outage::FullDisk => {
+                for &member in &members {
+                    fillers.push(self.set.members[member].fill_disk()?);
+                }
+            }
+        }
+
+        Ok(Active {
+            outage,
+            members,
+            fillers,
+            began,
+        })
+    }
+
+    fn end(&mut self, active: Active) -> Result<(), String> {
+        let Active {
+            outage, members, ..
+        } = &active;
+        self.note(&format!("{outage:?} ends"), members)?;
+
+        if matches!(outage, Outage::Pause | Outage::Partition(_)) {
+            self.longest_silence = self.longest_silence.max(active.began.elapsed());
+        }
+
+        match outage {
+            Outage::Kill | Outage::PowerCut | Outage::Terminate => self.set.start(members)?,
+            Outage::Pause => self.set.signal(members, Signal::CONT),
+            Outage::Partition(_) => {
+                let listener = self.set.members[members[0]].replication.address();
+                self.set.network.rejoin(listener);
+            }
+            Outage::FullDisk => active.fillers.into_iter().try_for_each(Filler::remove)?,
         }
         Ok(())
+    }
+
+    /// Lets outages last. During a long one, the set must confirm messages if it has a majority, and
+    /// must not confirm any otherwise.
+    fn hold(&mut self, outages: &[&Active], duration: Duration) -> Result<(), String> {
+        let is_long = duration.as_millis() >= LONG_FAULT_MS.start as u128;
+        // A full member still votes, and stops the producers for as long as it leads.
+        let has_full_disk = outages
+            .iter()
+            .any(|active| active.outage == Outage::FullDisk);
+        if !is_long || has_full_disk {
+            pause(duration);
+            return Ok(());
+        }
+
+        let affected: usize = outages.iter().map(|active| active.members.len()).sum();
+        if affected * 2 > self.set.members.len() {
+            return self.hold_without_majority(duration);
+        }
+
+        pause(duration);
+        self.await_confirms("confirms from the majority")?;
+        self.figures
+            .count("outages that the majority served through", 1);
+        Ok(())
+    }
+
+    fn hold_without_majority(&mut self, duration: Duration) -> Result<(), String> {
+        // A slow link can hold relayed confirms for any time.
+        if self.scenario.conditions.is_some() {
+            pause(duration);
+            return Ok(());
+        }
+
+        pause(LAST_CONFIRM);
+        let before = self.fleet.sums()?.confirmed;
+        pause(duration.saturating_sub(LAST_CONFIRM));
+
+        let late = self.fleet.sums()?.confirmed - before;
+        if late > 0 {
+            return Err(format!("{late} messages were confirmed without a majority"));
+        }
+        self.figures
+            .count("outages without a majority or confirms", 1);
+        Ok(())
+    }
+
+    fn pause_beyond_log(&mut self, follower: usize) -> Result<(), String> {
+        let active = self.begin(Outage::Pause, vec![follower])?;
+        let what = "confirms while a follower is paused";
+        self.await_more_confirms(CONFIRMS_DURING_LONG_PAUSE, what)?;
+        self.end(active)
     }
 
     fn hand_over(&mut self, leader: usize, successor: usize) -> Result<(), String> {
@@ -83,16 +240,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn kill(&mut self, targets: &[usize]) {
-        // All are signaled before the first is reaped, so that none has time to react.
-        for &target in targets {
-            self.set.members[target].signal(Signal::KILL);
-        }
-        for &target in targets {
-            self.set.members[target].kill();
-        }
-    }
-
     fn cut_power(&mut self, targets: &[usize]) {
         let missing = "a run with power cuts has layers";
 
@@ -106,9 +253,7 @@ impl Run<'_> {
         }
 
         pause(TIME_WITHOUT_DISK);
-        for &target in targets {
-            self.set.members[target].signal(Signal::KILL);
-        }
+        self.set.signal(targets, Signal::KILL);
 
         // Threads that are blocked in a request can exit only once the cut has aborted it.
         for &target in targets {
@@ -127,18 +272,44 @@ impl Run<'_> {
         fs::remove_dir_all(data).map_err(|error| files::describe(data, &error))
     }
 
+    /// Wipes a member. Once it copies files, kills it or the leader.
+    fn interrupt_copy(&mut self, target: usize, downtime: Duration) -> Result<(), String> {
+        self.wipe(target)?;
+        let earlier_copies = self.set.members[target].count_copies();
+        self.set.start(&[target])?;
+
+        let is_copying = |set: &ReplicaSet| {
+            let copies = set.members[target].count_copies();
+            (copies > earlier_copies).then_some(())
+        };
+        self.set.await_some("a wiped member to copy", is_copying)?;
+        self.pause_up_to_ms(MAX_COPY_MS);
+
+        let killed = match self.set.find_leader() {
+            Some(leader) if self.random.below(3) == 0 => leader,
+            _ => target,
+        };
+        let is_in_time = is_catching_up(&self.set.members[target]);
+        let active = self.begin(Outage::Kill, vec![killed])?;
+        self.figures
+            .count("kills while a member caught up", is_in_time.into());
+
+        pause(downtime);
+        self.end(active)
+    }
+
     /// Copies a member's directory, lets the member work on, and then puts the copy back.
     fn roll_back(&mut self, target: usize) -> Result<(), String> {
         let member = &mut self.set.members[target];
         let data = member.setup.data.clone();
-        let earlier = member.setup.dir.join("earlier");
+        let earlier = data.with_file_name("earlier");
 
         member.kill();
         files::copy_tree(&data, &earlier).map_err(|error| files::describe(&earlier, &error))?;
         member.start()?;
 
         self.set.await_healthy()?;
-        self.await_confirms()?;
+        self.await_confirms("confirms before the rollback")?;
         self.set.await_healthy()?;
 
         self.wipe(target)?;
@@ -153,15 +324,26 @@ impl Run<'_> {
         let data = &member.setup.data;
         let place = files::flip_byte(data, prefix, &mut self.random)
             .map_err(|error| files::describe(data, &error))?;
+        self.note(&format!("flipped {place}"), &[target])
+    }
 
-        // The history keeps the place for whoever examines a failed run.
+    /// Puts a step of a fault in the history, for whoever examines a failed run.
+    fn note(&mut self, step: &str, members: &[usize]) -> Result<(), String> {
+        let names = Vec::from_iter(members.iter().map(|member| self.set.members[*member].name));
+        let target = names.join(",");
+
         for start in [true, false] {
             self.writer.record(&Event::Fault {
-                kind: "flipped byte",
-                target: &place,
+                kind: step,
+                target: &target,
                 start,
             })?;
         }
         Ok(())
     }
+}
+
+fn is_catching_up(member: &Member) -> bool {
+    let status = member.client.status();
+    status.is_ok_and(|status| status.is_catching_up())
 }

@@ -1,19 +1,25 @@
 //! One member: its process, and the ports and directory that it keeps over restarts.
 
+use super::disks::{Filler, VOLUME_BYTES};
 use super::files;
 use super::status::StatusClient;
 use crate::harness::{Broker, Setup};
 use crate::power::{self, Layer};
-use packhorse_test_support::{ReservedPort, Signal, log_tail};
+use packhorse_test_support::{ReservedPort, Signal, Volume, log_tail, read_log};
 use std::fs;
 use std::path::Path;
 
+/// Number of log lines in the description of a member.
+const DESCRIBED_LINES: usize = 4;
+
 pub(super) struct Member {
     pub(super) name: &'static str,
-    /// `None` while the member is down. Declared before `layer`, so that it ends first.
+    /// `None` while the member is down. Declared before the file systems, so that it ends first.
     process: Option<Broker>,
     /// The file system of the data directory, in a run with power cuts.
     pub(super) layer: Option<Layer>,
+    /// The file system of the data directory, in a run with full disks.
+    volume: Option<Volume>,
     pub(super) setup: Setup,
     /// Further arguments of `packhorse serve`.
     pub(super) flags: Vec<String>,
@@ -49,6 +55,7 @@ impl Member {
             name,
             process: None,
             layer: None,
+            volume: None,
             setup,
             flags: Vec::new(),
             replication: ReservedPort::any(),
@@ -60,13 +67,32 @@ impl Member {
 
     /// Puts the data directory on a file system that can lose power. It is mounted outside the
     /// run's directory, so that a stale mount does not block the next run.
-    pub(super) fn mount_layer(&mut self) -> Result<(), String> {
-        let name = format!("packhorse-power-{}-{}", std::process::id(), self.name);
+    pub(super) fn mount_layer(&mut self, seed: u64) -> Result<(), String> {
+        let name = format!(
+            "packhorse-power-{}-{seed}-{}",
+            std::process::id(),
+            self.name
+        );
         let layer = Layer::mount(&std::env::temp_dir().join(name), power::Options::default())?;
 
         self.setup.data = layer.path().join("data");
         self.layer = Some(layer);
         Ok(())
+    }
+
+    /// Puts the data directory on a file system that can be filled.
+    pub(super) fn mount_volume(&mut self) {
+        let volume = Volume::mount(&self.setup.dir, VOLUME_BYTES);
+        self.setup.data = volume.path().join("data");
+        self.volume = Some(volume);
+    }
+
+    pub(super) fn fill_disk(&self) -> Result<Filler, String> {
+        let volume = self
+            .volume
+            .as_ref()
+            .expect("a run with full disks has volumes");
+        Filler::start(volume.path())
     }
 
     /// Starts the process without waiting for it.
@@ -108,9 +134,34 @@ impl Member {
         Err(self.with_log(&format!("ended by itself ({status})")))
     }
 
-    /// Copies a data directory that exists only in memory to the member's directory.
+    /// Returns how often the member has begun to copy files from a leader.
+    pub(super) fn count_copies(&self) -> usize {
+        let log = read_log(&self.setup.log());
+        log.matches("catching up: copying").count()
+    }
+
+    /// Returns the member's status and the end of its log, and saves the full status beside the log.
+    pub(super) fn describe(&self) -> String {
+        let mut text = match self.client.status() {
+            Ok(status) => {
+                // The summary is reported in any case.
+                let _ = fs::write(self.setup.dir.join("status.json"), status.to_json());
+                format!("    {}: {}", self.name, status.summary())
+            }
+            Err(error) => format!("    {}: no status: {error}", self.name),
+        };
+
+        let log = read_log(&self.setup.log());
+        let skipped = log.lines().count().saturating_sub(DESCRIBED_LINES);
+        for line in log.lines().skip(skipped) {
+            text += &format!("\n      {line}");
+        }
+        text
+    }
+
+    /// Copies a data directory that is about to be unmounted to the member's directory.
     pub(super) fn keep_data(&self) -> Result<(), String> {
-        if self.layer.is_none() {
+        if self.layer.is_none() && self.volume.is_none() {
             return Ok(());
         }
 

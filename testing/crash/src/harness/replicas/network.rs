@@ -1,5 +1,5 @@
-//! The proxies in front of the members' replication ports. They can separate one member from the
-//! others, including the connections that it has dialed and the clients that it relays.
+//! The proxies in front of the members' replication ports. They can separate members from the
+//! others, including the connections that those have dialed and the clients that they relay.
 
 use super::dialer::has_dialed;
 use packhorse_test_support::{Link, pause};
@@ -15,7 +15,7 @@ const HOLD_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What happens to the traffic of a separated member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Partition {
+pub enum Partition {
     /// All bytes are held back.
     Silent,
     /// A connection is closed as soon as it carries a byte.
@@ -38,7 +38,7 @@ pub(super) struct Cut {
 #[derive(Default)]
 struct Shared {
     link: Link,
-    cut: Mutex<Option<Cut>>,
+    cuts: Mutex<Vec<Cut>>,
     is_closed: AtomicBool,
 }
 
@@ -66,17 +66,19 @@ impl Network {
     }
 
     pub(super) fn separate(&self, cut: Cut) {
-        *self.shared.cut.lock().unwrap() = Some(cut);
+        self.shared.cuts.lock().unwrap().push(cut);
     }
 
-    pub(super) fn heal(&self) {
-        *self.shared.cut.lock().unwrap() = None;
+    /// Ends the separation of the member with this replication port.
+    pub(super) fn rejoin(&self, listener: SocketAddr) {
+        let mut cuts = self.shared.cuts.lock().unwrap();
+        cuts.retain(|cut| cut.listener != listener);
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.heal();
+        self.shared.cuts.lock().unwrap().clear();
         self.shared.is_closed.store(true, Ordering::Relaxed);
 
         // Wakes the accepting threads.
@@ -113,8 +115,8 @@ enum End {
     Server,
 }
 
-/// What happens to bytes at present.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What happens to bytes at present. Where two cuts apply, the later variant does.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Forward,
     Hold,
@@ -177,9 +179,12 @@ impl Connection {
     }
 
     fn action(&self, receiver: End) -> Action {
-        let Some(cut) = *self.shared.cut.lock().unwrap() else {
-            return Action::Forward;
-        };
+        let cuts = self.shared.cuts.lock().unwrap().clone();
+        let actions = cuts.into_iter().map(|cut| self.action_under(cut, receiver));
+        actions.max().unwrap_or(Action::Forward)
+    }
+
+    fn action_under(&self, cut: Cut, receiver: End) -> Action {
         let Some(separated) = self.separated_end(cut) else {
             return Action::Forward;
         };

@@ -1,11 +1,13 @@
 //! One run: founds a set, injects the faults of a scenario under load, and drains the queues.
 
-use super::scenario::{Fault, Kind, Scenario, Target};
+use super::fault::{Fault, Kind};
+use super::scenario::Scenario;
 use super::set::ReplicaSet;
 use super::tenures::{GRACEFUL, TenureWatch};
-use super::{Campaign, copies, files, verdict};
+use super::{Campaign, copies, files, last_block, verdict};
 use crate::Random;
 use crate::harness::canary::Canary;
+use crate::harness::clock::now_ns;
 use crate::harness::drain::Drain;
 use crate::harness::expiry::ExpiryWatch;
 use crate::harness::fleet::Fleet;
@@ -15,11 +17,13 @@ use crate::harness::run::CLIENT_LIMIT;
 use crate::harness::topics::TopicLoad;
 use crate::harness::{Outcome, Plan, Setup};
 use crate::transact::Figures;
-use packhorse_history::{BrokerChange, Event};
+use packhorse_history::Event;
 use packhorse_test_support::{Conditions, Wait, pause};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
 /// The directory of the histories, below that of the run.
@@ -27,9 +31,13 @@ const HISTORIES: &str = "history";
 /// Number of messages that must be confirmed between two faults.
 const CONFIRMS_BETWEEN_FAULTS: u64 = 300;
 /// A fault is delayed by up to this time, so that it meets the clients in any state.
-const MAX_FAULT_DELAY_MS: usize = 1_000;
+const MAX_FAULT_DELAY_MS: usize = 300;
 /// How long a slow run goes without faults at first.
-const SLOWNESS_CHECK: Duration = Duration::from_secs(15);
+const SLOWNESS_CHECK: Duration = Duration::from_secs(10);
+/// How long a slow link may keep the end of a relayed connection from the leader.
+const SLOW_LINK_SILENCE: Duration = Duration::from_secs(15);
+/// The pause between two rounds of the topic workload, unless the load is full.
+const TOPIC_PAUSE: Duration = Duration::from_millis(20);
 
 /// The state of a run while its clients work.
 pub(super) struct Run<'a> {
@@ -38,10 +46,22 @@ pub(super) struct Run<'a> {
     pub(super) figures: &'a mut Figures,
     pub(super) writer: HistoryWriter,
     pub(super) random: Random,
-    scenario: &'a Scenario,
+    pub(super) scenario: &'a Scenario,
+    pub(super) fleet: Fleet,
+    /// The longest time for which a member was paused or separated.
+    pub(super) longest_silence: Duration,
     canary: &'a Canary,
-    fleet: Fleet,
+    fault_times_ns: Vec<u64>,
     outcome: Outcome,
+}
+
+/// What the checker needs to know about the load, beside its histories.
+pub(super) struct Load {
+    pub(super) outcome: Outcome,
+    /// See [`Run::longest_silence`].
+    pub(super) longest_silence: Duration,
+    /// When each fault began.
+    pub(super) fault_times_ns: Vec<u64>,
 }
 
 /// Runs a scenario in the new directory `dir`, and adds its counts and violations to `figures`.
@@ -56,25 +76,35 @@ pub(super) fn run(
     fs::create_dir_all(&histories).map_err(|error| files::describe(&histories, &error))?;
 
     let mut random = Random::new(plan.seed ^ 0x7365_7473);
-    let mut set = ReplicaSet::new(&campaign.bin, scenario, dir, &mut random)?;
-    for member in &mut set.members {
-        member.start()?;
+    let mut set = ReplicaSet::new(campaign, scenario, dir, &mut random)?;
+    if scenario.members == 5 {
+        figures.count("sets of five", 1);
     }
-    set.await_healthy()?;
 
-    let outcome = apply_load(&mut set, scenario, dir, random, figures)?;
+    let load = match prepare(&mut set, scenario, &mut random, figures) {
+        Ok(()) => Some(apply_load(&mut set, scenario, dir, random, figures)?),
+        Err(error) => {
+            figures.found.push(set.explain(&error));
+            None
+        }
+    };
 
-    if outcome.broken.is_empty() {
+    if load
+        .as_ref()
+        .is_some_and(|load| load.outcome.broken.is_empty())
+    {
         match copies::await_identical(&mut set) {
             Ok(count) => figures.count("identical files", count as u64),
-            Err(difference) => figures.found.push(difference),
+            Err(difference) => figures.found.push(set.explain(&difference)),
         }
     }
     for member in &mut set.members {
         member.kill();
     }
 
-    verdict::check_histories(scenario, &histories, outcome, figures)?;
+    if let Some(load) = load {
+        verdict::check_histories(&histories, load, figures)?;
+    }
     for member in &set.members {
         verdict::check_log(member, figures);
     }
@@ -82,6 +112,28 @@ pub(super) fn run(
     if !figures.is_clean() {
         for member in &set.members {
             member.keep_data()?;
+        }
+    }
+    Ok(())
+}
+
+/// Founds the set, and injects the faults that need it idle.
+fn prepare(
+    set: &mut ReplicaSet,
+    scenario: &Scenario,
+    random: &mut Random,
+    figures: &mut Figures,
+) -> Result<(), String> {
+    for member in &mut set.members {
+        member.start()?;
+    }
+    set.await_healthy()?;
+
+    for fault in &scenario.faults {
+        if fault.kind == Kind::FlipLastBlock {
+            figures.fault(&fault.name());
+            last_block::inject(set, random)
+                .map_err(|error| format!("{}: {error}", fault.name()))?;
         }
     }
     Ok(())
@@ -95,7 +147,7 @@ fn apply_load(
     dir: &Path,
     mut random: Random,
     figures: &mut Figures,
-) -> Result<Outcome, String> {
+) -> Result<Load, String> {
     let plan = &scenario.plan;
     let clients = Vec::from_iter(set.members.iter().map(|member| member.client.clone()));
     let tenures = TenureWatch::start(clients, open_history(dir, "tenures", plan)?);
@@ -112,16 +164,19 @@ fn apply_load(
         scenario,
         canary: &canary,
         fleet,
+        longest_silence: Duration::ZERO,
+        fault_times_ns: Vec::new(),
         outcome: Outcome::default(),
     };
     let result = run.work(dir);
-    let mut outcome = run.into_outcome();
-    outcome.broken.extend(result.err());
+    let failure = result.err().map(|error| run.set.explain(&error));
+    let mut load = run.into_load();
+    load.outcome.broken.extend(failure);
 
     figures.count("take-overs", tenures.take_overs());
     figures.count("stalls of the machine", canary.end()?);
     tenures.finish()?;
-    Ok(outcome)
+    Ok(load)
 }
 
 fn open_history(dir: &Path, name: &str, plan: &Plan) -> Result<HistoryWriter, String> {
@@ -129,16 +184,17 @@ fn open_history(dir: &Path, name: &str, plan: &Plan) -> Result<HistoryWriter, St
     HistoryWriter::begin(&path, name, plan.run)
 }
 
-/// Starts the client processes. Each keeps to one random member.
+/// Starts the client processes. Each keeps to one member, and every member has producers.
 fn start_fleet(
     set: &ReplicaSet,
     plan: &Plan,
     dir: &Path,
     random: &mut Random,
 ) -> Result<Fleet, String> {
+    let first = random.below(set.members.len());
     let mut addresses = Vec::new();
     for client in 0..CLIENTS {
-        let member = random.pick(&set.members);
+        let member = &set.members[(first + client) % set.members.len()];
         addresses.push(member.setup.address(plan.protocol(client)));
     }
 
@@ -161,7 +217,8 @@ impl Run<'_> {
         })?;
 
         let history = open_history(dir, "topics", plan)?;
-        let topics = TopicLoad::start(self.random_listener(), history);
+        let topic_pause = plan.burst_interval_ms.map(|_| TOPIC_PAUSE);
+        let topics = TopicLoad::start(self.random_listener(), history, topic_pause);
         let history = open_history(dir, "expiry", plan)?;
         let expiry = ExpiryWatch::start(self.random_listener(), plan.run, history);
 
@@ -169,12 +226,14 @@ impl Run<'_> {
             self.slow_down(conditions)?;
         }
         for &fault in &scenario.faults {
-            self.run_fault(fault)?;
+            if fault.kind != Kind::FlipLastBlock {
+                self.run_fault(fault)?;
+            }
         }
-        self.await_confirms()?;
+        self.await_confirms("confirms after the last fault")?;
 
-        self.outcome.broken.extend(topics.finish().err());
-        self.outcome.broken.extend(expiry.finish().err());
+        self.finish("the topic workload", || topics.finish())?;
+        self.finish("the consumer of the expiry queue", || expiry.finish())?;
 
         let drained = self.drain();
         // If a member has exited, report that, because it explains any error of `drain`.
@@ -183,10 +242,35 @@ impl Run<'_> {
         self.writer.record(&Event::End)
     }
 
+    /// Ends a workload that runs in a thread, and keeps its findings. Fails if it does not end.
+    fn finish(
+        &mut self,
+        workload: &str,
+        finish: impl FnOnce() -> Result<(), String> + Send + 'static,
+    ) -> Result<(), String> {
+        let (sender, receiver) = mpsc::channel();
+        thread::spawn(move || sender.send(finish()));
+
+        let Ok(result) = receiver.recv_timeout(self.set.timeout) else {
+            return Err(self.set.describe_timeout(&format!("{workload} to end")));
+        };
+        self.outcome.broken.extend(result.err());
+        Ok(())
+    }
+
     /// Kills the clients that are still running, so that their histories no longer change.
-    fn into_outcome(self) -> Outcome {
+    fn into_load(self) -> Load {
         drop(self.fleet);
-        self.outcome
+        Load {
+            outcome: self.outcome,
+            longest_silence: self.longest_silence,
+            fault_times_ns: self.fault_times_ns,
+        }
+    }
+
+    pub(super) fn pause_up_to_ms(&mut self, limit_ms: usize) {
+        let ms = self.random.below(limit_ms);
+        pause(Duration::from_millis(ms as u64));
     }
 
     fn random_listener(&mut self) -> SocketAddr {
@@ -200,6 +284,7 @@ impl Run<'_> {
         let before = self.tenures.take_overs();
 
         self.set.slow_down(conditions);
+        self.longest_silence = SLOW_LINK_SILENCE;
         pause(SLOWNESS_CHECK);
 
         if self.tenures.take_overs() > before {
@@ -210,19 +295,19 @@ impl Run<'_> {
     }
 
     fn run_fault(&mut self, fault: Fault) -> Result<(), String> {
-        self.await_confirms()?;
-        let delay_ms = self.random.below(MAX_FAULT_DELAY_MS);
-        pause(Duration::from_millis(delay_ms as u64));
+        self.await_confirms("confirms before a fault")?;
+        self.pause_up_to_ms(MAX_FAULT_DELAY_MS);
         let leader = self.await_leader()?;
 
         let name = fault.name();
         self.figures.fault(&name);
         self.record_fault(&name, true)?;
-        self.tenures.set_ending(ending_of(fault));
+        self.fault_times_ns.push(now_ns());
+        self.tenures.set_ending(fault.kind.ending(fault.target));
 
         self.inject(fault, leader)
             .and_then(|()| self.await_leader())
-            .map_err(|error| format!("after {fault:?}: {error}"))?;
+            .map_err(|error| format!("{name} ({:?}): {error}", fault.duration))?;
 
         self.tenures.set_ending(GRACEFUL);
         self.record_fault(&name, false)
@@ -244,8 +329,12 @@ impl Run<'_> {
     }
 
     /// Waits until the set has confirmed some more messages.
-    pub(super) fn await_confirms(&mut self) -> Result<(), String> {
-        let goal = self.fleet.sums()?.confirmed + CONFIRMS_BETWEEN_FAULTS;
+    pub(super) fn await_confirms(&mut self, what: &str) -> Result<(), String> {
+        self.await_more_confirms(CONFIRMS_BETWEEN_FAULTS, what)
+    }
+
+    pub(super) fn await_more_confirms(&mut self, count: u64, what: &str) -> Result<(), String> {
+        let goal = self.fleet.sums()?.confirmed + count;
         let is_reached = Wait::up_to(self.set.timeout).try_until(|| -> Result<bool, String> {
             self.set.check_running()?;
             Ok(self.fleet.sums()?.confirmed >= goal)
@@ -254,7 +343,11 @@ impl Run<'_> {
         if is_reached {
             return Ok(());
         }
-        Err(self.set.describe_timeout("confirms"))
+
+        let missing = goal.saturating_sub(self.fleet.sums()?.confirmed);
+        Err(self
+            .set
+            .describe_timeout(&format!("{what} ({missing} of {count} are missing)")))
     }
 
     fn drain(&mut self) -> Result<(), String> {
@@ -270,19 +363,5 @@ impl Run<'_> {
             timeout: self.set.timeout,
         };
         drain.run(self.set.members[leader].broker())
-    }
-}
-
-/// Returns how a tenure ends if it does so during this fault.
-fn ending_of(fault: Fault) -> BrokerChange {
-    // A member that finds damage passes the leadership on.
-    let may_hand_over = matches!(
-        fault.kind,
-        Kind::Terminate | Kind::HandOver | Kind::FlipFile
-    );
-    if may_hand_over || fault.target == Target::Follower {
-        GRACEFUL
-    } else {
-        BrokerChange::Kill
     }
 }

@@ -1,188 +1,233 @@
 //! The settings and faults of one run, drawn from its seed.
 
 use super::Campaign;
-use super::network::Partition;
+use super::disks::Disk;
+use super::fault::{Fault, Kind, Outage};
 use crate::Random;
 use crate::harness::{Clients, Plan};
 use packhorse_test_support::Conditions;
+use std::ops::Range;
 use std::time::Duration;
 
-/// One seed in this many has power cuts in place of the faults that take data from a member.
-const POWER_EACH: u64 = 3;
-/// Outlasts an election, and the time for which clients wait for a leader.
-const LONGEST_FAULT: Duration = Duration::from_secs(6);
-const LONGEST_SLOW_FAULT: Duration = Duration::from_secs(15);
+/// One seed in this many has five members instead of three.
+const FIVE_MEMBERS_EACH: u64 = 4;
+
 /// A short fault may be over before an election begins.
-const LONGEST_SHORT_FAULT: Duration = Duration::from_secs(1);
-const SHORTEST_FAULT: Duration = Duration::from_millis(100);
+const SHORT_FAULT_MS: Range<usize> = 100..1_200;
+/// A long fault outlasts an election, and may outlast the time for which clients wait for a leader.
+pub(super) const LONG_FAULT_MS: Range<usize> = 2_500..4_500;
+const LONG_SLOW_FAULT_MS: Range<usize> = 2_500..15_000;
+/// One fault in this many is long.
+const LONG_FAULT_EACH: usize = 4;
 
-/// The faults that every run may have.
-const COMMON: [Kind; 11] = [
-    Kind::Kill,
-    Kind::Kill,
-    Kind::KillAll,
-    Kind::Pause,
-    Kind::Pause,
-    Kind::Terminate,
-    Kind::HandOver,
-    Kind::Partition(Partition::Silent),
-    Kind::Partition(Partition::Closing),
-    Kind::Partition(Partition::Inbound),
-    Kind::Partition(Partition::Outbound),
-];
-const POWER_CUTS: [Kind; 2] = [Kind::PowerCut, Kind::PowerCutAll];
-const DATA_LOSSES: [Kind; 4] = [Kind::Wipe, Kind::RollBack, Kind::FlipFile, Kind::FlipLog];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Kill,
-    KillAll,
-    Pause,
-    Terminate,
-    HandOver,
-    Partition(Partition),
-    Wipe,
-    RollBack,
-    FlipFile,
-    FlipLog,
-    PowerCut,
-    PowerCutAll,
-}
-
-impl Kind {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Kind::Kill | Kind::KillAll => "kills",
-            Kind::Pause => "pauses",
-            Kind::Terminate => "graceful shutdowns",
-            Kind::HandOver => "hand-overs",
-            Kind::Partition(Partition::Silent) => "silent partitions",
-            Kind::Partition(Partition::Closing) => "closing partitions",
-            Kind::Partition(Partition::Inbound) => "inbound partitions",
-            Kind::Partition(Partition::Outbound) => "outbound partitions",
-            Kind::Wipe => "wipes",
-            Kind::RollBack => "rollbacks",
-            Kind::FlipFile => "damaged files",
-            Kind::FlipLog => "damaged logs",
-            Kind::PowerCut | Kind::PowerCutAll => "power cuts",
-        }
-    }
-
-    fn flips_a_byte(self) -> bool {
-        matches!(self, Kind::FlipFile | Kind::FlipLog)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
-    Leader,
-    Follower,
-    All,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Fault {
-    pub(super) kind: Kind,
-    pub(super) target: Target,
-    /// How long the target stays down, paused or separated.
-    pub(super) duration: Duration,
-}
-
-impl Fault {
-    fn draw(kind: Kind, longest: Duration, random: &mut Random) -> Fault {
-        let target = match kind {
-            Kind::KillAll | Kind::PowerCutAll => Target::All,
-            Kind::HandOver => Target::Leader,
-            _ => *random.pick(&[Target::Leader, Target::Leader, Target::Follower]),
-        };
-
-        let limit = *random.pick(&[LONGEST_SHORT_FAULT, longest]);
-        let duration = limit * random.below(100) as u32 / 100;
-        Fault {
-            kind,
-            target,
-            duration: duration.max(SHORTEST_FAULT),
-        }
-    }
-
-    /// Returns the name under which faults like this one are counted.
-    pub(super) fn name(&self) -> String {
-        let target = match self.target {
-            Target::Leader => "the leader",
-            Target::Follower => "a follower",
-            Target::All => "all",
-        };
-        format!("{} of {target}", self.kind.name())
-    }
-}
+/// The producers then send about 3,000 messages a second, or 400 in a slow run.
+const BURST_INTERVAL_MS: u64 = 125;
+const SLOW_BURST_INTERVAL_MS: u64 = 1_000;
 
 pub(super) struct Scenario {
     /// The queues and clients, and the settings of all members.
     pub(super) plan: Plan,
+    pub(super) members: usize,
+    pub(super) disk: Disk,
     pub(super) faults: Vec<Fault>,
-    /// No fault lasts longer.
-    pub(super) longest_fault: Duration,
-    /// Whether the data directories are on file systems that can lose power.
-    pub(super) has_power_cuts: bool,
     /// Present in a slow run.
     pub(super) conditions: Option<Conditions>,
 }
 
 impl Scenario {
-    pub(super) fn draw(campaign: &Campaign, count: u64, seed: u64) -> Scenario {
+    pub(super) fn draw(campaign: &Campaign, count: u64, seed: u64) -> Result<Scenario, String> {
         let mut random = Random::new(seed ^ 0x7265_706c);
-        let has_power_cuts = campaign.can_cut_power && seed.is_multiple_of(POWER_EACH);
-        let longest_fault = if campaign.is_slow {
-            LONGEST_SLOW_FAULT
-        } else {
-            LONGEST_FAULT
-        };
-
-        // With the smaller log, a member that was away catches up by copying files.
-        let log_bytes = *random.pick(&["4MiB", "64MiB"]);
-        let faults = draw_faults(count, has_power_cuts, longest_fault, &mut random);
+        let disk = choose_disk(campaign, seed)?;
+        let faults = draw_faults(campaign, disk, count, &mut random);
 
         let mut plan = Plan::new(seed, 0, campaign.program.clone(), Clients::Ours);
-        let settings = &mut plan.settings;
-        // Members refuse io_uring.
-        settings.retain(|setting| !setting.starts_with("data.io="));
-        settings.push(format!("replication.log_bytes={log_bytes}"));
-        if faults.iter().any(|fault| fault.kind == Kind::FlipFile) {
-            settings.push("data.scrub_interval_ms=1000".into());
-            settings.push("data.scrub_bytes_per_second=256MiB".into());
+        plan.burst_interval_ms = burst_interval_ms(campaign);
+        adapt_settings(&mut plan.settings, &faults);
+
+        // With the small log, a member that was away catches up by copying files.
+        let prefers_small_log = !campaign.is_slow && random.below(2) == 0;
+        if prefers_small_log || has_kind(&faults, Kind::LongPause) {
+            plan.settings.push("replication.log_bytes=4MiB".into());
+        } else {
+            plan.settings.push("replication.log_bytes=64MiB".into());
         }
 
-        Scenario {
+        let has_five_members = seed.is_multiple_of(FIVE_MEMBERS_EACH);
+        Ok(Scenario {
             plan,
+            members: if has_five_members { 5 } else { 3 },
+            disk,
             faults,
-            longest_fault,
-            has_power_cuts,
             conditions: campaign.is_slow.then(|| Conditions::of_seed(seed)),
+        })
+    }
+
+    /// Returns the outages that may overlap in this run.
+    pub(super) fn outages(&self) -> Vec<Outage> {
+        let mut outages = Vec::new();
+        for kind in Kind::ALL {
+            if let Kind::Outage(outage) = kind
+                && self.disk.allows(kind)
+            {
+                outages.push(outage);
+            }
         }
+        outages
     }
 }
 
-fn draw_faults(
-    count: u64,
-    has_power_cuts: bool,
-    longest: Duration,
-    random: &mut Random,
-) -> Vec<Fault> {
+fn has_kind(faults: &[Fault], kind: Kind) -> bool {
+    faults.iter().any(|fault| fault.kind == kind)
+}
+
+fn burst_interval_ms(campaign: &Campaign) -> Option<u64> {
+    if campaign.has_full_load {
+        None
+    } else if campaign.is_slow {
+        Some(SLOW_BURST_INTERVAL_MS)
+    } else {
+        Some(BURST_INTERVAL_MS)
+    }
+}
+
+/// Changes the settings of a single broker into those of a member.
+fn adapt_settings(settings: &mut Vec<String>, faults: &[Fault]) {
+    // Members refuse io_uring.
+    settings.retain(|setting| !setting.starts_with("data.io="));
+
+    // Segments of the default size would take most of a run's time to copy and to compare.
+    let is_segment_size = |setting: &String| setting.starts_with("data.segment_bytes=");
+    if !settings.iter().any(is_segment_size) {
+        settings.push("data.segment_bytes=8MiB".into());
+    }
+
+    // Recovery does not read a block that a checkpoint covers.
+    let damages_last_block = has_kind(faults, Kind::FlipLastBlock);
+    if damages_last_block {
+        settings.retain(|setting| !setting.starts_with("data.checkpoint_interval_ms="));
+    }
+
+    if damages_last_block || has_kind(faults, Kind::FlipFile) {
+        settings.push("data.scrub_interval_ms=1000".into());
+        settings.push("data.scrub_bytes_per_second=32MiB".into());
+    }
+}
+
+/// Consecutive seeds take turns with the disks that allow the wanted faults.
+fn choose_disk(campaign: &Campaign, seed: u64) -> Result<Disk, String> {
+    let mut disks = Vec::new();
+    if campaign.can_cut_power {
+        disks.push(Disk::LosesPower);
+    }
+    if campaign.can_fill_disks {
+        disks.push(Disk::Small);
+    }
+    disks.push(Disk::Plain);
+
+    disks.retain(|disk| campaign.only.iter().all(|kind| disk.allows(*kind)));
+    if disks.is_empty() {
+        return Err("no disk that can be mounted here allows all faults of --only".into());
+    }
+    Ok(disks[(seed % disks.len() as u64) as usize])
+}
+
+/// Returns how often a kind is drawn, relative to the others.
+fn weight(kind: Kind, is_slow: bool) -> usize {
+    match kind {
+        // A slow set would take minutes to fill its log.
+        Kind::LongPause if is_slow => 0,
+        // These need a disk that only a third of the runs have.
+        Kind::Outage(Outage::PowerCut) => 12,
+        Kind::Outage(Outage::FullDisk) => 10,
+        Kind::Outage(Outage::Kill | Outage::Pause) | Kind::Overlap => 5,
+        Kind::Wipe | Kind::KillCatchingUp | Kind::RollBack => 3,
+        Kind::LongPause | Kind::FlipLastBlock => 1,
+        _ => 2,
+    }
+}
+
+fn draw_faults(campaign: &Campaign, disk: Disk, count: u64, random: &mut Random) -> Vec<Fault> {
+    let mut kinds = Vec::new();
+    for kind in Kind::ALL {
+        if disk.allows(kind) {
+            kinds.extend(std::iter::repeat_n(kind, weight(kind, campaign.is_slow)));
+        }
+    }
+
+    let mut wanted = campaign.only.iter().cycle();
     let mut faults: Vec<Fault> = Vec::new();
     for _ in 0..count {
+        let mut kind = match wanted.next() {
+            Some(kind) => *kind,
+            None => *random.pick(&kinds),
+        };
+
         // The status does not show damage that nobody has read yet. Taking data from a second
         // member could therefore be a double fault, which a set need not survive.
-        let may_be_damaged = faults.iter().any(|fault| fault.kind.flips_a_byte());
-        let is_common = may_be_damaged || random.below(5) < 3;
+        let may_be_damaged = faults.iter().any(|fault| fault.kind.hides_damage());
+        while may_be_damaged && kind.takes_data() {
+            kind = *random.pick(&kinds);
+        }
 
-        let kind = if is_common {
-            *random.pick(&COMMON)
-        } else if has_power_cuts {
-            *random.pick(&POWER_CUTS)
-        } else {
-            *random.pick(&DATA_LOSSES)
-        };
-        faults.push(Fault::draw(kind, longest, random));
+        faults.push(Fault {
+            kind,
+            target: *random.pick(kind.targets()),
+            duration: draw_duration(campaign.is_slow, random),
+        });
     }
     faults
+}
+
+fn draw_duration(is_slow: bool, random: &mut Random) -> Duration {
+    let range = if random.below(LONG_FAULT_EACH) > 0 {
+        SHORT_FAULT_MS
+    } else if is_slow {
+        LONG_SLOW_FAULT_MS
+    } else {
+        LONG_FAULT_MS
+    };
+
+    let ms = range.start + random.below(range.len());
+    Duration::from_millis(ms as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scenarios() -> Vec<Scenario> {
+        let campaign = Campaign {
+            bin: "packhorse".into(),
+            program: "packhorse-crash".into(),
+            environment: Vec::new(),
+            only: Vec::new(),
+            parallel: 1,
+            timeout: Duration::ZERO,
+            is_slow: false,
+            has_full_load: false,
+            can_cut_power: true,
+            can_fill_disks: true,
+        };
+        Vec::from_iter((1..=27).map(|seed| Scenario::draw(&campaign, 10, seed).unwrap()))
+    }
+
+    #[test]
+    fn a_campaign_has_every_kind_of_fault() {
+        let scenarios = scenarios();
+        for kind in Kind::ALL {
+            let has_it = |scenario: &Scenario| has_kind(&scenario.faults, kind);
+            assert!(scenarios.iter().any(has_it), "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn no_data_is_taken_after_hidden_damage() {
+        for scenario in scenarios() {
+            let faults = scenario.faults.iter();
+            let mut later = faults
+                .skip_while(|fault| !fault.kind.hides_damage())
+                .skip(1);
+            assert!(later.all(|fault| !fault.kind.takes_data()));
+        }
+    }
 }

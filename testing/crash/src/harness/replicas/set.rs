@@ -1,21 +1,20 @@
-//! The three members of a run, and the wait for their health.
+//! The members of a run, and the wait for their health.
 
+use super::Campaign;
+use super::disks::Disk;
 use super::files;
 use super::member::Member;
 use super::network::Network;
 use super::scenario::Scenario;
 use crate::Random;
 use crate::harness::run::ADDRESSES;
-use packhorse_test_support::{Conditions, SlowFlush, Wait};
+use packhorse_test_support::{Conditions, Signal, SlowFlush, Wait};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const SECRET: &str = "a secret of the replica set";
-/// Timeout for anything that must eventually happen.
-const TIMEOUT: Duration = Duration::from_secs(120);
-const SLOW_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The state of a set in which any member may fail.
 #[derive(Clone, Copy)]
@@ -37,7 +36,7 @@ pub(super) struct ReplicaSet {
 impl ReplicaSet {
     /// Prepares the members in `dir`, without starting them.
     pub(super) fn new(
-        bin: &Path,
+        campaign: &Campaign,
         scenario: &Scenario,
         dir: &Path,
         random: &mut Random,
@@ -45,7 +44,7 @@ impl ReplicaSet {
         let mut set = ReplicaSet {
             members: Vec::new(),
             network: Network::default(),
-            timeout: TIMEOUT,
+            timeout: campaign.timeout,
             disk: None,
         };
 
@@ -53,16 +52,23 @@ impl ReplicaSet {
         fs::write(&config, format!("address = [{ADDRESSES}]"))
             .map_err(|error| files::describe(&config, &error))?;
 
-        for name in NAMES {
-            let mut member = Member::new(name, bin, dir)?;
+        for name in &NAMES[..scenario.members] {
+            let mut member = Member::new(name, &campaign.bin, dir)?;
             member.setup.settings.clone_from(&scenario.plan.settings);
             member.setup.shards = *random.pick(&scenario.plan.shards);
             member.setup.environment = vec![
                 ("PACKHORSE_CONFIG".into(), config.display().to_string()),
                 ("PACKHORSE_REPLICATION__SECRET".into(), SECRET.into()),
             ];
-            if scenario.has_power_cuts {
-                member.mount_layer()?;
+            member
+                .setup
+                .environment
+                .extend(campaign.environment.clone());
+
+            match scenario.disk {
+                Disk::Plain => {}
+                Disk::LosesPower => member.mount_layer(scenario.plan.seed)?,
+                Disk::Small => member.mount_volume(),
             }
             set.members.push(member);
         }
@@ -70,7 +76,6 @@ impl ReplicaSet {
         set.connect_through_proxies()?;
         if scenario.conditions.is_some() {
             set.install_slow_disk(dir)?;
-            set.timeout = SLOW_TIMEOUT;
         }
         Ok(set)
     }
@@ -114,6 +119,42 @@ impl ReplicaSet {
         conditions.impose(self.network.link(), disk);
     }
 
+    /// Starts members without waiting for them.
+    pub(super) fn start(&mut self, members: &[usize]) -> Result<(), String> {
+        for &member in members {
+            self.members[member].start()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn signal(&self, members: &[usize], signal: Signal) {
+        for &member in members {
+            self.members[member].signal(signal);
+        }
+    }
+
+    pub(super) fn kill(&mut self, members: &[usize]) {
+        // All are signaled before the first is reaped, so that none has time to react.
+        self.signal(members, Signal::KILL);
+        for &member in members {
+            self.members[member].kill();
+        }
+    }
+
+    /// Returns a member that says that it leads.
+    pub(super) fn find_leader(&self) -> Option<usize> {
+        self.find_leader_except(None)
+    }
+
+    /// Like [`ReplicaSet::find_leader`], but does not ask one member, which may be paused.
+    pub(super) fn find_leader_except(&self, excepted: Option<usize>) -> Option<usize> {
+        let mut candidates = (0..self.members.len()).filter(|member| Some(*member) != excepted);
+        candidates.find(|member| {
+            let status = self.members[*member].client.status();
+            status.is_ok_and(|status| status.leading_term().is_some())
+        })
+    }
+
     pub(super) fn check_running(&mut self) -> Result<(), String> {
         self.members.iter_mut().try_for_each(Member::check_running)
     }
@@ -129,24 +170,33 @@ impl ReplicaSet {
         Ok(health.leader)
     }
 
-    /// Waits until the set is healthy and `condition` holds. Fails at once if a member has exited.
+    /// Waits until the set is healthy and `condition` holds.
     pub(super) fn await_health(
         &mut self,
         what: &str,
         condition: impl Fn(Health) -> bool,
     ) -> Result<Health, String> {
-        let wait = Wait::up_to(self.timeout).backing_off_ms(20, 200);
+        self.await_some(what, |set| set.health().filter(|health| condition(*health)))
+    }
+
+    /// Returns the first value of `probe`. Fails at once if a member has exited.
+    pub(super) fn await_some<T>(
+        &mut self,
+        what: &str,
+        probe: impl Fn(&ReplicaSet) -> Option<T>,
+    ) -> Result<T, String> {
+        let wait = Wait::up_to(self.timeout).backing_off_ms(10, 50);
         let outcome = wait.until_some(|| {
             if let Err(error) = self.check_running() {
                 return Some(Err(error));
             }
-            self.health().filter(|health| condition(*health)).map(Ok)
+            probe(self).map(Ok)
         });
 
         outcome.unwrap_or_else(|| Err(self.describe_timeout(what)))
     }
 
-    /// Returns `None` unless all members are ready, tolerate a failure, and name the same leader.
+    /// Returns `None` unless all members are ready, see all others vote, and name the same leader.
     fn health(&self) -> Option<Health> {
         let mut statuses = Vec::new();
         let mut applied = Vec::new();
@@ -168,10 +218,12 @@ impl ReplicaSet {
     }
 
     pub(super) fn describe_timeout(&self, what: &str) -> String {
-        let mut text = format!("timed out after {:?} waiting for {what}", self.timeout);
-        for member in &self.members {
-            text += &format!("\n    {}: {}", member.name, member.client.describe());
-        }
-        text
+        format!("timed out after {:?} waiting for {what}", self.timeout)
+    }
+
+    /// Adds the present state of all members to a failure.
+    pub(super) fn explain(&self, failure: &str) -> String {
+        let members = Vec::from_iter(self.members.iter().map(Member::describe));
+        format!("{failure}\n{}", members.join("\n"))
     }
 }

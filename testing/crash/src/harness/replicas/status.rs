@@ -26,18 +26,47 @@ impl Status {
 
     /// Returns the index of the last change that the answering member has applied.
     pub(super) fn applied(&self) -> Option<u64> {
-        let members = self.0["members"].as_array()?;
-        let own = members
-            .iter()
-            .find(|member| member["name"] == self.0["name"])?;
-        own["applied"].as_u64()
+        self.own_entry()?["applied"].as_u64()
     }
 
-    /// Returns whether any member may fail, and the answering one suspects no damage.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.own_entry()
+            .is_some_and(|own| own["role"] == "catching-up")
+    }
+
+    /// Returns whether all members vote, and the answering one suspects no damage.
     pub(super) fn is_healthy(&self) -> bool {
-        let mut alarms = self.0["alarms"].as_array().into_iter().flatten();
-        let is_suspect = alarms.any(|alarm| alarm["code"] == "replica-damage");
-        self.0["tolerated_failures"] == 1 && !is_suspect
+        let is_suspect = self
+            .list("alarms")
+            .any(|alarm| alarm["code"] == "replica-damage");
+        let minority = self.list("members").count() / 2;
+        self.0["tolerated_failures"] == minority && !is_suspect
+    }
+
+    /// Returns the status in one line, for failure messages.
+    pub(super) fn summary(&self) -> String {
+        let mut parts = vec![format!("term {}", self.0["term"])];
+        for member in self.list("members") {
+            let [name, role, applied] = ["name", "role", "applied"].map(|key| &member[key]);
+            parts.push(format!("{name} {role} at {applied}"));
+        }
+        for alarm in self.list("alarms") {
+            parts.push(alarm["code"].to_string());
+        }
+        parts.join(", ").replace('"', "")
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        format!("{:#}\n", self.0)
+    }
+
+    fn own_entry(&self) -> Option<&Value> {
+        self.list("members")
+            .find(|member| member["name"] == self.0["name"])
+    }
+
+    fn list(&self, key: &str) -> impl Iterator<Item = &Value> {
+        self.0[key].as_array().into_iter().flatten()
     }
 }
 
@@ -65,14 +94,6 @@ impl StatusClient {
 
     pub(super) fn is_ready(&self) -> bool {
         self.get("/readyz").is_ok()
-    }
-
-    /// Returns the status as text, for failure messages.
-    pub(super) fn describe(&self) -> String {
-        match self.status() {
-            Ok(Status(report)) => report.to_string(),
-            Err(error) => error.to_string(),
-        }
     }
 
     fn get(&self, path: &str) -> Result<Vec<u8>, ureq::Error> {

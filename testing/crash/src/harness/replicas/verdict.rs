@@ -1,8 +1,7 @@
 //! Checks the histories and the members' logs after a run.
 
 use super::member::Member;
-use super::scenario::Scenario;
-use crate::harness::Outcome;
+use super::run::Load;
 use crate::harness::campaign::MIN_CHECKED_PERCENT;
 use crate::harness::canary::checker_options;
 use crate::harness::fleet::histories;
@@ -12,20 +11,27 @@ use packhorse_history::Invariant;
 use packhorse_test_support::read_log;
 use std::path::Path;
 
-const MAX_VIOLATIONS_SHOWN: usize = 20;
+const MAX_VIOLATIONS_SHOWN: usize = 5;
+
+/// The names of the counters that show what the load has covered.
+const BRANCHES: &str = "branches decided";
+const LARGE_MESSAGES: &str = "large messages confirmed";
+const FAULTS_IN_DOUBT: &str = "faults with a branch in doubt";
 
 /// Runs the checker on the histories in `dir`, and adds the results to `figures`.
-pub(super) fn check_histories(
-    scenario: &Scenario,
-    dir: &Path,
-    mut outcome: Outcome,
-    figures: &mut Figures,
-) -> Result<(), String> {
+pub(super) fn check_histories(dir: &Path, load: Load, figures: &mut Figures) -> Result<(), String> {
+    let mut outcome = load.outcome;
+
     // While a follower is paused or separated, the leader cannot notice that its clients have left.
     let mut options = checker_options()?;
-    options.unaware_ns += scenario.longest_fault.as_nanos() as u64;
+    options.unaware_ns += load.longest_silence.as_nanos() as u64;
 
-    judge(&mut outcome, &histories(dir)?, &[], &options)?;
+    judge(
+        &mut outcome,
+        &histories(dir)?,
+        &load.fault_times_ns,
+        &options,
+    )?;
     figures.found.append(&mut outcome.broken);
     let Some(report) = &outcome.report else {
         return Ok(());
@@ -33,7 +39,15 @@ pub(super) fn check_histories(
 
     figures.count("confirmed", report.totals.confirmed);
     figures.count("transactions committed", outcome.tally.committed);
-    figures.count("branches decided", outcome.tally.decided);
+    figures.count(BRANCHES, outcome.tally.decided);
+    figures.count(LARGE_MESSAGES, outcome.tally.confirmed_large);
+    let in_doubt = outcome
+        .tally
+        .kills
+        .iter()
+        .filter(|in_flight| in_flight.in_doubt > 0);
+    figures.count(FAULTS_IN_DOUBT, in_doubt.count() as u64);
+
     for violation in report.violations().iter().take(MAX_VIOLATIONS_SHOWN) {
         figures.found.push(violation.to_string());
     }
@@ -48,12 +62,20 @@ pub(super) fn check_histories(
     Ok(())
 }
 
+/// Reports what the load of a whole campaign has lacked.
+pub(super) fn check_coverage(total: &mut Figures) {
+    for counter in [BRANCHES, LARGE_MESSAGES, FAULTS_IN_DOUBT] {
+        if total.of(counter) == 0 {
+            total.found.push(format!("blind: no {counter}"));
+        }
+    }
+}
+
 /// Reports the first unexpected error in a member's log, and counts how the member has healed.
 pub(super) fn check_log(member: &Member, figures: &mut Figures) {
     let log = read_log(&member.setup.log());
 
-    let copies = log.matches("catching up: copying").count();
-    figures.count("catch-ups by copying", copies as u64);
+    figures.count("rounds of copying", member.count_copies() as u64);
     let repairs = log.matches("is repaired from another member").count();
     figures.count("repairs", repairs as u64);
 

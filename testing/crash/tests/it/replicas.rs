@@ -1,0 +1,47 @@
+//! A sample of the faults of replica sets. The full run is `cargo xtask campaign replicas`.
+
+use std::process::Command;
+
+/// Runs the harness, which must find no violation. Returns its line with the totals.
+fn run(seed: u64, kinds: &[&str]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_packhorse-crash"))
+        .arg("replicas")
+        .arg(format!("--seed={seed}"))
+        .arg(format!("--count={}", kinds.len()))
+        .arg(format!("--only={}", kinds.join(",")))
+        .arg("--bin")
+        .arg(packhorse_test_support::binary())
+        .arg("--dir")
+        .arg(dir.path())
+        // Other tests run beside this one.
+        .env("PACKHORSE_STUCK_MS", "5000")
+        .output()
+        .unwrap();
+
+    let printed = String::from_utf8_lossy(&output.stdout);
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let kept = dir.keep();
+        panic!("{printed}{errors}the files are in {}", kept.display());
+    }
+    printed.lines().last().unwrap().to_owned()
+}
+
+#[test]
+fn a_replica_set_keeps_the_guarantees_of_one_broker_under_faults() {
+    let kinds = [
+        "damaged-last-blocks",
+        "kills",
+        "inbound-partitions",
+        "wipes",
+        "pauses",
+        "hand-overs",
+    ];
+    let totals = run(5, &kinds);
+
+    for counter in ["branches decided", "large messages confirmed", "take-overs"] {
+        assert!(totals.contains(counter), "{totals}");
+        assert!(!totals.contains(&format!(" 0 {counter}")), "{totals}");
+    }
+}
