@@ -5,12 +5,15 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 TIMEOUT_SECONDS = 120
 POLL_SECONDS = 0.1
+
+T = TypeVar("T")
 
 # Ends the waits of all threads, because only the main thread gets a signal.
 INTERRUPTED = threading.Event()
@@ -66,10 +69,17 @@ class Processes:
         process.wait()
 
     def pause(self, name: str, seconds: float) -> None:
+        with self.paused(name):
+            INTERRUPTED.wait(seconds)
+
+    @contextmanager
+    def paused(self, name: str) -> Iterator[None]:
         process = self.running[name]
         process.send_signal(signal.SIGSTOP)
-        INTERRUPTED.wait(seconds)
-        process.send_signal(signal.SIGCONT)
+        try:
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
 
     def check(self) -> None:
         if INTERRUPTED.is_set():
@@ -79,11 +89,16 @@ class Processes:
                 raise Failure(f"{name} exited with code {process.returncode}")
 
     def wait_until(self, what: str, holds: Callable[[], bool]) -> None:
+        self.wait_for(what, lambda: holds() or None)
+
+    def wait_for(self, what: str, probe: Callable[[], T | None]) -> T:
+        """Polls until the probe returns a value."""
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             self.check()
-            if holds():
-                return
+            value = probe()
+            if value is not None:
+                return value
             time.sleep(POLL_SECONDS)
         raise Failure(f"timed out waiting until {what}")
 

@@ -16,9 +16,9 @@ from pathlib import Path
 from processes import INTERRUPTED, Failure
 
 from .application import Application
-from .deployments import DEPLOYMENTS, Deployment, Setup
+from .deployments import DEPLOYMENTS, Deployment, Setup, ThreeNodes
 from .launcher import Launcher
-from .plan import SAMPLE_SEEDS, SLOW_SEEDS, UPGRADE_SEEDS, Plan, draw_plan
+from .plan import SAMPLE_SEEDS, SLOW_SEEDS, UPGRADE_SEEDS, Plan, draw_plan, draw_sample
 from .postgres import Postgres
 from .run import Run
 
@@ -74,13 +74,21 @@ def select_seeds(arguments: argparse.Namespace) -> list[int]:
             sys.exit(f"seeds of this kind must be {kind[0]} to {kind[-1]}, got {seed}")
         if seed in UPGRADE_SEEDS and not arguments.old_binary:
             sys.exit(f"seed {seed} is an upgrade, and needs --old-binary")
+
+    if arguments.old_binary and arguments.deployment:
+        if not issubclass(DEPLOYMENTS[arguments.deployment], ThreeNodes):
+            sys.exit(f"an upgrade needs three nodes, got {arguments.deployment}")
     return seeds
 
 
 def select_plans(arguments: argparse.Namespace) -> list[Plan]:
-    seeds = select_seeds(arguments)
+    if arguments.sample and arguments.deployment is None:
+        plans = draw_sample()
+    else:
+        seeds = dict.fromkeys(select_seeds(arguments))
+        plans = [draw_plan(seed, arguments.deployment) for seed in seeds]
+
     words = set(arguments.only.split())
-    plans = [draw_plan(seed, arguments.deployment) for seed in dict.fromkeys(seeds)]
     for plan in plans:
         plan.applications = [
             habits for habits in plan.applications if words <= set(str(habits).split())

@@ -4,23 +4,34 @@ import json
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 from cluster import Node, Port
-from processes import Processes
+from processes import Failure, Processes
 
 from .conditions import PAUSE_SECONDS, Conditions, build_slow_flush
 from .link import Link, LinkProxy
 from .postgres import Postgres
 from .proxy import Direction
 from .refusals import Refusal, WatchedProxy
+from .replicas import Tenure, agreed_status, request_hand_over
+
+REPLICAS = "replicas"
 
 PAUSE = "pause"
 UPGRADE = "upgrade"
+# The events after which another member leads a replica set.
+TAKE_OVERS = ["kill-leader", "pause-leader", "stop-leader", "hand-over"]
 
 LONGEST_UPGRADE_SECONDS = 4
+# How long a member stays away while the others serve.
+LONGEST_ABSENCE_SECONDS = 1
+# All runs share the processors, so the default timeouts could cause elections.
+TIME_SCALE = 2
 
 
 @dataclass(frozen=True)
@@ -81,19 +92,23 @@ class Deployment(ABC):
         elif event == PAUSE:
             self.pause(random.choice(self.serving))
         elif event == UPGRADE:
-            self.upgrade(random)
+            outdated = [node for node in self.nodes if node not in self.upgraded]
+            self.upgrade(random.choice(outdated), random)
         else:
             node = random.choice(self.serving)
             self.take_down(node, is_graceful=event == "restart")
             self.launch(node)
             self.admit(node)
 
+    def check(self) -> None:
+        """Fails if a broker has had a fault that no event has caused."""
+        self.processes.check()
+
     def pause(self, node: Node) -> None:
         self.processes.pause(node.name, PAUSE_SECONDS)
         self.processes.wait_until(f"node {node.name} is ready", node.is_ready)
 
-    def upgrade(self, random: Random) -> None:
-        node = random.choice([node for node in self.nodes if node not in self.upgraded])
+    def upgrade(self, node: Node, random: Random) -> None:
         self.take_down(node, is_graceful=True)
         self.upgraded.append(node)
 
@@ -150,14 +165,21 @@ class Deployment(ABC):
     def record_refusal(self, source: Port, refusal: Refusal) -> None:
         [node] = [node for node in self.nodes if node.clients is source]
         # A node that shuts down must close its clients.
-        if node in self.serving or not refusal.ends_connection:
+        if not self.is_shutting_down(node) or not refusal.ends_connection:
             now = time.time_ns() // 1_000_000
             self.refusals.append(f"{now} node {node.name}: {refusal.text}")
+
+    def is_shutting_down(self, node: Node) -> bool:
+        return node not in self.serving
+
+    def queue_holders(self) -> list[Node]:
+        """Returns nodes that together report each message once."""
+        return self.serving
 
     def depths(self) -> Counter[str] | None:
         """Returns the depth of each queue and subscription, if all nodes answer."""
         depths: Counter[str] = Counter()
-        for node in self.serving:
+        for node in self.queue_holders():
             page = node.get("/api/v1/queues")
             if page is None:
                 return None
@@ -248,9 +270,9 @@ class Pair(Deployment):
 
 
 class ThreeNodes(Deployment):
-    weight = 2
+    """Nodes that talk to each other, in a slow run over a link."""
+
     node_names = "abc"
-    has_one_store = False
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -259,25 +281,19 @@ class ThreeNodes(Deployment):
             link = Link(self.conditions.link_mbit, self.conditions.delay_ms)
             self.link_proxies = {node: LinkProxy(link) for node in self.nodes}
 
+    @abstractmethod
+    def peer_port(self, node: Node) -> Port:
+        """Returns the port on which a node listens for the others."""
+
     def start(self) -> None:
         for node, proxy in self.link_proxies.items():
-            proxy.route([node.peers])
+            proxy.route([self.peer_port(node)])
         super().start()
 
-    def arguments(self, node: Node) -> list[str]:
-        arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
-        arguments += ["--cluster", "ledger", "--join", self.peer_address(self.nodes[0])]
-        if self.link_proxies:
-            arguments += ["--advertise", self.peer_address(node)]
-        return arguments
-
     def peer_address(self, node: Node) -> str:
-        port = self.link_proxies[node].port if self.link_proxies else node.peers
-        return port.address
-
-    def variables(self, node: Node) -> dict[str, str]:
-        secret = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
-        return super().variables(node) | secret
+        if self.link_proxies:
+            return self.link_proxies[node].port.address
+        return self.peer_port(node).address
 
     def close(self) -> None:
         super().close()
@@ -286,8 +302,156 @@ class ThreeNodes(Deployment):
             proxy.cut()
 
 
+class Cluster(ThreeNodes):
+    weight = 2
+    has_one_store = False
+
+    def peer_port(self, node: Node) -> Port:
+        return node.peers
+
+    def arguments(self, node: Node) -> list[str]:
+        arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
+        arguments += ["--cluster", "ledger", "--join", self.peer_address(self.nodes[0])]
+        if self.link_proxies:
+            arguments += ["--advertise", self.peer_address(node)]
+        return arguments
+
+    def variables(self, node: Node) -> dict[str, str]:
+        secret = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
+        return super().variables(node) | secret
+
+
+class ReplicaSet(ThreeNodes):
+    """One broker on three members, each of which serves clients."""
+
+    # No seed draws it, so it has to be asked for.
+    weight = 0
+    events = [*TAKE_OVERS, "kill-follower", "stop-follower", "cut"]
+
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self.replication_ports = {node: Port() for node in self.nodes}
+        self.lists_given = 0
+        self.is_taking_over = False
+
+    def peer_port(self, node: Node) -> Port:
+        return self.replication_ports[node]
+
+    def arguments(self, node: Node) -> list[str]:
+        members = [f"{one.name}={self.peer_address(one)}" for one in self.nodes]
+        arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
+        return [*arguments, "--replicas", ",".join(members)]
+
+    def variables(self, node: Node) -> dict[str, str]:
+        return super().variables(node) | {
+            "PACKHORSE_REPLICATION__SECRET": "a-secret-for-tests",
+            "PACKHORSE_REPLICATION__LISTEN": self.peer_port(node).address,
+            "PACKHORSE_REPLICATION__LOG_BYTES": "16MiB",
+            "PACKHORSE_REPLICATION__TIME_SCALE": str(TIME_SCALE),
+        }
+
+    def addresses(self, balanced: bool) -> list[str]:
+        """Begins each list with another member, because most clients try the first."""
+        addresses = super().addresses(balanced)
+        self.lists_given += 1
+        first = self.lists_given % len(addresses)
+        return addresses[first:] + addresses[:first]
+
+    @property
+    def leader(self) -> Node:
+        [leader] = [node for node in self.nodes if node.name == self.tenure.leader]
+        return leader
+
+    @property
+    def followers(self) -> list[Node]:
+        return [node for node in self.nodes if node is not self.leader]
+
+    def start(self) -> None:
+        super().start()
+        self.tenure = self.await_health()
+
+    def apply(self, event: str, random: Random) -> None:
+        self.check()
+
+        if event in TAKE_OVERS:
+            with self.taking_over():
+                self.depose_leader(event, random)
+        elif event in ("kill-follower", "stop-follower"):
+            follower = random.choice(self.followers)
+            self.take_down(follower, is_graceful=event == "stop-follower")
+            self.bring_back(follower, random)
+        elif event == PAUSE:
+            self.pause(random.choice(self.followers))
+        else:
+            super().apply(event, random)
+
+    def depose_leader(self, event: str, random: Random) -> None:
+        if event == "hand-over":
+            request_hand_over(random.choice(self.nodes), random.choice(self.followers))
+            self.await_successor()
+        elif event == "pause-leader":
+            # The proxies still lead to it, as a balancer without health checks would.
+            with self.processes.paused(self.leader.name):
+                self.await_successor()
+                time.sleep(random.uniform(0, LONGEST_ABSENCE_SECONDS))
+        else:
+            self.take_down(self.leader, is_graceful=event == "stop-leader")
+            self.await_successor()
+            self.bring_back(self.leader, random)
+
+    def bring_back(self, node: Node, random: Random) -> None:
+        # Meanwhile the other two confirm messages that this member lacks.
+        time.sleep(random.uniform(0, LONGEST_ABSENCE_SECONDS))
+        self.launch(node)
+        self.admit(node)
+
+    def upgrade(self, node: Node, random: Random) -> None:
+        if node is self.leader:
+            with self.taking_over():
+                super().upgrade(node, random)
+        else:
+            super().upgrade(node, random)
+
+    @contextmanager
+    def taking_over(self) -> Iterator[None]:
+        """Surrounds a fault of the leader, and ends when all members serve again."""
+        self.is_taking_over = True
+        yield
+        self.tenure = self.await_health()
+        self.is_taking_over = False
+
+    def is_shutting_down(self, node: Node) -> bool:
+        # The clients of all members are those of the leader's broker.
+        return self.is_taking_over or super().is_shutting_down(node)
+
+    def await_successor(self) -> None:
+        self.processes.wait_for(
+            f"a follower takes over from {self.tenure}",
+            lambda: agreed_status(self.followers),
+        )
+
+    def await_health(self) -> Tenure:
+        def probe() -> Tenure | None:
+            status = agreed_status(self.nodes)
+            if status is None or status.tolerated_failures == 0:
+                return None
+            return status.tenure
+
+        return self.processes.wait_for("the set tolerates a failure", probe)
+
+    def check(self) -> None:
+        """A take-over without a cause counts as the crash of a single broker would."""
+        tenure = self.await_health()
+        if tenure != self.tenure:
+            raise Failure(f"{tenure} took over from {self.tenure} without a fault")
+
+    def queue_holders(self) -> list[Node]:
+        return self.serving[:1]
+
+
 DEPLOYMENTS: dict[str, type[Deployment]] = {
     "single": Single,
     "pair": Pair,
-    "cluster": ThreeNodes,
+    "cluster": Cluster,
+    REPLICAS: ReplicaSet,
 }

@@ -5,7 +5,7 @@ from random import Random
 
 from .clients import BALANCER
 from .conditions import Conditions
-from .deployments import DEPLOYMENTS, PAUSE, UPGRADE, ThreeNodes
+from .deployments import DEPLOYMENTS, PAUSE, REPLICAS, TAKE_OVERS, UPGRADE, ThreeNodes
 from .habits import Habits, draw_habits
 
 APPLICATIONS_PER_RUN = 3
@@ -13,6 +13,8 @@ REDEPLOY = "redeploy"
 
 # What CI runs. A test checks that they cover every client and event.
 SAMPLE_SEEDS = [198, 458, 488, 1015, 1180, 1219]
+# What CI runs on a replica set. A test checks that they cover every take-over.
+SAMPLE_REPLICA_SEEDS = [16, 185]
 
 # More than the broker's default delivery limit, and that of any client.
 SERIES_LENGTH = 11
@@ -57,13 +59,15 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
     if seed in SLOW_SEEDS:
         return draw_slow_plan(seed, deployment)
     if seed in UPGRADE_SEEDS:
-        return draw_upgrade_plan(seed)
+        return draw_upgrade_plan(seed, deployment or "cluster")
 
     if deployment is None:
         weights = [kind.weight for kind in DEPLOYMENTS.values()]
         [deployment] = Random(f"deployment {seed}").choices(list(DEPLOYMENTS), weights)
 
     events = draw_events(Random(f"events {seed}"), DEPLOYMENTS[deployment].events)
+    if deployment == REPLICAS:
+        include_take_over(Random(f"take-over {seed}"), events)
     applications = draw_applications(seed)
 
     # A backlog alone would not keep all consumers busy through a series.
@@ -71,6 +75,11 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
         for habits in applications:
             habits.live = True
     return Plan(seed, deployment, events, applications)
+
+
+def draw_sample() -> list[Plan]:
+    plans = [draw_plan(seed) for seed in SAMPLE_SEEDS]
+    return plans + [draw_plan(seed, REPLICAS) for seed in SAMPLE_REPLICA_SEEDS]
 
 
 def draw_applications(seed: int) -> list[Habits]:
@@ -90,6 +99,17 @@ def draw_events(random: Random, faults: list[str]) -> list[Event]:
     return [Event(kind, random.randint(1, 8), random.getrandbits(32)) for kind in kinds]
 
 
+def include_take_over(random: Random, events: list[Event]) -> None:
+    """Unless there is a take-over, turns one event or a whole series into one."""
+    if any(event.kind in TAKE_OVERS for event in events):
+        return
+
+    kind = random.choice(TAKE_OVERS)
+    replaced = events if len(events) == SERIES_LENGTH else [random.choice(events)]
+    for event in replaced:
+        event.kind = kind
+
+
 def draw_slow_plan(seed: int, deployment: str | None) -> Plan:
     if deployment is None:
         names, weights = zip(*SLOW_DEPLOYMENT_WEIGHTS.items(), strict=True)
@@ -97,9 +117,12 @@ def draw_slow_plan(seed: int, deployment: str | None) -> Plan:
 
     random = Random(f"events {seed}")
     kinds = random.choices([PAUSE, REDEPLOY], k=random.randint(1, 2))
-    has_only_slowness = random.random() < 0.5
+    has_only_slowness = random.random() < 0.5 and deployment != REPLICAS
     if not has_only_slowness:
-        kinds[0] = random.choice(DEPLOYMENTS[deployment].events)
+        faults = (
+            TAKE_OVERS if deployment == REPLICAS else DEPLOYMENTS[deployment].events
+        )
+        kinds[0] = random.choice(faults)
         random.shuffle(kinds)
     events = [
         Event(kind, random.randint(1, 3), random.getrandbits(32)) for kind in kinds
@@ -120,11 +143,11 @@ def draw_slow_plan(seed: int, deployment: str | None) -> Plan:
 
 
 def draw_conditions(random: Random, deployment: str) -> Conditions:
-    """Draws at least one condition. Only a cluster has a link."""
+    """Draws at least one condition. Only three nodes have a link."""
     while True:
         [flush_ms] = random.choices(list(FLUSH_WEIGHTS), list(FLUSH_WEIGHTS.values()))
         conditions = Conditions(flush_ms=flush_ms)
-        if deployment == "cluster":
+        if issubclass(DEPLOYMENTS[deployment], ThreeNodes):
             has_one_slow_node = flush_ms > 0 and random.random() < 0.25
             conditions = Conditions(
                 link_mbit=random.choice([0, 20, 20, 100]),
@@ -155,7 +178,7 @@ def limit_traffic(habits: Habits, conditions: Conditions) -> None:
     habits.live_pause_ms = max(habits.live_pause_ms, 2 * conditions.step_ms)
 
 
-def draw_upgrade_plan(seed: int) -> Plan:
+def draw_upgrade_plan(seed: int, deployment: str) -> Plan:
     """Upgrades each node, and starts new consumers in each mixture of versions."""
     random = Random(f"events {seed}")
     kinds = [UPGRADE, REDEPLOY] * len(ThreeNodes.node_names)
@@ -173,7 +196,7 @@ def draw_upgrade_plan(seed: int) -> Plan:
         habits.live = True
         habits.live_messages = 5000
         habits.live_pause_ms = 200
-    return Plan(seed, "cluster", events, applications, forbids_refusals=True)
+    return Plan(seed, deployment, events, applications, forbids_refusals=True)
 
 
 def draw_user_of(random: Random, framework: str) -> Habits:

@@ -50,6 +50,7 @@ class Run:
         self.finish_sending()
         self.finish_processing()
         self.audit()
+        self.deployment.check()
 
     def subscribe(self) -> None:
         for app in self.active:

@@ -6,11 +6,27 @@ from pathlib import Path
 from .application import contract_of
 from .clients import BALANCER, CLIENTS, FRAMEWORKS
 from .conditions import Conditions
-from .deployments import DEPLOYMENTS, PAUSE, UPGRADE, Pair
+from .deployments import (
+    DEPLOYMENTS,
+    PAUSE,
+    REPLICAS,
+    TAKE_OVERS,
+    UPGRADE,
+    Pair,
+    ReplicaSet,
+)
 from .link import Link
-from .plan import REDEPLOY, SAMPLE_SEEDS, SLOW_SEEDS, UPGRADE_SEEDS, draw_plan
+from .plan import (
+    REDEPLOY,
+    SAMPLE_SEEDS,
+    SLOW_SEEDS,
+    UPGRADE_SEEDS,
+    draw_plan,
+    draw_sample,
+)
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/clients.md"
+DRAWN_DEPLOYMENTS = set(DEPLOYMENTS) - {REPLICAS}
 
 
 class PlanTest(unittest.TestCase):
@@ -41,8 +57,27 @@ class PlanTest(unittest.TestCase):
                 }
 
         for client in CLIENTS:
-            expected = {*client.modes, *client.urls, *DEPLOYMENTS}
+            expected = {*client.modes, *client.urls, *DRAWN_DEPLOYMENTS}
             self.assertEqual(drawn[client.name], expected, client.name)
+
+    def test_the_sample_has_every_take_over_and_no_seed_twice(self) -> None:
+        plans = draw_sample()
+        events = {event.kind for plan in plans for event in plan.events}
+        self.assertLessEqual(set(TAKE_OVERS), events)
+        self.assertEqual(len({plan.seed for plan in plans}), len(plans))
+
+    def test_every_run_of_a_replica_set_has_a_take_over(self) -> None:
+        drawn: set[str] = set()
+        for seed in [*range(1, 201), *SLOW_SEEDS[:100]]:
+            plan = draw_plan(seed, REPLICAS)
+            kinds = {event.kind for event in plan.events}
+            self.assertFalse(kinds.isdisjoint(TAKE_OVERS), plan)
+            drawn |= kinds
+
+        self.assertEqual(drawn, {*ReplicaSet.events, PAUSE, REDEPLOY})
+
+    def test_a_replica_set_has_the_contract_of_a_single_broker(self) -> None:
+        self.assertTrue(ReplicaSet.has_one_store)
 
     def test_no_producer_of_a_mover_resends(self) -> None:
         for plan in map(draw_plan, range(1, 301)):
@@ -67,7 +102,7 @@ class PlanTest(unittest.TestCase):
         self.assertEqual({one.flush_ms for one in drawn}, {0, 5, 20, 100, 400, 1000})
 
         paused = {plan.deployment for plan in plans if plan.conditions.has_pauses}
-        self.assertEqual(paused, set(DEPLOYMENTS))
+        self.assertEqual(paused, DRAWN_DEPLOYMENTS)
 
     def test_only_slowness_forbids_refusals_and_no_url_hides_them(self) -> None:
         for plan in map(draw_plan, SLOW_SEEDS[:100]):
