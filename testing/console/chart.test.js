@@ -1,11 +1,11 @@
-// Installs each mode of the Helm chart, and runs the processes that it describes.
+// Installs each mode of the Helm chart, and runs the processes that it and the compose file of a replica set describe.
 import assert from "node:assert/strict";
 import { chownSync, copyFileSync, existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import test from "node:test";
 import { fileURLToPath } from "node:url";
 import { parse, parseAllDocuments } from "yaml";
-import { Broker, certificate, privateHost, run, scratch, serve, until } from "./broker.js";
+import { Broker, PASSWORD, certificate, privateHost, run, scratch, serve, until } from "./broker.js";
 import { ApiServer, Pod } from "./kubernetes.js";
 
 const CHART = fileURLToPath(new URL("../../packaging/helm/packhorse", import.meta.url));
@@ -13,6 +13,7 @@ const read = (file) => readFileSync(file, "utf8");
 const MONITOR = { enabled: true, tokenSecret: "metrics", labels: { release: "prometheus" } };
 const RELEASES = {
   single: {},
+  "replica-set": { mode: "replica-set", tls: { existingSecret: "tls" }, serviceMonitor: MONITOR },
   ha: { mode: "ha", postgres: { existingSecret: "db-app" }, auth: { allowPlaintext: true }, serviceMonitor: MONITOR },
   "ha-cloudnativepg": { mode: "ha", replicas: 3, postgres: { cloudNativePG: "db" }, tls: { existingSecret: "tls" }, serviceMonitor: MONITOR },
   cluster: {
@@ -23,6 +24,18 @@ const RELEASES = {
     extraSecrets: ["tls"],
   },
   "cluster-postgres": { mode: "cluster", postgres: { existingSecret: "db-app" } },
+};
+/** Values that the chart refuses, with what the error says. */
+const CONFLICTS = {
+  "mode=ha": /needs postgres/,
+  "replicas=2": /got 2/,
+  "tls.enabled=true": /enabled/,
+  "mode=HA": /single/,
+  "mode=replica-set,replicas=4": /replicas must be 3 or 5.*got 4/,
+  "mode=replica-set,postgres.existingSecret=db": /postgres\.existingSecret must not be set/,
+  "mode=replica-set,postgres.cloudNativePG=db": /postgres\.cloudNativePG must not be set/,
+  "mode=replica-set,postgres.caSecret=db": /postgres\.caSecret must not be set/,
+  "mode=replica-set,tls.betweenNodes=true": /tls\.betweenNodes must not be set/,
 };
 
 async function startPostgres(t) {
@@ -71,6 +84,9 @@ async function checkRelease(t, api, namespace, values) {
   const pods = hosts.slice(0, set.spec.replicas).map((_, index) => new Pod(api, set, hosts, index));
   const budget = objects.find(({ kind }) => kind === "PodDisruptionBudget");
   const spreadKeys = set.spec.template.spec.topologySpreadConstraints?.map(({ topologyKey }) => topologyKey);
+  const headless = objects.find(({ kind, metadata }) => kind === "Service" && metadata.name === set.spec.serviceName);
+  assert.equal(set.spec.podManagementPolicy, "Parallel");
+  assert.equal(headless.spec.publishNotReadyAddresses, true);
   assert.equal(budget !== undefined, pods.length > 1);
   assert.deepEqual(spreadKeys, pods.length > 1 ? ["topology.kubernetes.io/zone"] : undefined);
   await Promise.all(pods.map((pod) => pod.start(t)));
@@ -83,18 +99,26 @@ async function checkRelease(t, api, namespace, values) {
     const env = { PACKHORSE_AMQP: amqp, PACKHORSE_CA_FILE: caFile, PACKHORSE_USER: "admin", PACKHORSE_PASSWORD: auth["admin-password"] };
     return (await run(process.env.PACKHORSE_BIN, args, { env })).stdout;
   };
-  const first = await serving(pods);
+  const scrape = async (pod) => {
+    const headers = { authorization: `Basic ${btoa(`admin:${auth["admin-password"]}`)}`, connection: "close" };
+    return (await fetch(`http://${pod.address("http")}/metrics?cluster=false`, { headers })).text();
+  };
+  const leading = () =>
+    until("a leader", async () => {
+      for (const pod of pods) if (/^packhorse_replica_leader 1$/m.test(await scrape(pod))) return pod;
+    });
+  const first = values.mode === "replica-set" ? await leading() : await serving(pods);
   await cli(first, "send", "orders", "two saddles");
   const { query } = parse(read(join(CHART, "../keda.yaml"))).spec.triggers[0].metadata;
-  const metrics = await fetch(`http://${first.address("http")}/metrics`, { headers: { authorization: `Basic ${btoa(`admin:${auth["admin-password"]}`)}` } });
-  assert.match(await metrics.text(), new RegExp(`^${/\((.*)\}/.exec(query)[1]}.* 1$`, "m"));
+  assert.match(await scrape(first), new RegExp(`^${/\((.*)\}/.exec(query)[1]}.* 1$`, "m"));
 
   caFile = await renewCertificate();
   await putSecret("shop-packhorse", { "cluster-secret": "a secret that was rotated" });
   for (const pod of pods) await pod.mount();
   await until("the reloads", () => pods.every((pod) => pod.server.log.includes("a file has changed: configuration reloaded")));
   await first.server.kill();
-  if (values.mode !== "ha") await first.start(t);
+  // A standby or a follower must take over meanwhile.
+  if (!["ha", "replica-set"].includes(values.mode)) await first.start(t);
   const second = await serving(pods.length > 1 ? pods.filter((pod) => pod !== first) : pods);
   await until("the new certificate", () => cli(second, "send", "other", "text").catch(() => false));
   assert.equal(await cli(second, "receive", "orders", "--count=1", "--timeout=2m"), "two saddles\n");
@@ -114,6 +138,18 @@ async function checkScheduling(api) {
 
   const set = await render(api, "StatefulSet", "--set-json=topologySpreadConstraints=[]");
   assert.deepEqual(set.spec.template.spec.topologySpreadConstraints, []);
+}
+
+async function checkFiveMembers(api) {
+  const flags = ["--set=mode=replica-set,replicas=5", "--set-string=listenAddress=[::]"];
+  const { spec } = await render(api, "StatefulSet", ...flags);
+  const { args } = spec.template.spec.containers[0];
+  const members = [0, 1, 2, 3, 4].map((index) => `shop-packhorse-${index}=shop-packhorse-${index}.${spec.serviceName}.single.svc:5680`);
+  assert.ok(args.includes(`--replicas=${members.join(",")}`), args.join(" "));
+  assert.ok(args.includes("--set=replication.listen=[::]:5680"), args.join(" "));
+
+  const budget = await render(api, "PodDisruptionBudget", ...flags);
+  assert.equal(budget.spec.maxUnavailable, 1);
 }
 
 async function checkProjectedToken(api) {
@@ -172,9 +208,40 @@ test("the Helm chart", async (t) => {
   });
   for (const [name, values] of Object.entries(RELEASES)) await t.test(name, (t) => checkRelease(t, api, name, values));
   await t.test("pods are spread, and unready ones can be evicted", () => checkScheduling(api));
+  await t.test("a replica set can have five members, and IPv6", () => checkFiveMembers(api));
   await t.test("a token can be projected", () => checkProjectedToken(api));
   await t.test("a service account logs in", (t) => checkServiceAccountLogin(t, api));
-  for (const [value, error] of [["mode=ha", /needs postgres/], ["replicas=2", /got 2/], ["tls.enabled=true", /enabled/], ["mode=HA", /single/]]) {
+  for (const [value, error] of Object.entries(CONFLICTS)) {
     await assert.rejects(api.helm("template", CHART, "--set", value), ({ stderr }) => error.test(stderr));
   }
+});
+
+/** Runs a service as a process. It has a loopback address in place of its name, and a directory in place of its volume. */
+async function startService(t, service, host, localize) {
+  const dir = scratch();
+  const config = read(join(CHART, "../../container.toml")).replaceAll("0.0.0.0", host).replace("/var/lib/packhorse", join(dir, "data"));
+  const env = { PACKHORSE_CONFIG: join(dir, "packhorse.toml") };
+  writeFileSync(env.PACKHORSE_CONFIG, config);
+  for (const [name, value] of Object.entries(service.environment)) env[name] = localize(value);
+
+  const server = await serve(t, process.env.PACKHORSE_BIN, service.command, /ready amqp=/, { env });
+  return Object.assign(new Broker(), { server, amqp: `${host}:5672`, url: `http://${host}:8672` });
+}
+
+test("the compose file of a replica set", async (t) => {
+  const { services, secrets } = parse(read(join(CHART, "../../../compose.replicas.yaml")), { merge: true });
+  const secretsDir = scratch();
+  for (const name of Object.keys(secrets)) writeFileSync(join(secretsDir, name), name === "admin-password" ? PASSWORD : "a secret of the replica set");
+
+  const names = Object.keys(services);
+  const hosts = Object.fromEntries(names.map((name) => [name, privateHost()]));
+  const localize = (text) => text.replace("/run/secrets", secretsDir).replace(/=(\w+):/g, (_, name) => `=${hosts[name]}:`);
+  const members = await Promise.all(names.map((name) => startService(t, services[name], hosts[name], localize)));
+  await members[0].cli("send", "orders", "two saddles");
+
+  const { leader } = await members[0].api("GET", "/replicas");
+  const [killed] = members.splice(names.indexOf(leader), 1);
+  await killed.server.kill();
+  await until("the take-over", () => members[0].cli("queue", "list").catch(() => false));
+  assert.equal(await members[0].cli("receive", "orders", "--count=1", "--timeout=2m"), "two saddles\n");
 });

@@ -83,7 +83,7 @@ export class Pod {
   async start(t) {
     await this.mount();
     const { metadata, spec } = this.set;
-    const podName = new RegExp(`${metadata.name}-(\\d+)\\.${spec.serviceName}\\.${metadata.namespace}\\.svc`);
+    const podName = new RegExp(`${metadata.name}-(\\d+)\\.${spec.serviceName}\\.${metadata.namespace}\\.svc`, "g");
     const localize = (text) =>
       text.replace("$(POD_NAME)", this.name).replace("0.0.0.0", this.host).replace(podName, (_, index) => this.hosts[index]).replace(/(^|=)\//, `$1${this.root}/`);
     const env = Object.fromEntries(this.container.env.map(({ name, value }) => [name, localize(value ?? this.name)]));

@@ -1,6 +1,7 @@
-# single: one broker with a volume. ha: a holder and standbys on PostgreSQL. cluster: several active nodes.
+# single: one broker with a volume. replica-set: one broker with a copy on the volume of each of 3 or 5 members.
+# ha: a holder and standbys on PostgreSQL. cluster: several active nodes.
 mode: single
-# The default is 1 for single, 2 for ha and 3 for cluster.
+# The default is 1 for single, 2 for ha, and 3 for replica-set and cluster.
 replicas: null
 
 image:
@@ -12,7 +13,8 @@ image:
   pullSecrets: []
 
 auth:
-  # A Secret with the keys admin-password and, for a cluster without PostgreSQL, cluster-secret. The default generates one.
+  # A Secret with the key admin-password. A replica set also needs replication-secret, and a cluster without PostgreSQL
+  # cluster-secret. The default generates one.
   existingSecret: ""
   # Accept passwords and tokens without TLS.
   allowPlaintext: false
@@ -23,7 +25,7 @@ tls:
   # The nodes of a cluster use TLS too. The Secret also needs ca.crt, and the certificate must name the pods.
   betweenNodes: false
 
-# Either of the first two replaces the volumes.
+# Either of the first two replaces the volumes. A replica set has no database.
 postgres:
   # The name of a CloudNativePG Cluster in this namespace.
   cloudNativePG: ""

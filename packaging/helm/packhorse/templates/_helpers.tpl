@@ -15,12 +15,32 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
 {{- define "packhorse.replicas" -}}
-{{ kindIs "invalid" .Values.replicas | ternary (get (dict "single" 1 "ha" 2 "cluster" 3) .Values.mode) .Values.replicas }}
+{{ kindIs "invalid" .Values.replicas | ternary (get (dict "single" 1 "replica-set" 3 "ha" 2 "cluster" 3) .Values.mode) .Values.replicas }}
 {{- end }}
 
 {{/* The DNS domain of the pods. */}}
 {{- define "packhorse.domain" -}}
 {{ include "packhorse.name" . }}-pods.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The members of a replica set, as the argument of --replicas. */}}
+{{- define "packhorse.members" -}}
+{{- $members := list }}
+{{- range until (include "packhorse.replicas" . | int) }}
+{{- $pod := printf "%s-%d" (include "packhorse.name" $) . }}
+{{- $members = append $members (printf "%s=%s.%s:5680" $pod $pod (include "packhorse.domain" $)) }}
+{{- end }}
+{{- join "," $members }}
+{{- end }}
+
+{{/* Fails if a value conflicts with a replica set. 0 replicas stop it. */}}
+{{- define "packhorse.checkReplicaSet" -}}
+{{- $replicas := include "packhorse.replicas" . | int }}
+{{- if not (has $replicas (list 0 3 5)) }}{{ fail (printf "replicas must be 3 or 5 in mode replica-set, got %d" $replicas) }}{{ end }}
+{{- range list "cloudNativePG" "existingSecret" "caSecret" }}
+{{- if get $.Values.postgres . }}{{ fail (printf "postgres.%s must not be set in mode replica-set, which copies the journal; use mode ha" .) }}{{ end }}
+{{- end }}
+{{- if .Values.tls.betweenNodes }}{{ fail "tls.betweenNodes must not be set in mode replica-set, whose members always use TLS" }}{{ end }}
 {{- end }}
 
 {{/* The ports for clients, by name. */}}

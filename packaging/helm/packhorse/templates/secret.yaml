@@ -9,7 +9,7 @@ metadata:
   # The data outlives the release, and with it the administrator's password.
   annotations: {helm.sh/resource-policy: keep}
 data:
-  {{- range list "admin-password" "cluster-secret" }}
+  {{- range list "admin-password" "cluster-secret" "replication-secret" }}
   {{ . }}: {{ dig "data" . (randAlphaNum 32 | b64enc) $existing }}
   {{- end }}
 {{- end }}

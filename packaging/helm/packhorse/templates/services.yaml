@@ -22,7 +22,7 @@ metadata:
     app.kubernetes.io/component: pods
 spec:
   clusterIP: None
-  # Nodes must find each other before they are ready.
+  # Nodes and members must find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {{- include "packhorse.selector" . | nindent 4 }}
   ports:

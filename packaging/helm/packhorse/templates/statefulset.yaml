@@ -7,8 +7,9 @@
 {{- $operator := .Values.postgres.cloudNativePG }}
 {{- $database := or .Values.postgres.existingSecret (and $operator (print $operator "-app")) }}
 {{- $databaseCA := or .Values.postgres.caSecret (and $operator (print $operator "-ca")) }}
+{{- if eq $mode "replica-set" }}{{ include "packhorse.checkReplicaSet" . }}{{ end }}
 {{- if and (eq $mode "ha") (not $database) }}{{ fail "mode ha needs postgres.existingSecret or postgres.cloudNativePG" }}{{ end }}
-{{- if and (eq $mode "single") (gt $replicas 1) }}{{ fail (printf "mode single has 1 replica, got %d; use ha or cluster" $replicas) }}{{ end }}
+{{- if and (eq $mode "single") (gt $replicas 1) }}{{ fail (printf "mode single has 1 replica, got %d; use replica-set, ha or cluster" $replicas) }}{{ end }}
 {{- if and .Values.tls.betweenNodes (not .Values.tls.existingSecret) }}{{ fail "tls.betweenNodes needs tls.existingSecret" }}{{ end }}
 {{- $secrets := dict "auth" (dict "secretName" (or .Values.auth.existingSecret $name)) }}
 {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "tls" (dict "secretName" .) }}{{ end }}
@@ -24,7 +25,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-pods
   replicas: {{ $replicas }}
-  # A node may need another one to become ready.
+  # A node may need another one to become ready, and a replica set is founded only when all members answer.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "packhorse.selector" . | nindent 6 }}
@@ -72,7 +73,7 @@ spec:
           args:
             - serve
             - --config=/run/packhorse/config/packhorse.toml
-            - --node={{ eq $mode "cluster" | ternary "$(POD_NAME)" $name }}
+            - --node={{ has $mode (list "replica-set" "cluster") | ternary "$(POD_NAME)" $name }}
             - --listen={{ $listen }}:5672
             - --http={{ $listen }}:8672
             {{- if .Values.tls.existingSecret }}
@@ -90,7 +91,11 @@ spec:
             {{- else }}
             - --data=/var/lib/packhorse/data
             {{- end }}
-            {{- if ne $mode "single" }}
+            {{- if eq $mode "replica-set" }}
+            - --replicas={{ include "packhorse.members" . }}
+            - --set=replication.listen={{ $listen }}:5680
+            - --set=replication.secret_file=/run/packhorse/auth/replication-secret
+            {{- else if ne $mode "single" }}
             - --advertise=$(POD_NAME).{{ $domain }}:{{ $nodePort }}
             {{- if .Values.tls.betweenNodes }}
             - --set=cluster.ca_file=/run/packhorse/tls/ca.crt
@@ -120,6 +125,9 @@ spec:
           ports:
             {{- range $port, $number := merge (dict "amqp" 5672 "http" 8672) (include "packhorse.ports" . | fromYaml) }}
             - {name: {{ $port }}, containerPort: {{ $number }}}
+            {{- end }}
+            {{- if eq $mode "replica-set" }}
+            - {name: replication, containerPort: 5680}
             {{- end }}
           startupProbe:
             httpGet: {path: /healthz, port: http}
