@@ -7,7 +7,8 @@ use crate::disk::Name;
 use crate::local::Local;
 use crate::mirror::{Mirror, PAGE_BYTES};
 use crate::transport::client::Caller;
-use crate::transport::message::ChunkRequest;
+use crate::transport::message::{ChunkContent, ChunkRequest};
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
@@ -87,10 +88,14 @@ async fn restore_from(
 
     let start = range.start - range.start % PAGE_BYTES;
     let end = range.end.next_multiple_of(PAGE_BYTES);
-    let mut is_intact = true;
+    let chunks = (start..end).step_by(CHUNK_BYTES as usize);
+    let chunks = chunks.map(|offset| offset..end.min(offset + u64::from(CHUNK_BYTES)));
+    let mut parts = VecDeque::from_iter(chunks);
 
-    for offset in (start..end).step_by(CHUNK_BYTES as usize) {
-        let length = (end - offset).min(CHUNK_BYTES.into()) as u32;
+    let mut is_intact = true;
+    while let Some(part) = parts.pop_front() {
+        let offset = part.start;
+        let length = (part.end - part.start) as u32;
         if is_part_intact(local, number, offset, length).await {
             continue;
         }
@@ -101,15 +106,20 @@ async fn restore_from(
             length,
             known: None,
         };
-        let response = fetch_chunk(local, &mut source, request).await?;
-        let Some(bytes) = response.content.into_bytes(length) else {
-            is_intact = false;
-            continue;
-        };
+        let content = fetch_chunk(local, &mut source, request).await?.content;
 
-        let restore = move |mirror: &Mirror| mirror.restore(number, offset, &bytes);
-        if with_mirror(local, restore).await? {
-            log_repair(number, offset, length);
+        // The other member's damage may be in another page.
+        let middle = offset + u64::from(length) / PAGE_BYTES / 2 * PAGE_BYTES;
+        if content == ChunkContent::Unreadable && middle > offset {
+            parts.extend([offset..middle, middle..part.end]);
+            continue;
+        }
+
+        if let Some(bytes) = content.into_bytes(length) {
+            let restore = move |mirror: &Mirror| mirror.restore(number, offset, &bytes);
+            if with_mirror(local, restore).await? {
+                log_repair(number, offset, length);
+            }
         }
         is_intact &= is_part_intact(local, number, offset, length).await;
     }

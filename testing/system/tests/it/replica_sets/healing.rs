@@ -145,19 +145,25 @@ fn damage_on_the_leader_does_not_spread_through_a_wiped_member() {
 }
 
 #[test]
-fn a_body_that_is_damaged_on_two_members_is_delivered_in_its_turn() {
+fn two_damaged_survivors_repair_each_other_and_deliver_in_order() {
+    const BODIES: [&str; 4] = ["first", "<saddle>", "<bridle>", "last"];
+
     let mut set = ReplicaSet::new();
     let leader = set.start_all();
-    let successor = set.others(leader)[0];
-    for body in ["first", "<saddle>", "last"] {
+    let survivors = set.others(leader);
+    for body in BODIES {
         set.send(leader, body);
     }
     set.await_identical_copies();
 
-    damage(&set, leader, b"<saddle>");
-    damage(&set, successor, b"<saddle>");
-    set.hand_over_to(successor);
-    set.assert_orders(successor, &["first", "<saddle>", "last"]);
+    damage(&set, survivors[0], b"<saddle>");
+    damage(&set, survivors[1], b"<bridle>");
+    set.kill(leader);
+
+    let has_healed = |member| set.log(member).contains("copy agrees with the others");
+    until("both repairs", || survivors.iter().copied().all(has_healed));
+    let successor = set.await_leader();
+    set.assert_orders(successor, &BODIES);
 }
 
 #[test]
