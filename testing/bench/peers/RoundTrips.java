@@ -7,7 +7,7 @@ import jakarta.jms.Session;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
-/** Sends to itself over the failover URL in the first argument, and prints when each received message was created. */
+/** Takes a failover URL and a queue. Sends to itself, and prints when each received message was created. */
 public final class RoundTrips {
     private RoundTrips() {}
 
@@ -17,7 +17,7 @@ public final class RoundTrips {
         ConnectionFactory factory = isAmqp ? new JmsConnectionFactory(url) : new ActiveMQConnectionFactory(url);
         try (Connection connection = factory.createConnection()) {
             Session receiving = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
-            Queue queue = receiving.createQueue(isAmqp ? "qpid" : "activemq");
+            Queue queue = receiving.createQueue(arguments[1]);
             receiving.createConsumer(queue).setMessageListener(message -> {
                 try {
                     System.out.println(message.getJMSTimestamp());
@@ -29,7 +29,7 @@ public final class RoundTrips {
             Session sending = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
             MessageProducer producer = sending.createProducer(queue);
             while (!System.out.checkError()) {
-                producer.send(sending.createMessage());
+                producer.send(sending.createTextMessage("text"));
                 Thread.sleep(10);
             }
         }

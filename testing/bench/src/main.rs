@@ -23,7 +23,10 @@ mod postgres;
 mod probe;
 mod proton;
 mod quick;
+mod rabbitmq;
+mod replicas;
 mod report;
+mod round_trips;
 mod row;
 mod run;
 mod scale;
@@ -72,6 +75,8 @@ enum Verb {
     Scale(scale::Options),
     /// PostgreSQL as the store: throughput beside raw SQL and Artemis, take-over, and a held snapshot
     Postgres(postgres::Options),
+    /// A replica set: rates beside RabbitMQ and PostgreSQL, take-over, memory, and a rebuild
+    Replicas(replicas::Options),
     /// B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
     Openwire(openwire::Options),
     /// B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
@@ -88,6 +93,7 @@ fn main() -> ExitCode {
         Verb::Fanout(options) => fanout::run(&options).map_err(|error| error.to_string()),
         Verb::Console(options) => console::run(&options),
         Verb::Postgres(options) => postgres::run(&options).map_err(|error| error.to_string()),
+        Verb::Replicas(options) => replicas::run(&options).map_err(|error| error.to_string()),
         Verb::Openwire(options) => openwire::run(&options).map_err(|error| error.to_string()),
         Verb::Perftest(options) => perftest::run(&options).map_err(|error| error.to_string()),
         Verb::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),

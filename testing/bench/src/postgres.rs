@@ -8,9 +8,11 @@ mod replicated;
 mod snapshot;
 mod takeover;
 
+pub(crate) use replicated::ReplicatedPostgres;
+
 use crate::row::Row;
-use crate::scenario::{self, Case, Times, Work};
-use crate::slot::{self, Noise, Settings};
+use crate::scenario::{self, Case, Times, Work, case};
+use crate::slot::{self, Settings};
 use crate::stats::{print_target, report};
 use crate::system::{self, System};
 use clap::{Args, ValueEnum};
@@ -107,10 +109,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     })
 }
 
-fn case(name: &str) -> Case {
-    scenario::cases(&[name.into()])
-        .expect("the case exists")
-        .remove(0)
+fn start_server(dir: &Path) -> Result<Postgres> {
+    let server = Postgres::start_in(dir, &SERVER_SETTINGS).ok_or("PostgreSQL is not installed")?;
+    // Otherwise the new files would be written back during the measurement.
+    rustix::fs::sync();
+    Ok(server)
 }
 
 /// Returns the arguments of `packhorse serve` that select this server.
@@ -204,11 +207,7 @@ impl Options {
     }
 
     fn server(&self) -> Result<Postgres> {
-        let server =
-            Postgres::start_in(&self.dir, &SERVER_SETTINGS).ok_or("PostgreSQL is not installed")?;
-        // Otherwise the new files would be written back during the measurement.
-        rustix::fs::sync();
-        Ok(server)
+        start_server(&self.dir)
     }
 
     fn packhorse(&self, server: &Postgres) -> System {
@@ -243,18 +242,7 @@ impl Options {
         times: &Times,
     ) -> Result<Row> {
         // The database would count as foreign load, so the noise is not judged.
-        let noise = Noise {
-            foreign_percent: f64::INFINITY,
-            apart_percent: f64::INFINITY,
-        };
-        let settings = Settings {
-            binary: generator,
-            dir: &self.dir,
-            probe: 0.0,
-            noise,
-            slow_flush: None,
-            other_servers,
-        };
+        let settings = Settings::without_probes(generator, &self.dir, other_servers);
         let (dir, mut row) = (
             tempfile::tempdir_in(&self.dir)?,
             Row::new(0, case.name, system.name()),

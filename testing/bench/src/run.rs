@@ -137,7 +137,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 
     let mut csv = Csv::open(options, &cases)?;
     let mut rows = Vec::new();
-    let mut order = Order(seed | 1);
+    let mut order = Order::new(seed);
     let mut share = None;
     for round in 1..=options.rounds {
         // Every other round goes the other way, so that a machine that becomes slower or faster favors no case. The first does not: some
@@ -314,9 +314,13 @@ fn rate(
 }
 
 /// Numbers for the order of systems.
-struct Order(u64);
+pub(crate) struct Order(u64);
 
 impl Order {
+    pub(crate) fn new(seed: u64) -> Order {
+        Order(seed | 1)
+    }
+
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -325,7 +329,7 @@ impl Order {
     }
 
     /// Two systems alternate, which is fairer than chance over a few rounds. More are shuffled.
-    fn arrange<T>(&mut self, all: &mut [T], round: u32) {
+    pub(crate) fn arrange<T>(&mut self, all: &mut [T], round: u32) {
         if all.len() == 2 {
             all.rotate_left(round as usize % 2)
         } else {

@@ -236,6 +236,12 @@ pub(crate) fn cases(wanted: &[String]) -> Result<Vec<Case>, String> {
         .collect())
 }
 
+/// Returns the case of this name, which must exist.
+pub(crate) fn case(name: &str) -> Case {
+    let case = CASES.iter().find(|case| case.name == name);
+    case.expect("the case exists").clone()
+}
+
 fn names(case: &Case, word: &str) -> bool {
     word.eq_ignore_ascii_case(case.scenario)
         || word.eq_ignore_ascii_case(case.name)
@@ -246,6 +252,11 @@ impl Case {
     /// Whether it is about transactions, which have a report of their own.
     pub(crate) fn transacted(&self) -> bool {
         self.work != Work::Pipe
+    }
+
+    /// Returns the names of the queues between its producers and consumers.
+    pub(crate) fn queue_names(&self) -> Vec<String> {
+        (0..self.queues).map(|n| format!("bench-{n}")).collect()
     }
 
     /// Returns how many messages can wait for their confirm or commit at once.

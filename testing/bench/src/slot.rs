@@ -6,7 +6,7 @@ use crate::probe::Probe;
 use crate::row::Row;
 use crate::scenario::{Case, Times, Work};
 use crate::slow_flush::FlushDelay;
-use crate::system::{OURS, Running, System};
+use crate::system::{Running, System, is_packhorse};
 use crate::usage::{self, Snapshot};
 use crate::{monotonic_ns, pause};
 use serde_json::Value;
@@ -41,7 +41,26 @@ pub(crate) struct Settings<'a> {
     pub(crate) other_servers: &'a [u32],
 }
 
-impl Settings<'_> {
+impl<'a> Settings<'a> {
+    /// Returns the settings of a measurement that takes no probes and does not judge the noise.
+    pub(crate) fn without_probes(
+        binary: &'a Path,
+        dir: &'a Path,
+        other_servers: &'a [u32],
+    ) -> Settings<'a> {
+        Settings {
+            binary,
+            dir,
+            probe: 0.0,
+            noise: Noise {
+                foreign_percent: f64::INFINITY,
+                apart_percent: f64::INFINITY,
+            },
+            slow_flush: None,
+            other_servers,
+        }
+    }
+
     /// Like [`System::start`], with delayed flushes if the run has them.
     pub(crate) fn start(
         &self,
@@ -125,10 +144,22 @@ pub(crate) fn load(
     dir: &Path,
     row: &mut Row,
 ) -> Result<(), String> {
-    let queues: Vec<String> = (0..case.queues).map(|n| format!("bench-{n}")).collect();
-    let (broker, addresses) = settings.start(system, dir, &queues)?;
+    let (broker, addresses) = settings.start(system, dir, &case.queue_names())?;
+    load_running(settings, &broker, &addresses, case, rate, times, row)
+}
+
+/// Like [`load`], on a broker that runs already and has empty queues at `addresses`.
+pub(crate) fn load_running(
+    settings: &Settings<'_>,
+    broker: &Running,
+    addresses: &[String],
+    case: &Case,
+    rate: Option<f64>,
+    times: &Times,
+    row: &mut Row,
+) -> Result<(), String> {
     let arguments = case.arguments(rate, monotonic_ns(), times);
-    let start = |who| Load::start(settings.binary, who, &broker, &addresses, &arguments);
+    let start = |who| Load::start(settings.binary, who, broker, addresses, &arguments);
     let mut consumer = if case.drain_after {
         None
     } else {
@@ -150,9 +181,9 @@ pub(crate) fn load(
         load.begin(start_ns)?;
     }
     pause_until(from_ns);
-    let begun = Reading::take(settings, &broker)?;
+    let begun = Reading::take(settings, broker)?;
     pause_until(to_ns);
-    let ended = Reading::take(settings, &broker)?;
+    let ended = Reading::take(settings, broker)?;
     let family = ended.cpu.family(broker.pid);
     row.set("rss_mib", usage::rss_mib(&family));
     slice(row, &mut producer, &family, times)?;
@@ -170,7 +201,7 @@ pub(crate) fn load(
     consumer.expect(count)?;
     let consumed = consumer.end()?;
     set_figures(row, case, rate, &produced, &consumed);
-    set_usage(settings, row, &broker, &clients, &begun, &ended);
+    set_usage(settings, row, broker, &clients, &begun, &ended);
     Ok(())
 }
 
@@ -264,7 +295,9 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
 fn only_reordered(row: &Row) -> bool {
     let figure = |kind| row.get(kind).unwrap_or(0.0);
     let others = ["lost", "duplicated", "corrupt", "misrouted", "refused"];
-    row.system != OURS && figure("reordered") > 0.0 && others.iter().all(|kind| figure(kind) == 0.0)
+    !is_packhorse(&row.system)
+        && figure("reordered") > 0.0
+        && others.iter().all(|kind| figure(kind) == 0.0)
 }
 
 pub(crate) fn set_usage(
@@ -372,6 +405,7 @@ pub(crate) fn pause_until(at_ns: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::system::OURS;
 
     const NOISE: Noise = Noise {
         foreign_percent: 10.0,

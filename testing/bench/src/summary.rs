@@ -3,7 +3,7 @@
 use crate::report::{cell, digits};
 use crate::row::Row;
 use crate::stats;
-use crate::system::{BASELINE, OURS};
+use crate::system::{OURS, is_packhorse};
 
 /// The only compared figure of which more is better.
 const RATE: &str = "per_second";
@@ -59,7 +59,7 @@ pub(crate) fn render(rows: &[Row], case: &str, systems: &[&str]) -> String {
 fn best_peer<'a>(rows: &[Row], case: &str, systems: &[&'a str], figure: &str) -> Option<&'a str> {
     let medians = systems
         .iter()
-        .filter(|system| ![OURS, BASELINE].contains(system))
+        .filter(|system| !is_packhorse(system))
         .filter_map(|&peer| Some((peer, stats::figure(rows, case, peer, figure)?.median)));
 
     let best = if figure == RATE {
@@ -73,6 +73,7 @@ fn best_peer<'a>(rows: &[Row], case: &str, systems: &[&'a str], figure: &str) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::system::BASELINE;
 
     #[test]
     fn each_figure_has_its_own_best_peer_and_the_baseline_is_none() {

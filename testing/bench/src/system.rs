@@ -5,6 +5,7 @@
 use packhorse_test_support::{
     BrokerProcess, HANG_TIMEOUT, Log, free_ports, read_ready_file, serve_with,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,6 +16,17 @@ pub(crate) const OURS: &str = "packhorse";
 
 /// The name of the other build of Packhorse.
 pub(crate) const BASELINE: &str = "baseline";
+
+/// The name of a replica set whose clients connect to a follower.
+pub(crate) const FOLLOWER: &str = "follower";
+
+/// The name of Packhorse on PostgreSQL, beside a replica set.
+pub(crate) const ON_POSTGRES: &str = "postgres";
+
+/// Returns whether a name in the results is that of a build or a setup of Packhorse.
+pub(crate) fn is_packhorse(name: &str) -> bool {
+    [OURS, BASELINE, FOLLOWER, ON_POSTGRES].contains(&name)
+}
 
 /// How long ours may take to be ready, including a take-over.
 const READY: Duration = Duration::from_secs(120);
@@ -282,6 +294,13 @@ impl Running {
             .and_then(|r| r.into_body().read_to_string())
             .map_err(|e| format!("{http}: {e}"))?;
         serde_json::from_str(&body).map_err(|e| format!("{resource}: {e}: {body}"))
+    }
+
+    /// Sends a signal to its first process.
+    pub(crate) fn signal(&self, signal: Signal) -> Result<(), String> {
+        let pid = Pid::from_raw(self.pid as i32).ok_or("invalid process id")?;
+        kill_process(pid, signal)
+            .map_err(|error| format!("cannot send {signal:?} to process {}: {error}", self.pid))
     }
 
     /// Kills it with SIGKILL and waits until it is gone; its folder stays. A peer is killed by its script.

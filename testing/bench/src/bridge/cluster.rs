@@ -1,6 +1,7 @@
 //! Three nodes of Packhorse or RabbitMQ, whose connections to each other can cross a slow link.
 
 use super::{Options, await_cluster, words};
+use crate::rabbitmq::join_setting;
 use crate::system::{Running, System};
 use packhorse_test_support::{Link, Relay, Wait};
 use std::net::TcpStream;
@@ -80,11 +81,7 @@ impl Cluster {
             cluster.relays.extend(relay.transpose()?);
 
             if index == 0 {
-                let (_, port) = node
-                    .amqp
-                    .rsplit_once(':')
-                    .ok_or("the address of RabbitMQ has no port")?;
-                settings.push(("RABBITMQ_JOIN", port.into()));
+                settings.push(join_setting(&node)?);
             }
             cluster.add(node, dir);
         }

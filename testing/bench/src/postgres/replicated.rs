@@ -1,15 +1,15 @@
 //! Three copies of each message: PostgreSQL with two replicas, beside RabbitMQ's quorum queues on three nodes.
 
-use super::{Options, Result, case, store_arguments};
+use super::{Options, Result, case, start_server, store_arguments};
+use crate::rabbitmq::{self, RABBITMQ, RabbitCluster};
 use crate::row::Row;
 use crate::scenario::{Case, PIPE_1K, Times};
+use crate::slot::{self, Settings};
 use crate::stats::{self, print_target, report};
 use crate::summary;
 use crate::system::{BASELINE, OURS, System};
 use packhorse_postgres::Postgres;
 use std::path::Path;
-
-const RABBITMQ: &str = "rabbitmq";
 
 /// Each case with its least ratio to RabbitMQ.
 const TARGETS: [(&str, f64); 3] = [("B1", 1.3), (PIPE_1K, 3.0), ("B3", 5.0)];
@@ -69,7 +69,7 @@ fn measure_round(options: &Options, generator: &Path, case: &Case) -> Result<Vec
         rows.push(packhorse(options, generator, case, baseline)?);
     }
     if !options.no_rabbitmq {
-        rows.push(rabbitmq(options, generator, case)?);
+        rows.push(measure_rabbitmq(options, generator, case)?);
     }
     Ok(rows)
 }
@@ -80,27 +80,63 @@ fn packhorse(
     case: &Case,
     system_on: impl Fn(&Postgres) -> System,
 ) -> Result<Row> {
-    let primary = options.server()?;
-    primary.query("GRANT pg_read_all_stats TO packhorse");
-    let replicas = [primary.replica(), primary.replica()];
-    primary.set("synchronous_standby_names", "ANY 1 (*)");
-    primary.until("SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'");
+    let database = ReplicatedPostgres::start(&options.dir, 2, options.recycled_wal)?;
+    let system = system_on(&database.primary);
+    options.measure(generator, &system, &database.pids()?, case, &times(options))
+}
 
-    if let Some(mib) = options.recycled_wal {
-        recycle_wal(&primary, &replicas, mib);
+fn times(options: &Options) -> Times {
+    Times {
+        warm_up: options.seconds,
+        ..options.times()
     }
-    rustix::fs::sync();
+}
 
-    options.measure(
-        generator,
-        &system_on(&primary),
-        &[pid(&primary)?, pid(&replicas[0])?, pid(&replicas[1])?],
-        case,
-        &Times {
-            warm_up: options.seconds,
-            ..options.times()
-        },
-    )
+/// A primary whose commits wait for one of its replicas.
+pub(crate) struct ReplicatedPostgres {
+    /// Declared first, so that they stop before the primary.
+    replicas: Vec<Postgres>,
+    primary: Postgres,
+}
+
+impl ReplicatedPostgres {
+    pub(crate) fn start(
+        dir: &Path,
+        replica_count: usize,
+        recycled_wal_mib: Option<u32>,
+    ) -> Result<ReplicatedPostgres> {
+        let primary = start_server(dir)?;
+        primary.query("GRANT pg_read_all_stats TO packhorse");
+
+        let replicas = Vec::from_iter((0..replica_count).map(|_| primary.replica()));
+        primary.set("synchronous_standby_names", "ANY 1 (*)");
+        primary.until(&format!(
+            "SELECT count(*) = {replica_count} FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        ));
+
+        if let Some(mib) = recycled_wal_mib {
+            recycle_wal(&primary, &replicas, mib);
+        }
+        rustix::fs::sync();
+        Ok(ReplicatedPostgres { replicas, primary })
+    }
+
+    /// Returns a broker that uses the primary as its store.
+    pub(crate) fn packhorse(&self, binary: &Path) -> System {
+        System::Ours {
+            binary: binary.into(),
+            arguments: store_arguments(&self.primary),
+        }
+    }
+
+    /// Returns the process id of each server.
+    pub(crate) fn pids(&self) -> Result<Vec<u32>> {
+        self.replicas
+            .iter()
+            .chain([&self.primary])
+            .map(pid)
+            .collect()
+    }
 }
 
 /// Writes `mib` of log and lets a checkpoint recycle its files, so that commits need not wait for
@@ -132,33 +168,20 @@ fn pid(server: &Postgres) -> Result<u32> {
     Ok(lines[0].parse()?)
 }
 
-/// The clients use the third node, where they also declare the queues, so that it leads them.
-fn rabbitmq(options: &Options, generator: &Path, case: &Case) -> Result<Row> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/rabbitmq");
-    let node = |settings| System::Peer {
-        script: script.clone(),
-        name: RABBITMQ.into(),
-        settings,
-    };
-    let dirs = [
-        tempfile::tempdir_in(&options.dir)?,
-        tempfile::tempdir_in(&options.dir)?,
-    ];
-    let (first, _) = node(Vec::new()).start(dirs[0].path(), &[])?;
-    let (_, port) = first
-        .amqp
-        .rsplit_once(':')
-        .ok_or("the address of RabbitMQ has no port")?;
-    let joining = node(vec![("RABBITMQ_JOIN", port.into())]);
-    let (second, _) = joining.start(dirs[1].path(), &[])?;
-    options.measure(
-        generator,
-        &joining,
-        &[first.pid, second.pid],
-        case,
-        &Times {
-            warm_up: options.seconds,
-            ..options.times()
-        },
-    )
+fn measure_rabbitmq(options: &Options, generator: &Path, case: &Case) -> Result<Row> {
+    let cluster = RabbitCluster::start(&options.dir)?;
+    let leader = &cluster.nodes[rabbitmq::LEADER];
+    let addresses = leader.declare(&case.queue_names(), &[])?;
+
+    let mut other_servers = Vec::from_iter(cluster.nodes.iter().map(|node| node.pid));
+    other_servers.remove(rabbitmq::LEADER);
+    let settings = Settings::without_probes(generator, &options.dir, &other_servers);
+
+    let times = times(options);
+    let mut row = Row::new(0, case.name, RABBITMQ);
+    slot::load_running(&settings, leader, &addresses, case, None, &times, &mut row)?;
+    match row.void {
+        Some(why) => Err(format!("{RABBITMQ} in {}: {why}", case.name).into()),
+        None => Ok(row),
+    }
 }

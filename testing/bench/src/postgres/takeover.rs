@@ -7,7 +7,7 @@ use crate::stats::{print_target, report};
 use crate::system::{Running, System};
 use crate::usage;
 use packhorse_postgres::{Postgres, ReservedPort};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::path::Path;
 use std::time::Instant;
 
@@ -146,10 +146,7 @@ impl Site {
                 AND backend_start BETWEEN '{before}' AND now() - interval '1 s'"
         ));
         let ended = Instant::now();
-        kill_process(
-            Pid::from_raw(holder.pid as i32).ok_or("invalid process id")?,
-            signal,
-        )?;
+        holder.signal(signal)?;
         let (successor, _) = standby.join().expect("starting does not panic")?;
         let (ready, working) = (Instant::now(), clients.await_round_trips());
         std::mem::replace(holder, successor).kill();
