@@ -8,7 +8,7 @@ use crate::disk::{Directory, Disk, Name};
 use crate::end::End;
 use crate::log::{Identity, LogFiles, Record};
 use crate::members::Members;
-use crate::mirror::{self, Manifest, Mirror};
+use crate::mirror::{Manifest, Mirror};
 use crate::storage;
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
@@ -184,6 +184,8 @@ pub(crate) fn found(
     let first = manifest.meta.last_log_id.expect("it has just been set");
     let (mut log, _) = LogFiles::open(directory.clone(), storage::layout(&*directory, log_bytes))?;
     log.append(&[Record::Identity(founder), Record::Purge(first)])?;
+
+    // Opening the mirror computes the checksums, and flushes what a killed broker has left unflushed.
     Mirror::open(directory)?.install(manifest)?;
 
     seal(data)?;
@@ -212,12 +214,7 @@ fn first_manifest(set_id: u64, founder: ReplicaId, name: &str, members: &Members
     }
 }
 
-fn link_into_mirror(
-    data: &Path,
-    directory: &Arc<Directory>,
-    manifest: &mut Manifest,
-) -> io::Result<()> {
-    let files = mirror::Files::new(directory.clone());
+fn link_into_mirror(data: &Path, directory: &Directory, manifest: &mut Manifest) -> io::Result<()> {
     for (name, length) in journal_files(data)? {
         if name == FileName::Head {
             continue;
@@ -225,7 +222,6 @@ fn link_into_mirror(
 
         let target = Name::File(manifest.next_file);
         link(&data.join(name.to_string()), &directory.path_of(target))?;
-        files.adopt(manifest.next_file, length)?;
         manifest.add_file(name.into(), length, 0);
     }
     Ok(())

@@ -123,6 +123,17 @@ pub(crate) async fn fetch_chunk(
     }
 }
 
+/// Like [`fetch_chunk`], but gives up on a member whose disk is stuck, because another may have the
+/// chunk too.
+pub(crate) async fn fetch_chunk_promptly(
+    local: &Local,
+    source: &mut Caller,
+    request: ChunkRequest,
+) -> io::Result<ChunkResponse> {
+    let fetch = fetch_chunk(local, source, request);
+    tokio::time::timeout(local.timing.stuck_disk(), fetch).await?
+}
+
 /// Copies the files of a leader's snapshot, and passes it to Raft. Returns this member's vote.
 pub(crate) async fn install(
     local: &Local,
@@ -181,6 +192,11 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
         .or(leader.members.get(&leader.name));
     let connected = Caller::connect_to(local, address.ok_or_else(unexpected)?).await;
     let source = connected.map_err(io::Error::other)?;
+
+    // Another process may have an empty or an older disk.
+    if source.status.run != leader.run {
+        return Err(io::Error::other("it has restarted"));
+    }
 
     let mirror = &local.storage().mirror;
     if mirror.is_complete() {
@@ -243,12 +259,10 @@ impl Round<'_> {
     async fn copy_file(&mut self, file: FileEntry) -> io::Result<()> {
         let FileEntry { number, length, .. } = file;
         let prepare = move |files: &Files| {
-            let is_new = !files
-                .read(number, 0, 1)
-                .is_ok_and(|read| !read.bytes.is_empty());
-            if is_new {
-                files.remove(number)?;
-            }
+            let is_new = match files.disk().read(Name::File(number), 0, 1) {
+                Ok(start) => start.is_empty(),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            };
             files.allocate(number, length)?;
             files.set_length(number, length)?;
             Ok(is_new)
@@ -298,13 +312,12 @@ impl Round<'_> {
                 let name = Name::File(number);
                 return Err(io::Error::other(format!("it cannot read replica/{name}")));
             }
-            ChunkContent::Known => {
-                // An interrupted copy may have stored the content without its checksums.
-                let own = own.ok_or_else(unexpected)?;
-                self.change(move |files| files.update_checksums(number, offset, &own, 0))
+            ChunkContent::Known => {}
+            ChunkContent::Zeros(_) if is_new => {
+                let zeros = u64::from(length);
+                self.change(move |files| files.update_checksums(number, offset, &[], zeros))
                     .await?;
             }
-            ChunkContent::Zeros(_) if is_new => {}
             content => {
                 let bytes = content.into_bytes(length).ok_or_else(unexpected)?;
                 self.change(move |files| files.write(number, offset, &bytes, 0))

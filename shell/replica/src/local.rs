@@ -62,8 +62,10 @@ pub(crate) struct State {
     pub(crate) leader: Option<String>,
     /// What may be wrong with the mirror, until a comparison has cleared it.
     pub(crate) suspicion: Option<String>,
-    /// A file has been repaired since the journal was opened.
-    pub(crate) has_repaired: bool,
+    /// How often the mirror has been suspected, also while it was already.
+    pub(crate) suspicions: u64,
+    /// The running journal may have read damaged content.
+    pub(crate) has_served_damage: bool,
     /// The member must not lead again in this run.
     pub(crate) resignation: Option<Resignation>,
     pub(crate) clock: Option<BrokerTime>,
@@ -195,7 +197,10 @@ impl Local {
 
     /// Notes that the mirror may be damaged.
     pub(crate) fn suspect(&self, why: String) {
-        let is_new = self.change(|state| state.suspicion.replace(why).is_none());
+        let is_new = self.change(|state| {
+            state.suspicions += 1;
+            state.suspicion.replace(why).is_none()
+        });
         if is_new {
             self.suspicion.notify_one();
             self.changed.notify_one();

@@ -62,6 +62,8 @@ struct Inner {
     used_files: usize,
     /// The highest index in the oldest file.
     oldest_file_end: Option<u64>,
+    /// A flushed entry could not be read back.
+    is_damaged: bool,
     is_stopped: bool,
 }
 
@@ -244,6 +246,11 @@ impl Log {
         self.0.layout
     }
 
+    /// Returns whether damage was found since the start. The next start cuts the log there.
+    pub(crate) fn is_damaged(&self) -> bool {
+        lock(&self.0.inner).is_damaged
+    }
+
     pub(crate) fn watermark(&self) -> Watermark {
         lock(&self.0.inner).watermark
     }
@@ -342,6 +349,7 @@ impl Log {
                     // It was purged meanwhile, as were all before it, and its file is reused.
                     _ if !lock(&self.0.inner).entries.contains(id) => entries.clear(),
                     _ => {
+                        lock(&self.0.inner).is_damaged = true;
                         let text = format!("entry {} of the log is damaged", id.index);
                         return Err(io::Error::other(text));
                     }

@@ -225,6 +225,11 @@ impl Member {
         self.local.suspect(what.into());
     }
 
+    /// Returns what may be wrong with this member's copy, until a comparison has cleared it.
+    pub fn suspicion(&self) -> Option<String> {
+        self.local.with(|state| state.suspicion.clone())
+    }
+
     /// Returns the state of the set.
     pub fn report(&self) -> Report {
         report::report(&self.local)

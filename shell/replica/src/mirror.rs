@@ -150,7 +150,23 @@ impl Mirror {
             snapshot: Mutex::new(snapshot_of(&stored.manifest)),
         };
         mirror.remove_strays()?;
+        mirror.adopt_unchecked_files()?;
         Ok(mirror)
+    }
+
+    /// Computes the checksums of a mirror that has none at all.
+    fn adopt_unchecked_files(&self) -> io::Result<()> {
+        let names = self.disk().list()?;
+        if names.iter().any(|name| matches!(name, Name::Checksums(_))) {
+            return Ok(());
+        }
+
+        for name in names {
+            if let Name::File(number) = name {
+                self.files.adopt(number)?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the files that the manifest has had and no longer has. A file with a later number

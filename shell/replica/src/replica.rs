@@ -101,6 +101,9 @@ impl Replica {
             if self.local.storage().mirror.is_copy_overtaken() {
                 return Err(End::Restart(format!("catching up has failed: {error}")));
             }
+            if self.local.storage().log.is_damaged() {
+                return Err(End::Restart(format!("the log cannot be read: {error}")));
+            }
             return Err(io::Error::other(error.clone()).into());
         }
 
@@ -130,7 +133,7 @@ impl Replica {
             return Err(End::Dissolved);
         }
         Err(End::Data(format!(
-            "the replica set is dissolved, and member {} continues as a single broker; this data directory is no longer needed",
+            "the replica set is dissolved, and member {} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one",
             String::from_utf8_lossy(&successor)
         )))
     }

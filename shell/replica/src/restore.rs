@@ -2,7 +2,7 @@
 //!
 //! The checksums say which content is right. So one other member is enough, and the file may be in use.
 
-use crate::copy::{CHUNK_BYTES, fetch_chunk, with_mirror};
+use crate::copy::{CHUNK_BYTES, fetch_chunk_promptly, with_mirror};
 use crate::disk::Name;
 use crate::local::Local;
 use crate::mirror::{Mirror, PAGE_BYTES};
@@ -12,7 +12,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::sleep;
+
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Request {
     number: u64,
@@ -54,18 +58,21 @@ impl Restorer {
 
 async fn serve(local: Arc<Local>, mut requests: UnboundedReceiver<Request>) {
     while let Some(request) = requests.recv().await {
-        restore(&local, request.number, request.range.clone()).await;
+        if !restore(&local, request.number, request.range.clone()).await {
+            local.change(|state| state.has_served_damage = true);
+        }
     }
 }
 
-/// Restores the damaged pages that `range` touches, as far as other members have them.
-pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) {
+/// Restores the damaged pages that `range` touches, as far as other members have them. Returns
+/// whether all are intact afterwards.
+pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) -> bool {
     // The rest of the copy is compared too.
     local.suspect("a file of the journal was damaged".into());
 
     for other in local.peers.in_set(local.storage().identity.set_id) {
         match restore_from(local, &other.name, number, range.clone()).await {
-            Ok(true) => return,
+            Ok(true) => return true,
             Ok(false) => {}
             Err(error) => tracing::warn!(
                 "cannot repair replica/{} from member {}: {error}",
@@ -73,6 +80,29 @@ pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) {
                 other.name
             ),
         }
+    }
+    false
+}
+
+/// Connects to a member, and waits a moment until it has applied the entry at `index`. Before that, its
+/// pages may be outdated.
+async fn connect_up_to_date(local: &Local, member: &str, index: u64) -> io::Result<Caller> {
+    let connected = Caller::connect(local, member).await;
+    let mut source = connected.map_err(io::Error::other)?;
+
+    let set_id = local.storage().identity.set_id;
+    let deadline = Instant::now() + local.timing.lease();
+    loop {
+        let standing = source.status.standing_in(set_id);
+        if standing.is_some_and(|standing| standing.applied >= Some(index)) {
+            return Ok(source);
+        }
+        if Instant::now() >= deadline {
+            return Err(io::Error::other("it is behind"));
+        }
+
+        sleep(LAG_POLL_INTERVAL).await;
+        source.greet_again(local).await?;
     }
 }
 
@@ -83,8 +113,10 @@ async fn restore_from(
     number: u64,
     range: Range<u64>,
 ) -> io::Result<bool> {
-    let connected = Caller::connect(local, member).await;
-    let mut source = connected.map_err(io::Error::other)?;
+    let Some(file) = local.storage().mirror.file_by_number(number) else {
+        return Ok(true);
+    };
+    let mut source = connect_up_to_date(local, member, file.changed).await?;
 
     let start = range.start - range.start % PAGE_BYTES;
     let end = range.end.next_multiple_of(PAGE_BYTES);
@@ -106,7 +138,9 @@ async fn restore_from(
             length,
             known: None,
         };
-        let content = fetch_chunk(local, &mut source, request).await?.content;
+        let content = fetch_chunk_promptly(local, &mut source, request)
+            .await?
+            .content;
 
         // The other member's damage may be in another page.
         let middle = offset + u64::from(length) / PAGE_BYTES / 2 * PAGE_BYTES;

@@ -4,13 +4,13 @@
 //! if the same entry has last changed the file there. That repairs what the checksums cannot: a part
 //! is replaced if two other members agree against it, or if it stays damaged.
 
-use crate::copy::{CHUNK_BYTES, Throttle, digest, fetch_chunk, with_mirror};
+use crate::copy::{CHUNK_BYTES, Throttle, digest, fetch_chunk_promptly, with_mirror};
 use crate::disk::Name;
 use crate::local::Local;
 use crate::mirror::{Chunk, FileEntry, Mirror};
 use crate::restore::{log_repair, restore};
 use crate::transport::client::Caller;
-use crate::transport::message::{ChunkContent, ChunkRequest};
+use crate::transport::message::{ChunkContent, ChunkRequest, ChunkResponse};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +30,7 @@ pub(crate) async fn run(local: Arc<Local>) {
     let mut pause = options.verify_interval.min(FIRST_PASS_AFTER);
     loop {
         let _ = timeout(pause, local.suspicion.notified()).await;
+        let suspicions = local.with(|state| state.suspicions);
         let was_suspect = is_suspect(&local);
         if was_suspect || options.verify_bytes_per_second > 0 {
             let mut pass = Pass {
@@ -40,7 +41,9 @@ pub(crate) async fn run(local: Arc<Local>) {
             };
             pass.run().await;
 
-            if was_suspect && pass.is_conclusive {
+            // A new suspicion may concern a file that the pass had left behind.
+            let is_current = local.with(|state| state.suspicions == suspicions);
+            if was_suspect && pass.is_conclusive && is_current {
                 tracing::info!("this member's copy agrees with the others");
                 local.change(|state| state.suspicion = None);
             }
@@ -184,7 +187,8 @@ impl Pass<'_> {
         let mut differing: Vec<Bytes> = Vec::new();
 
         for other in self.local.peers.in_set(set_id) {
-            let Ok((changed, content)) = self.ask(&other.name, request).await else {
+            let Ok(ChunkResponse { changed, content }) = self.ask(&other.name, request).await
+            else {
                 continue;
             };
             if changed > Some(file.changed) {
@@ -223,11 +227,7 @@ impl Pass<'_> {
         Verdict::InDoubt
     }
 
-    async fn ask(
-        &mut self,
-        name: &str,
-        request: ChunkRequest,
-    ) -> io::Result<(Option<u64>, ChunkContent)> {
+    async fn ask(&mut self, name: &str, request: ChunkRequest) -> io::Result<ChunkResponse> {
         let mut caller = match self.callers.remove(name) {
             Some(caller) => caller,
             None => Caller::connect(self.local, name)
@@ -235,9 +235,9 @@ impl Pass<'_> {
                 .map_err(io::Error::other)?,
         };
 
-        let response = fetch_chunk(self.local, &mut caller, request).await?;
+        let response = fetch_chunk_promptly(self.local, &mut caller, request).await?;
         self.callers.insert(name.into(), caller);
-        Ok((response.changed, response.content))
+        Ok(response)
     }
 
     async fn repair(
@@ -249,8 +249,11 @@ impl Pass<'_> {
     ) -> io::Result<()> {
         let length = bytes.len() as u32;
         let repair = move |mirror: &Mirror| {
-            if let Some(own) = own {
-                keep_replaced(mirror, file.number, offset, &own)?;
+            // The repair itself needs no space.
+            if let Some(own) = own
+                && let Err(error) = keep_replaced(mirror, file.number, offset, &own)
+            {
+                tracing::warn!("cannot keep the content that a repair replaces: {error}");
             }
             mirror.repair(file, offset, &bytes)
         };
@@ -260,15 +263,15 @@ impl Pass<'_> {
 
         log_repair(file.number, offset, length);
         self.local
-            .change(|state| state.has_repaired |= state.serving_term.is_some());
+            .change(|state| state.has_served_damage |= state.serving_term.is_some());
         self.local
             .suspect("a file of the journal was damaged".into());
         Ok(())
     }
 }
 
-/// Two members can agree on wrong content if one has lost its checksums, and the other has copied from
-/// it. So the content that a repair replaces is kept.
+/// Two members can agree on wrong content if one has lost a file with its checksums, and the other has
+/// copied from it. So the content that a repair replaces is kept.
 fn keep_replaced(mirror: &Mirror, number: u64, offset: u64, content: &[u8]) -> io::Result<()> {
     let disk = mirror.disk();
     let names = disk.list()?;

@@ -12,11 +12,14 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) struct Directory {
     descriptors: Descriptors<Name>,
     /// `None` while all writes go through the page cache.
     direct: Mutex<Option<DirectWriter>>,
+    /// After a failed flush the system drops the changes, and reports success for the next one.
+    has_failed_flush: AtomicBool,
 }
 
 impl Directory {
@@ -35,6 +38,7 @@ impl Directory {
         Ok(Directory {
             descriptors: Descriptors::new(&path),
             direct: Mutex::default(),
+            has_failed_flush: AtomicBool::new(false),
         })
     }
 
@@ -122,7 +126,14 @@ impl Disk for Directory {
 
     fn sync(&self, name: Name) -> io::Result<()> {
         about(name, || {
-            packhorse_os::sync_data(&*self.descriptors.file(name)?).map_err(io::Error::other)
+            if self.has_failed_flush.load(Ordering::Acquire) {
+                return Err(io::Error::other("an earlier flush has failed"));
+            }
+
+            let synced = packhorse_os::sync_data(&*self.descriptors.file(name)?);
+            self.has_failed_flush
+                .fetch_or(synced.is_err(), Ordering::Release);
+            synced.map_err(io::Error::other)
         })
     }
 

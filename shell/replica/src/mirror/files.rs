@@ -10,8 +10,6 @@ use std::sync::{Arc, LazyLock};
 
 pub(crate) const PAGE_BYTES: u64 = disk::PAGE_BYTES as u64;
 const CHECKSUM_BYTES: u64 = 4;
-/// Stands for a page that has not been written, or whose checksum is lost. Any content passes.
-const UNKNOWN: u32 = 0;
 /// A part of this size is written out once it is full. The log's flushes would otherwise wait for a
 /// burst at each checkpoint.
 const WRITEBACK_BYTES: u64 = 1 << 20;
@@ -19,21 +17,22 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 const ADOPTION_BYTES: u32 = 1 << 20;
 
 static ZERO_PAGE: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
-static ZERO_PAGE_CHECKSUM: LazyLock<u32> = LazyLock::new(|| crc32fast::hash(&ZERO_PAGE));
+static ZERO_PAGE_CRC: LazyLock<u32> = LazyLock::new(|| crc32fast::hash(&ZERO_PAGE));
 
-/// Returns the checksum of a page that begins with `content` and continues with zeros.
+/// Returns the checksum of a page that begins with `content` and continues with zeros. That of zeros
+/// alone is 0, so allocated space passes.
 ///
 /// The polynomial differs from the journal's. With the same one, all pages that hold a header and its
 /// checksum would have the same.
 fn checksum(content: &[u8]) -> u32 {
     if content.is_empty() {
-        return *ZERO_PAGE_CHECKSUM;
+        return 0;
     }
 
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(content);
     hasher.update(&ZERO_PAGE[content.len()..]);
-    hasher.finalize().max(UNKNOWN + 1)
+    hasher.finalize() ^ *ZERO_PAGE_CRC
 }
 
 /// Returns the size of the checksums for this much content.
@@ -48,7 +47,7 @@ fn page_of(bytes: &[u8], index: usize) -> &[u8] {
 }
 
 fn passes(page: &[u8], stored: u32) -> bool {
-    stored == UNKNOWN || stored == checksum(page) || crate::planted::ignores_checksums()
+    stored == checksum(page) || crate::planted::ignores_checksums()
 }
 
 /// Bytes as they were read.
@@ -78,12 +77,19 @@ impl Files {
     }
 
     pub(crate) fn set_length(&self, number: u64, length: u64) -> io::Result<()> {
-        self.0.set_length(Name::File(number), length)?;
+        let name = Name::File(number);
+        let beyond = self.0.read(name, length, 1);
+        let is_shortened = !beyond.is_ok_and(|bytes| bytes.is_empty());
+
+        self.0.set_length(name, length)?;
         self.0
             .set_length(Name::Checksums(number), checksums_length(length))?;
 
-        // The last page may have lost its end.
-        self.update_checksums(number, length, &[], 0)
+        // The last page has lost its end.
+        if is_shortened {
+            self.update_checksums(number, length, &[], 0)?;
+        }
+        Ok(())
     }
 
     /// Writes `bytes`, and then a number of zeros.
@@ -148,18 +154,23 @@ impl Files {
         )
     }
 
-    /// Computes the checksums of a file that has come from a single broker, and flushes both.
-    pub(crate) fn adopt(&self, number: u64, length: u64) -> io::Result<()> {
-        self.allocate(number, length)?;
-        for offset in (0..length).step_by(ADOPTION_BYTES as usize) {
+    /// Computes the checksums of a file that has none, and flushes both.
+    pub(crate) fn adopt(&self, number: u64) -> io::Result<()> {
+        self.allocate(number, 0)?;
+
+        let mut offset = 0;
+        loop {
             let bytes = self.0.read(Name::File(number), offset, ADOPTION_BYTES)?;
+            if bytes.is_empty() {
+                return self.sync(number);
+            }
             self.update_checksums(number, offset, &bytes, 0)?;
+            offset += bytes.len() as u64;
         }
-        self.sync(number)
     }
 
     /// Returns the stored checksums of `length` bytes from the beginning of a page on. Those that
-    /// cannot be read are unknown.
+    /// cannot be read are 0.
     fn stored_checksums(&self, number: u64, offset: u64, length: u64) -> Vec<u32> {
         let wanted = checksums_length(length);
         let name = Name::Checksums(number);
@@ -168,7 +179,7 @@ impl Files {
 
         let (whole, _) = stored.as_chunks();
         let mut checksums = Vec::from_iter(whole.iter().copied().map(u32::from_le_bytes));
-        checksums.resize((wanted / CHECKSUM_BYTES) as usize, UNKNOWN);
+        checksums.resize((wanted / CHECKSUM_BYTES) as usize, 0);
         checksums
     }
 
@@ -192,26 +203,28 @@ impl Files {
         })
     }
 
-    /// Replaces each damaged page from `offset` on by that of `other`, if that passes its checksum.
-    /// `offset` must begin a page. Returns the number of replaced pages.
+    /// Repairs the failing pages from `offset` on with those of a member that is up to date. Its page
+    /// replaces one that is damaged, and confirms one whose checksum is. `offset` must begin a page.
+    /// Returns the number of repaired pages.
     pub(crate) fn restore(&self, number: u64, offset: u64, other: &[u8]) -> io::Result<usize> {
-        let name = Name::File(number);
         let stored = self.stored_checksums(number, offset, other.len() as u64);
 
-        let mut replaced = 0;
+        let mut repaired = 0;
         for (index, sum) in stored.into_iter().enumerate() {
             let start = offset + index as u64 * PAGE_BYTES;
-            let own = self.0.read(name, start, PAGE_BYTES as u32);
-            let is_damaged = !own.is_ok_and(|own| passes(&own, sum));
+            let own = self.0.read(Name::File(number), start, PAGE_BYTES as u32);
+            if own.as_ref().is_ok_and(|own| passes(own, sum)) {
+                continue;
+            }
 
             let page = page_of(other, index);
-            if is_damaged && checksum(page) == sum {
-                self.0.allocate(name, 0)?;
-                self.0.write(name, start, page)?;
-                replaced += 1;
+            if checksum(page) == sum || own.is_ok_and(|own| own == page) {
+                self.allocate(number, 0)?;
+                self.write(number, start, page, 0)?;
+                repaired += 1;
             }
         }
-        Ok(replaced)
+        Ok(repaired)
     }
 
     pub(crate) fn sync(&self, number: u64) -> io::Result<()> {
@@ -294,6 +307,20 @@ mod tests {
 
         let is_intact = |page| files.read(0, page * PAGE_BYTES + 99, 1).unwrap().is_intact;
         assert_eq!([0, 1, 2].map(is_intact), [false, true, false]);
+    }
+
+    #[test]
+    fn lost_checksums_fail_until_another_member_confirms_the_content() {
+        let (disk, files) = file_of_sevens(1);
+        disk.remove(Name::Checksums(0)).unwrap();
+        let is_intact = || files.read(0, 0, 1).unwrap().is_intact;
+        assert!(!is_intact());
+
+        files.restore(0, 0, &[8; PAGE]).unwrap();
+        assert!(!is_intact());
+
+        files.restore(0, 0, &[7; PAGE]).unwrap();
+        assert!(is_intact());
     }
 
     #[test]

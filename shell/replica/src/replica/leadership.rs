@@ -175,8 +175,8 @@ impl Leadership {
         }
 
         // The broker may have taken messages for damaged, which only a new start reads again.
-        let has_repaired = self.local.with(|state| state.has_repaired);
-        if has_repaired && !successors.is_empty() {
+        let has_served_damage = self.local.with(|state| state.has_served_damage);
+        if has_served_damage && !successors.is_empty() {
             return Some("a file of the running journal was damaged");
         }
         None

@@ -78,7 +78,14 @@ impl ReplicaSet for Membership {
                 check_successor(&self.member.report(), to.as_deref())?;
                 self.depart(Departure::HandOver { successor: to })
             }
-            ReplicaCommand::Dissolve => self.depart(Departure::Dissolve),
+            ReplicaCommand::Dissolve => {
+                if let Some(why) = self.member.suspicion() {
+                    return Err(format!(
+                        "the leader's copy may be damaged: {why}; wait until the alarm replica-damage has ended, or hand over first"
+                    ));
+                }
+                self.depart(Departure::Dissolve)
+            }
         }
     }
 }
