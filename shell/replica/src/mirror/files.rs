@@ -77,19 +77,12 @@ impl Files {
     }
 
     pub(crate) fn set_length(&self, number: u64, length: u64) -> io::Result<()> {
-        let name = Name::File(number);
-        let beyond = self.0.read(name, length, 1);
-        let is_shortened = !beyond.is_ok_and(|bytes| bytes.is_empty());
-
-        self.0.set_length(name, length)?;
+        self.0.set_length(Name::File(number), length)?;
         self.0
             .set_length(Name::Checksums(number), checksums_length(length))?;
 
-        // The last page has lost its end.
-        if is_shortened {
-            self.update_checksums(number, length, &[], 0)?;
-        }
-        Ok(())
+        // The last page may have lost its end, now or before a crash.
+        self.update_checksums(number, length, &[], 0)
     }
 
     /// Writes `bytes`, and then a number of zeros.
