@@ -2,7 +2,7 @@
 
 use crate::common::{Broker, packhorse};
 use crate::manual::{Block, blocks, plain, words};
-use packhorse_test_support::pause;
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, ReservedPort, pause, until};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,8 +14,13 @@ struct Shell<'d> {
     environment: BTreeMap<String, String>,
     /// By the name of the variable that holds the process id.
     brokers: BTreeMap<String, Broker>,
+    /// The members of a replica set, by the same names. None is ready before all have started.
+    members: BTreeMap<String, BrokerProcess>,
+    /// From `$members` to its value, with the actual ports.
+    variables: BTreeMap<String, String>,
     /// From `:PORT` on the page to the actual one.
     ports: BTreeMap<String, String>,
+    reserved_ports: Vec<ReservedPort>,
 }
 
 fn split_port(word: &str) -> (&str, &str) {
@@ -24,6 +29,10 @@ fn split_port(word: &str) -> (&str, &str) {
 
 impl Shell<'_> {
     fn translate(&self, word: &str) -> String {
+        if let Some(value) = self.variables.get(word) {
+            return value.clone();
+        }
+
         let (host, port) = split_port(word);
         self.ports
             .get(port)
@@ -55,6 +64,49 @@ impl Shell<'_> {
         self.brokers.insert(format!("${name}"), broker);
     }
 
+    /// Chooses the actual port for an address of the page that must be known in advance.
+    fn reserve_port(&mut self, address: &str) {
+        let reserved = ReservedPort::any();
+        let actual = format!(":{}", reserved.address().port());
+        self.ports.insert(split_port(address).1.into(), actual);
+        self.reserved_ports.push(reserved);
+    }
+
+    fn define_members(&mut self, list: &str) {
+        let mut members = Vec::new();
+        for member in list.split(',') {
+            self.reserve_port(member);
+            members.push(self.translate(member));
+        }
+        self.variables.insert("$members".into(), members.join(","));
+    }
+
+    /// Starts a member of a replica set, without waiting for it.
+    fn start_member(&mut self, name: &str, words: &[&str]) {
+        for pair in words.windows(2) {
+            if let ["--listen" | "--http", address] = pair {
+                self.reserve_port(address);
+            }
+        }
+
+        // On a busy machine, the default timeouts could cause an election that the page does not expect.
+        let mut command = self.command(words);
+        command.arg("--set=replication.time_scale=2");
+        let member = BrokerProcess::spawn(&mut command, Log::Inherit).unwrap();
+        self.members.insert(format!("${name}"), member);
+    }
+
+    fn stop(&mut self, variable: &str) {
+        if let Some(mut member) = self.members.remove(variable) {
+            assert_eq!(member.stop(HANG_TIMEOUT).unwrap().code(), Some(0));
+            return;
+        }
+
+        let broker = self.brokers.remove(variable).unwrap();
+        broker.signal(Signal::TERM);
+        assert_eq!(broker.wait(), Some(0));
+    }
+
     /// Returns the standard output of a line, which must succeed.
     fn run(&mut self, line: &str) -> String {
         let words = words(line.split("; wait ").next().unwrap());
@@ -63,16 +115,31 @@ impl Shell<'_> {
                 let (name, value) = assignment.split_once('=').unwrap();
                 self.environment.insert(name.into(), self.translate(value));
             }
+            [assignment] if assignment.starts_with("members=") => {
+                self.define_members(&assignment["members=".len()..]);
+            }
             // `serve` has waited already.
-            ["until", "packhorse", "queue", "list", ..] => {}
-            ["kill", names @ ..] => {
-                for broker in names.iter().map(|name| self.brokers.remove(*name).unwrap()) {
-                    broker.signal(Signal::TERM);
-                    assert_eq!(broker.wait(), Some(0));
+            ["until", "packhorse", "queue", "list", ..] if self.members.is_empty() => {}
+            ["until", "packhorse", "queue", "list", "--url", url, ..] => {
+                let mut list = self.command(&["queue", "list", "--url", url]);
+                until(line, || list.output().unwrap().status.success());
+            }
+            ["kill", "-9", variable] => {
+                let mut member = self.members.remove(*variable).unwrap();
+                member.kill().unwrap();
+            }
+            ["kill", variables @ ..] => {
+                for variable in variables {
+                    self.stop(variable);
                 }
             }
             ["packhorse", words @ .., "2>", _, "&", variable] => {
-                self.serve(variable.trim_end_matches("=$!"), words)
+                let name = variable.trim_end_matches("=$!");
+                if words.contains(&"--replicas") {
+                    self.start_member(name, words);
+                } else {
+                    self.serve(name, words);
+                }
             }
             [tool @ ("cp" | "rm"), words @ ..] => {
                 assert!(
@@ -106,13 +173,17 @@ impl Shell<'_> {
     }
 }
 
-fn walk(page: &str) {
+/// Runs the blocks of a page, and returns the output of the last one.
+fn walk(page: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut shell = Shell {
         dir: dir.path(),
         environment: [].into(),
         brokers: [].into(),
+        members: [].into(),
+        variables: [].into(),
         ports: [].into(),
+        reserved_ports: Vec::new(),
     };
     let (mut printed, mut last) = (Vec::new(), String::new());
     for block in blocks(page) {
@@ -146,7 +217,7 @@ fn walk(page: &str) {
         }
     }
     assert!(
-        !shell.ports.is_empty() && shell.brokers.is_empty(),
+        !shell.ports.is_empty() && shell.brokers.is_empty() && shell.members.is_empty(),
         "the page must start and stop its brokers"
     );
     for rest in page.split("```toml\n").skip(1) {
@@ -157,6 +228,7 @@ fn walk(page: &str) {
         .unwrap();
         shell.run("packhorse config check example.toml");
     }
+    printed.concat()
 }
 
 #[test]
@@ -167,6 +239,17 @@ fn the_bridge_guide_works() {
 #[test]
 fn the_cluster_guide_works() {
     walk(include_str!("../../../../docs/operations/cluster.md"));
+}
+
+/// The later sections need several machines.
+#[test]
+fn the_replica_set_guide_works() {
+    let page = include_str!("../../../../docs/operations/replica-sets.md");
+    let (_, rest) = page.split_once("\n## Try it\n").unwrap();
+    let (section, _) = rest.split_once("\n## ").unwrap();
+
+    let printed = walk(section);
+    assert_eq!(printed.lines().last(), Some("hello"), "{printed}");
 }
 
 #[test]
