@@ -4,7 +4,10 @@ use crate::common::{Broker, serve};
 use crate::manual::{Block, blocks};
 use packhorse_certs::Authority;
 use packhorse_test_support::binary;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::fs::File;
 use std::io::Read;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -109,7 +112,7 @@ fn run_block(dir: &Path, broker: &Broker, block: &str) -> String {
 }
 
 /// A network namespace. It lasts while a process in it reads from this test, so it cannot be left behind.
-struct Namespace(Child);
+pub(crate) struct Namespace(Child);
 
 impl Namespace {
     fn new(dir: &Path) -> Namespace {
@@ -131,7 +134,13 @@ impl Namespace {
         namespace
     }
 
-    fn command(&self, dir: &Path, line: &str) -> Command {
+    /// Moves this thread into the namespace, and with it the sockets and processes that it creates from now on.
+    pub(crate) fn enter(&self) {
+        let namespace = File::open(format!("/proc/{}/ns/net", self.0.id())).unwrap();
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+    }
+
+    pub(crate) fn command(&self, dir: &Path, line: &str) -> Command {
         shell(
             dir,
             &format!("exec nsenter --net --target {} {line}", self.0.id()),
@@ -146,33 +155,45 @@ impl Drop for Namespace {
     }
 }
 
+pub(crate) const SERVER_HOST: &str = "192.0.2.1";
+pub(crate) const CLIENT_HOST: &str = "192.0.2.2";
+
+/// Two namespaces that reach only each other, at [`SERVER_HOST`] and [`CLIENT_HOST`].
+pub(crate) struct Network {
+    pub(crate) server: Namespace,
+    pub(crate) client: Namespace,
+}
+
+impl Network {
+    pub(crate) fn new(dir: &Path) -> Network {
+        require("unshare --net ip link add a0 type veth peer name b0");
+
+        let server = Namespace::new(dir);
+        let client = Namespace::new(dir);
+        let link = format!(
+            "ip link add a0 type veth peer name b0 netns {}",
+            client.0.id()
+        );
+        succeed(server.command(dir, &link));
+
+        let configure = |namespace: &Namespace, device: &str, host: &str| {
+            succeed(namespace.command(dir, &format!("ip address add {host}/24 dev {device}")));
+            succeed(namespace.command(dir, &format!("ip link set {device} up")));
+            succeed(namespace.command(dir, "ip link set lo up"));
+        };
+        configure(&server, "a0", SERVER_HOST);
+        configure(&client, "b0", CLIENT_HOST);
+
+        Network { server, client }
+    }
+}
+
 #[test]
 #[ignore = "needs root and ip"]
 fn a_client_in_another_network_namespace_needs_a_login() {
-    require("unshare --net ip link add a0 type veth peer name b0");
-
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let (server, client) = (Namespace::new(dir), Namespace::new(dir));
-    succeed(server.command(
-        dir,
-        &format!(
-            "ip link add a0 type veth peer name b0 netns {}",
-            client.0.id()
-        ),
-    ));
-    for (namespace, device, address) in [
-        (&server, "a0", "192.0.2.1/24"),
-        (&client, "b0", "192.0.2.2/24"),
-    ] {
-        for line in [
-            format!("address add {address} dev {device}"),
-            format!("link set {device} up"),
-            "link set lo up".into(),
-        ] {
-            succeed(namespace.command(dir, &format!("ip {line}")));
-        }
-    }
+    let Network { server, client } = Network::new(dir);
     let ca = Authority::new(dir);
     let files = ca.server(&["192.0.2.1"]);
     let serve = format!(

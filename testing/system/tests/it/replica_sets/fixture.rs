@@ -1,16 +1,17 @@
 //! The processes of a replica set, and the commands and waits that are directed at them.
 
 use crate::common::{Broker, packhorse, serve};
-use crate::users::basic;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use packhorse_test_support::{
     BrokerProcess, Log, Random, ReservedPort, Signal, Wait, log_tail, read_log,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -20,6 +21,8 @@ pub(super) type Name = &'static str;
 pub(super) const FOUNDERS: [Name; 3] = ["a", "b", "c"];
 /// Has ports and a directory, but is not listed at first.
 pub(super) const SPARE: Name = "d";
+/// As [`SPARE`], for a set of five.
+pub(super) const SECOND_SPARE: Name = "e";
 pub(super) const SECRET_VARIABLE: &str = "PACKHORSE_REPLICATION__SECRET";
 /// The password of every user. Commands find it in the file `password`.
 const PASSWORD: &str = "hunter2";
@@ -53,8 +56,27 @@ pub(super) struct ReplicaSet {
     pub(super) listed: BTreeMap<Name, SocketAddr>,
     /// Further flags of the members that start from now on.
     pub(super) flags: Vec<&'static str>,
+    /// Where the members that start from now on listen for clients.
+    pub(super) interface: IpAddr,
     /// The user as whom commands and requests log in.
     pub(super) user: Option<&'static str>,
+}
+
+/// A client command, which is killed on drop. Its standard error is a pipe.
+pub(super) struct Background(pub(super) Child);
+
+impl Background {
+    pub(super) fn spawn(mut command: Command) -> Background {
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        Background(command.spawn().unwrap())
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 /// Starting and stopping.
@@ -65,7 +87,7 @@ impl ReplicaSet {
         fs::write(dir.path().join("password"), PASSWORD).unwrap();
 
         let mut ports = BTreeMap::new();
-        for name in FOUNDERS.into_iter().chain([SPARE]) {
+        for name in FOUNDERS.into_iter().chain([SPARE, SECOND_SPARE]) {
             fs::create_dir(dir.path().join(name)).unwrap();
             let reserved = Ports {
                 replication: ReservedPort::any(),
@@ -84,6 +106,7 @@ impl ReplicaSet {
             ports,
             listed: BTreeMap::from(listed),
             flags: Vec::new(),
+            interface: Ipv4Addr::LOCALHOST.into(),
             user: None,
         }
     }
@@ -109,9 +132,10 @@ impl ReplicaSet {
     /// Returns the command that runs a member.
     pub(super) fn serve(&self, name: Name) -> Command {
         let ports = &self.ports[name];
-        let amqp = ports.amqp.address().to_string();
-        let http = ports.http.address().to_string();
-        let stomp = ports.stomp.address().to_string();
+        let address = |port: &ReservedPort| SocketAddr::new(self.interface, port.address().port());
+        let amqp = address(&ports.amqp).to_string();
+        let http = address(&ports.http).to_string();
+        let stomp = address(&ports.stomp).to_string();
         let listeners = ["--listen", &amqp, "--http", &http, "--stomp", &stomp];
 
         let mut list = Vec::new();
@@ -260,6 +284,11 @@ impl ReplicaSet {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Starts a command that may not end by itself.
+    pub(super) fn begin(&self, via: Name, line: &str) -> Background {
+        Background::spawn(self.command(via, line))
+    }
+
     /// Sends a message to the queue `orders`, and waits for its confirmation.
     #[track_caller]
     pub(super) fn send(&self, via: Name, body: &str) {
@@ -322,8 +351,8 @@ impl ReplicaSet {
             .new_agent();
         let mut request = agent.get(format!("http://{}{path}", self.ports[via].http.address()));
         if let Some(user) = self.user {
-            let (header, value) = basic(user);
-            request = request.header(header, value);
+            let credentials = STANDARD.encode(format!("{user}:{PASSWORD}"));
+            request = request.header("authorization", format!("Basic {credentials}"));
         }
 
         let mut response = request.call().ok()?;
@@ -358,7 +387,7 @@ impl ReplicaSet {
         active.into_iter().find(is_agreed)
     }
 
-    /// Returns whether a member sees exactly the active members, all as voters, with one to spare.
+    /// Returns whether a member sees exactly the active members, all as voters.
     fn reports_health(&self, via: Name) -> bool {
         let report = self.report(via);
         let Some(members) = report["members"].as_array() else {
@@ -367,7 +396,10 @@ impl ReplicaSet {
 
         let names = Vec::from_iter(members.iter().filter_map(|member| member["name"].as_str()));
         let votes = |member: &Value| member["role"] == "leader" || member["role"] == "follower";
-        names == self.active() && members.iter().all(votes) && report["tolerated_failures"] == 1
+        let minority = names.len().saturating_sub(1) / 2;
+        names == self.active()
+            && members.iter().all(votes)
+            && report["tolerated_failures"] == minority
     }
 
     /// Waits until all active members serve clients, and returns their leader.

@@ -1,8 +1,11 @@
 //! Replica sets of real processes: one broker with three copies. Start reading at `fixture.rs`.
 
+mod access;
 mod bridges;
 mod clients;
+mod clocks;
 mod conversion;
+mod disks;
 mod fixture;
 mod healing;
 mod refusals;

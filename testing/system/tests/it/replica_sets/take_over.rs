@@ -1,6 +1,6 @@
 //! Confirmed messages survive the loss of the leader, and nothing is confirmed without a majority.
 
-use super::fixture::{ReplicaSet, await_some};
+use super::fixture::{ReplicaSet, SECOND_SPARE, SPARE, await_some};
 use packhorse_test_support::{Signal, until};
 use std::net::TcpStream;
 
@@ -91,6 +91,45 @@ fn nothing_is_confirmed_without_a_majority() {
     until("the listener", || TcpStream::connect(amqp).is_ok());
     set.send(survivor, "after");
     set.assert_orders(survivor, &["before", "after"]);
+}
+
+#[test]
+fn five_members_tolerate_two_failures_but_not_three() {
+    let mut set = ReplicaSet::new();
+    for name in [SPARE, SECOND_SPARE] {
+        let address = set.ports[name].replication.address();
+        set.listed.insert(name, address);
+    }
+    set.start(SPARE);
+    set.start(SECOND_SPARE);
+    let first_leader = set.start_all();
+    assert_eq!(set.report(first_leader)["tolerated_failures"], 2);
+    set.send(first_leader, "five");
+
+    let first_follower = set.others(first_leader)[0];
+    set.kill(first_leader);
+    set.kill(first_follower);
+    let leader = set.await_leader();
+    set.send(leader, "three");
+    until("the report of both failures", || {
+        set.report(leader)["tolerated_failures"] == 0
+    });
+
+    // The leader and one follower remain, which would be a majority of three.
+    let second_follower = set.others(leader)[0];
+    set.kill(second_follower);
+    let unconfirmed = set.run(leader, "send undecided two");
+    assert!(!unconfirmed.status.success(), "{unconfirmed:?}");
+    until("the alarm", || set.has_alarm(leader, "replica-no-majority"));
+
+    set.start(first_leader);
+    set.await_leader();
+    until("the end of the outage", || {
+        set.run(first_leader, "send undecided again")
+            .status
+            .success()
+    });
+    set.assert_orders(first_leader, &["five", "three"]);
 }
 
 #[test]

@@ -1,0 +1,133 @@
+//! One member's disk is stuck or full.
+
+use super::fixture::{Name, ReplicaSet, await_some};
+use crate::cluster_view::has;
+use packhorse_test_support::{SlowFlush, Volume, until};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A volume of its own for one member's data. The fields are dropped in this order.
+struct SmallDisk {
+    volume: Volume,
+    _dir: TempDir,
+}
+
+impl SmallDisk {
+    fn mount(set: &ReplicaSet, member: Name) -> SmallDisk {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = Volume::mount(dir.path(), 64 << 20);
+
+        let data = volume.path().join("data");
+        fs::create_dir(&data).unwrap();
+        symlink(data, set.data(member)).unwrap();
+        SmallDisk { volume, _dir: dir }
+    }
+}
+
+/// Returns by how many changes the leader sees a member behind, if it knows.
+fn lag_entries(set: &ReplicaSet, leader: Name, name: Name) -> Option<u64> {
+    let report = set.report(leader);
+    let mut members = report["members"].as_array()?.iter();
+    let member = members.find(|member| member["name"] == name)?;
+    member["lag_entries"].as_u64()
+}
+
+fn is_disk_full(set: &ReplicaSet, leader: Name) -> bool {
+    let status = set.get(leader, "/api/v1/status").unwrap_or_default();
+    let mut alarms = status["alarms"].as_array().into_iter().flatten();
+    alarms.any(|alarm| alarm["code"] == "disk-full")
+}
+
+#[test]
+#[ignore = "needs a C compiler"]
+fn a_leader_whose_disk_is_stuck_hands_over() {
+    let mut set = ReplicaSet::new();
+    let slow_flush = SlowFlush::build(&set.home("a")).unwrap();
+    let mut command = set.serve("a");
+    command.envs([slow_flush.variable()]);
+    set.spawn("a", &mut command);
+    set.start("b");
+    set.start("c");
+    set.hand_over_to("a");
+    set.send("a", "before");
+
+    // Only a write shows that the disk is stuck. Its outcome is unknown, so it has its own queue.
+    slow_flush.set_delay(Duration::from_secs(3600));
+    let _unconfirmed = set.begin("a", "send undecided text");
+
+    let successor = await_some("a successor", || {
+        let serves = |&name: &Name| set.report(name)["leader"] == name && set.is_ready(name);
+        set.others("a").into_iter().find(serves)
+    });
+    has(&set.log("a"), "disk is stuck");
+    set.send(successor, "meanwhile");
+
+    set.kill("a");
+    set.start("a");
+    set.await_healthy();
+    set.assert_orders("a", &["before", "meanwhile"]);
+    set.await_identical_copies();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
+    let mut set = ReplicaSet::new();
+    let disk = SmallDisk::mount(&set, "c");
+    set.start_all();
+    set.hand_over_to("a");
+    set.send("a", "before");
+    set.await_identical_copies();
+
+    // That is twice the size of the log, and more than any preallocated file holds.
+    disk.volume.leave_free(0);
+    let blobs = Vec::from_iter((0..16).map(|seed| set.send_blob("a", 512 << 10, seed)));
+    set.send("a", "meanwhile");
+
+    until("the report of the lag", || {
+        lag_entries(&set, "a", "c").is_some_and(|entries| entries >= blobs.len() as u64)
+    });
+    assert!(!is_disk_full(&set, "a"));
+
+    disk.volume.remove_filler();
+    set.await_identical_copies();
+    set.hand_over_to("c");
+    set.assert_orders("c", &["before", "meanwhile"]);
+    set.assert_blobs("c", &blobs);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
+    let mut set = ReplicaSet::new();
+    let disk = SmallDisk::mount(&set, "a");
+    set.start_all();
+    set.hand_over_to("a");
+    set.send("a", "one");
+    set.send("a", "two");
+
+    disk.volume.leave_free(0);
+    until("the alarm", || is_disk_full(&set, "a"));
+
+    let mut producer = set.begin("b", "send orders blocked");
+    let mut errors = BufReader::new(producer.0.stderr.take().unwrap());
+    let mut reason = String::new();
+    errors.read_line(&mut reason).unwrap();
+    has(&reason, "disk");
+
+    set.assert_orders("b", &["one", "two"]);
+    assert_eq!(set.await_leader(), "a");
+    assert_eq!(producer.0.try_wait().unwrap(), None);
+
+    disk.volume.remove_filler();
+    let status = await_some("the confirm", || producer.0.try_wait().unwrap());
+    assert!(status.success());
+
+    // The acknowledgements have reached the other copies.
+    set.kill("a");
+    let successor = set.await_leader();
+    set.assert_orders(successor, &["blocked"]);
+}
