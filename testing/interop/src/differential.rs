@@ -1,5 +1,6 @@
 //! Differential tests: a stock client runs generated scripts against Packhorse and against the broker that the client was
-//! written for, and what it observes must agree. A cluster can be compared with a single broker in the same way.
+//! written for, and what it observes must agree. A cluster or a replica set can be compared with a single broker in
+//! the same way.
 
 mod artemis;
 mod classic;
@@ -10,6 +11,7 @@ mod intended;
 mod jms;
 mod peer;
 mod rabbitmq;
+mod replicas;
 mod script;
 mod shrink;
 mod side;
@@ -43,6 +45,10 @@ const SUITES: &[Suite] = &[
     cluster::SLOW_CONSUMERS,
     cluster::CORE,
     cluster::CORE_NODE_DOWN,
+    replicas::AMQP091,
+    replicas::CORE,
+    replicas::OPENWIRE,
+    replicas::SLOW_CONSUMERS,
 ];
 
 /// What Packhorse is compared with.
@@ -52,6 +58,8 @@ enum Reference {
     Peer(&'static str),
     /// A single Packhorse broker. The other side is then a cluster of three nodes.
     SingleBroker { stops_a_node: bool },
+    /// A single Packhorse broker. The other side is then a replica set of three members.
+    Unreplicated,
 }
 
 /// One protocol with its client and its reference broker.
@@ -78,7 +86,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this suite, such as rabbitmq, artemis, classic or cluster.
+    /// With --differential, only this suite, such as rabbitmq, artemis, classic, cluster or replicas.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
@@ -89,8 +97,8 @@ pub(crate) struct Options {
         requires = "differential"
     )]
     seeds: u64,
-    /// With --differential, the number of scripts for each comparison of a cluster with a single broker. By default, it is
-    /// that of --seeds with --peer, and otherwise a tenth of it.
+    /// With --differential, the number of scripts for each comparison of a cluster or a replica set with a single broker.
+    /// By default, it is that of --seeds with --peer, and otherwise a tenth of it.
     #[arg(long, value_name = "COUNT", requires = "differential")]
     cluster_seeds: Option<u64>,
     /// With --differential, the first seed.
@@ -119,12 +127,14 @@ pub(crate) struct Options {
 
 impl Options {
     fn seed_count(&self, suite: &Suite) -> u64 {
-        match (suite.reference, self.cluster_seeds) {
-            (Reference::SingleBroker { .. }, Some(count)) => count,
-            (Reference::SingleBroker { .. }, None) if self.peer.is_none() => {
-                self.seeds.div_ceil(10)
-            }
-            _ => self.seeds,
+        if matches!(suite.reference, Reference::Peer(_)) {
+            return self.seeds;
+        }
+
+        match self.cluster_seeds {
+            Some(count) => count,
+            None if self.peer.is_none() => self.seeds.div_ceil(10),
+            None => self.seeds,
         }
     }
 }
@@ -181,7 +191,7 @@ pub(crate) fn run(
     let mut failed = 0;
     let mut skipped = 0;
 
-    for suite in selected_suites(options)? {
+    for suite in selected_suites(options, source)? {
         if options.print {
             for case in cases(suite, options)? {
                 println!("{}", case.script);
@@ -217,9 +227,14 @@ fn install_client(suite: &Suite, home: &Path) -> Result<Recipe, Missing> {
     (suite.install_client)(&home.join(".cache"), &home.join("clients"))
 }
 
-fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
+fn selected_suites(options: &Options, source: &Source) -> Result<Vec<&'static Suite>, String> {
     let Some(name) = &options.peer else {
-        return Ok(SUITES.iter().collect());
+        let mut suites = Vec::from_iter(SUITES);
+        // A replica set cannot be part of a cluster.
+        if matches!(source, Source::Cluster(..)) {
+            suites.retain(|suite| !matches!(suite.reference, Reference::Unreplicated));
+        }
+        return Ok(suites);
     };
 
     match SUITES.iter().find(|suite| suite.name == name) {

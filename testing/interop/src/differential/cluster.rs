@@ -115,7 +115,7 @@ pub(super) fn lag(source: &Source) -> Duration {
 }
 
 /// In every third script, gives `field` the size of a large body in a fifth of the steps `verb`.
-fn enlarge_bodies(script: &mut Script, seed: u64, verb: &str, field: &str) {
+pub(super) fn enlarge_bodies(script: &mut Script, seed: u64, verb: &str, field: &str) {
     if seed % 3 != 2 {
         return;
     }

@@ -26,7 +26,7 @@ pub(super) fn check_tools(suite: &Suite) -> Result<(), Missing> {
     let installer = match suite.reference {
         Reference::Peer("rabbitmq") => "micromamba",
         Reference::Peer(_) => "mvn",
-        Reference::SingleBroker { .. } => return Ok(()),
+        Reference::SingleBroker { .. } | Reference::Unreplicated => return Ok(()),
     };
     if install::on_path(installer) {
         Ok(())

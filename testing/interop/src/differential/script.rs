@@ -15,6 +15,39 @@ pub(super) struct Script {
     pub(super) is_shrunk: bool,
 }
 
+/// How a step `restart` ends the broker, or the leader of a replica set. Its field `by` has the name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Restart {
+    Stop,
+    Kill,
+    /// A single broker is stopped instead.
+    HandOver,
+    /// The leader is paused until another has taken over. A single broker is killed instead.
+    Pause,
+}
+
+impl Restart {
+    pub(super) const ALL: [Restart; 4] = [
+        Restart::Stop,
+        Restart::Kill,
+        Restart::HandOver,
+        Restart::Pause,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Restart::Stop => "stop",
+            Restart::Kill => "kill",
+            Restart::HandOver => "hand-over",
+            Restart::Pause => "pause",
+        }
+    }
+
+    pub(super) fn is_graceful(self) -> bool {
+        matches!(self, Restart::Stop | Restart::HandOver)
+    }
+}
+
 impl Script {
     pub(super) fn new(steps: Vec<Json>) -> Script {
         Script {
@@ -39,6 +72,20 @@ impl Script {
     /// Returns the steps that describe the configuration which the script needs.
     pub(super) fn installation(&self) -> impl Iterator<Item = &Json> {
         self.steps.iter().filter(|step| step["do"] == "install")
+    }
+
+    /// Returns the kind of the script's restarts, which the first one decides.
+    pub(super) fn restart(&self) -> Result<Restart, String> {
+        let step = self.steps.iter().find(|step| step["do"] == "restart");
+        let Some(name) = step.and_then(|step| step["by"].as_str()) else {
+            return Ok(Restart::Stop);
+        };
+
+        let restart = Restart::ALL.into_iter().find(|kind| kind.name() == name);
+        restart.ok_or_else(|| {
+            let names = Restart::ALL.map(Restart::name).join(", ");
+            format!("the field `by` of a restart must be one of {names}, got '{name}'")
+        })
     }
 
     /// Splits the script before each restart, so that every phase but the first begins with its `restart` step.

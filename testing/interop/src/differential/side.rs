@@ -21,13 +21,14 @@ use tempfile::TempDir;
 use super::compare::Observed;
 use super::import::{Batch, Importer, Installation};
 use super::peer::Peer;
-use super::script::Script;
+use super::replicas::ReplicaSet;
+use super::script::{Restart, Script};
 use super::{Reference, Suite, cluster};
 use crate::broker::{Broker, Source};
 use crate::client::{Client, Recipe};
 
 /// Scripts per command, which bounds the client's threads and connections at work.
-const CONCURRENCY: usize = 25;
+pub(super) const CONCURRENCY: usize = 25;
 
 /// A command may take this many times the lag longer: a script has up to 100 steps, and each waits
 /// several times at the slow pace.
@@ -61,12 +62,14 @@ struct Side {
 enum Server {
     Peer(Peer),
     Packhorse(Box<Broker>),
+    ReplicaSet(ReplicaSet),
 }
 
 /// A script as the client gets it.
 struct Run {
     name: String,
     phases: Vec<Vec<Json>>,
+    restart: Restart,
 }
 
 impl Sides {
@@ -83,7 +86,8 @@ impl Sides {
         let (ours, peer) = match suite.reference {
             Reference::Peer(script) => {
                 let ours = Broker::start_with(source, environment.collect())?;
-                (ours, Server::Peer(Peer::start(suite, script, home)?))
+                let peer = Peer::start(suite, script, home)?;
+                (Server::Packhorse(Box::new(ours)), Server::Peer(peer))
             }
             Reference::SingleBroker { stops_a_node } => {
                 let (nodes, single) = cluster::sources(source)?;
@@ -92,7 +96,18 @@ impl Sides {
                     ours.stop_first_node()?;
                 }
                 let single = Broker::start_with(&single, environment.collect())?;
-                (ours, Server::Packhorse(Box::new(single)))
+                (
+                    Server::Packhorse(Box::new(ours)),
+                    Server::Packhorse(Box::new(single)),
+                )
+            }
+            Reference::Unreplicated => {
+                let Source::Binary(binary) = source else {
+                    return Err("a replica set must not be combined with --cluster".into());
+                };
+                let set = ReplicaSet::start(binary, suite.broker_environment)?;
+                let single = Broker::start_with(source, environment.collect())?;
+                (Server::ReplicaSet(set), Server::Packhorse(Box::new(single)))
             }
         };
 
@@ -106,7 +121,7 @@ impl Sides {
             },
             ours: Side {
                 client: Client::start(client)?.allow(lag * LAGS_PER_COMMAND),
-                server: Server::Packhorse(Box::new(ours)),
+                server: ours,
                 listener: suite.listener,
                 lag,
             },
@@ -123,6 +138,7 @@ impl Sides {
             runs.push(Run {
                 name: format!("s{}", self.scripts_run),
                 phases: script.phases(),
+                restart: script.restart()?,
             });
         }
 
@@ -181,24 +197,43 @@ impl Sides {
 }
 
 impl Side {
-    /// Runs the scripts phase by phase, so that one restart serves all of them. Returns the observations of each.
+    /// Runs the scripts with each kind of restart in turn. Returns the observations of each script.
     fn run(&mut self, runs: &[Run], pace: Pace) -> Result<Vec<Vec<Json>>, String> {
         let mut observations = vec![Vec::new(); runs.len()];
-        let phase_count = runs.iter().map(|run| run.phases.len()).max().unwrap_or(0);
+        for restart in Restart::ALL {
+            self.run_phases(runs, restart, pace, &mut observations)?;
+        }
 
-        for phase in 0..phase_count {
-            if phase > 0 {
-                self.server.restart()?;
-            }
-
-            let active: Vec<usize> = (0..runs.len())
-                .filter(|index| phase < runs[*index].phases.len())
-                .collect();
-            for group in active.chunks(CONCURRENCY) {
-                self.run_phase(runs, group, phase, pace, &mut observations)?;
-            }
+        if let Server::ReplicaSet(set) = &self.server {
+            set.check_leader()?;
         }
         Ok(observations)
+    }
+
+    /// Runs the scripts with this kind of restart phase by phase, so that one restart serves all of them.
+    fn run_phases(
+        &mut self,
+        runs: &[Run],
+        restart: Restart,
+        pace: Pace,
+        observations: &mut [Vec<Json>],
+    ) -> Result<(), String> {
+        let mut active = Vec::from_iter(0..runs.len());
+        active.retain(|index| runs[*index].restart == restart);
+
+        let mut phase = 0;
+        while !active.is_empty() {
+            if phase > 0 {
+                self.server.restart(restart)?;
+            }
+            for group in active.chunks(CONCURRENCY) {
+                self.run_phase(runs, group, phase, pace, observations)?;
+            }
+
+            phase += 1;
+            active.retain(|index| phase < runs[*index].phases.len());
+        }
+        Ok(())
     }
 
     /// Runs a phase of the scripts whose indexes are in `group`, and finishes those that have no further one.
@@ -211,7 +246,7 @@ impl Side {
         observations: &mut [Vec<Json>],
     ) -> Result<(), String> {
         let scripts = group.iter().map(|index| {
-            let Run { name, phases } = &runs[*index];
+            let Run { name, phases, .. } = &runs[*index];
             let restart_follows = phase + 1 < phases.len();
             json!({"name": name, "steps": phases[phase], "restartFollows": restart_follows})
         });
@@ -281,6 +316,7 @@ impl Server {
                 .iter()
                 .map(|node| Ok(node.listener(listener)?.port()))
                 .collect(),
+            Server::ReplicaSet(set) => set.ports(listener),
         }
     }
 
@@ -288,13 +324,16 @@ impl Server {
         match self {
             Server::Peer(peer) => Some(peer.http_port()),
             Server::Packhorse(broker) => Some(broker.listener("http").ok()?.port()),
+            Server::ReplicaSet(_) => None,
         }
     }
 
-    fn restart(&mut self) -> Result<(), String> {
+    fn restart(&mut self, restart: Restart) -> Result<(), String> {
         match self {
             Server::Peer(peer) => peer.restart(),
-            Server::Packhorse(broker) => broker.stop_and_restart(),
+            Server::Packhorse(broker) if restart.is_graceful() => broker.stop_and_restart(),
+            Server::Packhorse(broker) => broker.kill_and_restart(),
+            Server::ReplicaSet(set) => set.take_over(restart),
         }
     }
 
@@ -302,6 +341,7 @@ impl Server {
         match self {
             Server::Peer(_) => String::new(),
             Server::Packhorse(broker) => broker.log_tail(),
+            Server::ReplicaSet(set) => set.log_tail(),
         }
     }
 }
