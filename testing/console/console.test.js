@@ -30,6 +30,20 @@ test("a new broker needs no login, and the console reports when it is gone", asy
   await ui.inspect("unreachable");
 });
 
+test("a follower shows the leader, each member's lag and the tolerated failures", async (t) => {
+  const [leader, follower, other] = await Broker.startReplicaSet(t);
+  const ui = await Console.open(follower, "admin");
+  await ui.sees(`Leader ${leader.name}`, "#replicas");
+  await ui.sees(new RegExp(`${other.name}\\s*follower.* behind`), "#replicas .tiles > div");
+  await ui.sees(/Tolerated failures\s*1/, ".tiles > div");
+
+  await other.server.kill();
+  await ui.sees(new RegExp(`${other.name}\\s*unreachable`), "#replicas .tiles > div");
+  await ui.sees(/Tolerated failures\s*0/, ".tiles > div");
+  await ui.sees("replica-degraded", ".banner");
+  await ui.inspect("replica-set");
+});
+
 test("an operator logs in, finds a stuck queue and frees it", async (t) => {
   const broker = await Broker.start(t);
   broker.flow("clicks");
