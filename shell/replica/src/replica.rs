@@ -36,6 +36,8 @@ struct Replica {
     backoff: ElectionBackoff,
     checkpoint_at: Instant,
     dissolved_at: Option<Instant>,
+    /// The mirror was complete at the last update.
+    was_complete: bool,
 }
 
 /// Runs until the member ends or is stopped. `on_started` is called once Raft runs.
@@ -63,6 +65,7 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
 
     let replica = Replica {
         leadership: Leadership::new(Arc::clone(&local), raft.clone()),
+        was_complete: storage.mirror.is_complete(),
         local,
         raft,
         backoff: ElectionBackoff::default(),
@@ -115,7 +118,16 @@ impl Replica {
         self.pace_elections(&metrics);
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
+        self.report_completion();
         self.maintain_log(&metrics).await
+    }
+
+    fn report_completion(&mut self) {
+        let is_complete = self.local.storage().mirror.is_complete();
+        if is_complete && !self.was_complete {
+            tracing::info!("caught up: this member's copy is complete");
+        }
+        self.was_complete = is_complete;
     }
 
     fn check_dissolution(&mut self, metrics: &Metrics) -> Result<(), End> {
