@@ -512,6 +512,7 @@ impl<S: Store> Shard<S> {
             self.phase = Phase::Returning { until_us };
             self.connections
                 .for_each(|id, _| transactions.on_connection_closed(cx, queues, id));
+            Preservation::stop_timers(cx, queues);
         }
 
         // Messages may still arrive from other shards and from the backlogs of lost producers.

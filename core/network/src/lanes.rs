@@ -27,6 +27,7 @@ mod homes;
 mod incoming;
 mod inlet;
 mod interests;
+mod last_credit;
 mod leftovers;
 mod matching;
 mod ordering;

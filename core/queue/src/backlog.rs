@@ -124,7 +124,7 @@ impl BacklogView<'_> {
         if self.entries.base.peer_credit() > 0 {
             // A peer renews its credit as its messages are confirmed, so it may take more than it
             // has asked for. It may also stall, so it counts as one blocked consumer.
-            demand.blocked += MAX_BLOCKED_CREDIT;
+            demand.remote = MAX_BLOCKED_CREDIT;
         }
         demand
     }

@@ -207,7 +207,9 @@ pub struct Entries {
     /// One of those subscriptions is a quorum queue, so all messages are persisted.
     feeds_quorum_queue: bool,
     /// How many messages consumers on other nodes have asked for.
-    peer_credit: u32,
+    peer_credit: u16,
+    /// Like `peer_credit`, but a node that is out of contact counts with its last report.
+    pub(crate) last_peer_credit: u16,
     /// A non-persistent entry has become ready since the queue was last empty.
     pub(crate) may_have_non_persistent: bool,
     pub(crate) capacity: Capacity,
@@ -248,6 +250,7 @@ impl Entries {
             fans_out: false,
             feeds_quorum_queue: false,
             peer_credit: 0,
+            last_peer_credit: 0,
             may_have_non_persistent: false,
             capacity: Capacity::default(),
             levels: Lazy::default(),
@@ -277,12 +280,12 @@ impl Entries {
     /// Sets how many messages consumers on other nodes have asked for. Dispatch after setting it to
     /// 0, because limits and expiry then apply to the messages that were kept for them.
     pub fn set_peer_credit(&mut self, credit: u32) {
-        self.peer_credit = credit;
+        self.peer_credit = u16::try_from(credit).unwrap_or(u16::MAX);
     }
 
     /// Returns how many messages consumers on other nodes have asked for.
     pub fn peer_credit(&self) -> u32 {
-        self.peer_credit
+        self.peer_credit.into()
     }
 
     /// Notes that a consumer has just returned an entry. A quorum queue redelivers entries in the

@@ -54,7 +54,7 @@ impl PendingWork<'_, '_> {
             return ControlFlow::Break(Resume::AtOnce);
         }
 
-        if !defers_trimming && !self.drop_overflow(0, work) {
+        if !defers_trimming && !self.drop_overflow(Demand::default(), work) {
             return ControlFlow::Break(Resume::AtOnce);
         }
         ControlFlow::Continue(progress == Progress::Yielded)
@@ -99,7 +99,8 @@ impl PendingWork<'_, '_> {
 
         let ready_before = cx.entries.counts().of(State::Available);
         // Superseded values stay while waiting consumers on other nodes can take all of them.
-        let keeps_values = cx.entries.sends_superseded_to_peers() && ready_before <= demand.blocked;
+        let keeps_values =
+            cx.entries.sends_superseded_to_peers() && ready_before <= demand.waiting();
         if !keeps_values {
             let progress = supersede(cx, self.contents);
             let has_credit =
@@ -112,7 +113,7 @@ impl PendingWork<'_, '_> {
             }
         }
 
-        if !self.drop_overflow(demand.blocked, &mut work) {
+        if !self.drop_overflow(demand, &mut work) {
             return true;
         }
 
@@ -179,11 +180,11 @@ impl PendingWork<'_, '_> {
     }
 
     /// As [`Relocations::drop_overflow`], but allocates the relocations only if an entry must go.
-    fn drop_overflow(&mut self, awaited: u64, work: &mut u32) -> bool {
-        if !self.relocations.may_drop(&self.cx.entries.base, awaited) {
+    fn drop_overflow(&mut self, demand: Demand, work: &mut u32) -> bool {
+        if !self.relocations.may_drop(&self.cx.entries.base, demand) {
             return true;
         }
         self.relocations
-            .drop_overflow(&mut self.cx, self.marks, awaited, work)
+            .drop_overflow(&mut self.cx, self.marks, demand, work)
     }
 }

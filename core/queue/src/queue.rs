@@ -211,6 +211,12 @@ impl Queue {
         self.paused = paused;
     }
 
+    /// Keeps the present entries from expiring or becoming due, for the rest of this run. The queue
+    /// must have no consumers.
+    pub fn stop_timers(&mut self) {
+        self.entries.stop_timers();
+    }
+
     /// Delivers no further persistent message until the store has accepted a new dispatch mark.
     /// That proves that no other process has taken the queue over.
     pub fn require_new_mark(&mut self) {
@@ -1019,8 +1025,8 @@ impl Queue {
         self.entries.base.origin_of(sequence)
     }
 
-    /// Sets how many messages consumers on other nodes have asked for. Dispatch after setting it to
-    /// 0, because limits and expiry then apply to the messages that were kept for them.
+    /// Sets how many messages consumers on other nodes have asked for, up to 65,535. Dispatch after
+    /// setting it to 0, because limits and expiry then apply to the messages that were kept for them.
     #[inline]
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.entries.base.set_peer_credit(credit);
@@ -1030,6 +1036,17 @@ impl Queue {
     #[inline]
     pub fn peer_credit(&self) -> u32 {
         self.entries.base.peer_credit()
+    }
+
+    /// Sets how many messages consumers on other nodes were last known to wait for, also on nodes that
+    /// are out of contact. The queue does not drop those. Dispatch after lowering it.
+    pub fn set_last_peer_credit(&mut self, credit: u16) {
+        self.entries.base.last_peer_credit = credit;
+    }
+
+    /// Returns what [`Queue::set_last_peer_credit`] has set.
+    pub fn last_peer_credit(&self) -> u16 {
+        self.entries.base.last_peer_credit
     }
 
     /// Sets a peer's selectors, each with its credit. [`crate::Queue::leave_matching`] then gives

@@ -13,7 +13,7 @@ mod retries;
 
 pub(crate) use retries::Target;
 
-use crate::consumers::MAX_BLOCKED_CREDIT;
+use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
@@ -418,12 +418,12 @@ impl Relocations {
         (self.dead_letters.is_full && !self.is_empty()) || self.expired.blocked() > 0
     }
 
-    /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited`
-    /// entries.
-    pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
-        // One broker would have delivered the entries that consumers on other nodes wait for.
-        let awaited_by_peers = u64::from(entries.peer_credit()).min(MAX_BLOCKED_CREDIT);
-        if entries.counts().of(State::Available) <= awaited_by_peers {
+    /// Returns whether the queue must drop an entry, and can.
+    pub(crate) fn may_drop(&self, entries: &Entries, demand: Demand) -> bool {
+        // With faster links, the consumers would already have the entries that they wait for.
+        let peer_credit = entries.peer_credit().max(entries.last_peer_credit.into());
+        let awaited = demand.blocked + u64::from(peer_credit).min(MAX_BLOCKED_CREDIT);
+        if entries.counts().of(State::Available) <= awaited {
             return false;
         }
 
@@ -433,7 +433,10 @@ impl Relocations {
             messages: self.pending.len() as u64 + undecided.messages,
             bytes: self.bytes + undecided.bytes,
         };
-        entries.capacity.overflows(leaving, awaited) && !self.is_target_full()
+        entries
+            .capacity
+            .overflows(leaving, awaited.max(demand.waiting()))
+            && !self.is_target_full()
     }
 
     /// Returns an entry below `below` that waits for an offer.
@@ -488,10 +491,10 @@ impl Relocations {
         &mut self,
         cx: &mut Context<'_, '_>,
         marks: &mut Marks,
-        awaited: u64,
+        demand: Demand,
         work: &mut u32,
     ) -> bool {
-        while self.may_drop(&cx.entries.base, awaited) {
+        while self.may_drop(&cx.entries.base, demand) {
             let Some((level, place)) = cx.entries.next_to_drop() else {
                 break;
             };

@@ -71,6 +71,8 @@ pub(crate) struct Timers {
     offset_ms: i64,
     /// Broker time when a timer was last started or run.
     now_ms: u64,
+    /// No timer runs out any more.
+    is_stopped: bool,
 }
 
 impl Empty for Timers {
@@ -83,6 +85,7 @@ impl Empty for Timers {
         pages: SortedSet::new(),
         offset_ms: 0,
         now_ms: 0,
+        is_stopped: false,
     };
 }
 
@@ -105,11 +108,19 @@ impl Timers {
     /// Returns whether a timer has run out. Until it is handled, no entry may be handed out.
     #[inline]
     pub(crate) fn is_due(&self, turn: &Turn<'_>) -> bool {
-        self.next_ms().is_some_and(|at_ms| at_ms <= turn.broker_ms)
+        self.next_ms().is_some_and(|at_ms| at_ms <= turn.broker_ms) && !self.is_stopped
+    }
+
+    pub(crate) fn stop_all(&mut self) {
+        self.is_stopped = true;
     }
 
     /// Returns the monotonic time of the next work, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
+        if self.is_stopped {
+            return None;
+        }
+
         self.next_ms().map(|at_ms| {
             at_ms
                 .saturating_add_signed(self.offset_ms)

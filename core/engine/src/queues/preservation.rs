@@ -194,6 +194,18 @@ enum Lookup {
 }
 
 impl Preservation {
+    /// Keeps messages from expiring in a node whose clients are gone. They would move to queues whose
+    /// messages may be stored already.
+    pub fn stop_timers(cx: &mut Context, queues: &mut QueueSet) {
+        if cx.members.others.is_empty() {
+            return;
+        }
+
+        for id in Vec::from_iter(queues.iter().map(Queue::id)) {
+            queues.lend(cx, id, |queue, _, _| queue.stop_timers());
+        }
+    }
+
     /// Finds the queues that have something to store, and stops their deliveries.
     pub fn begin(cx: &mut Context, topology: &Topology, queues: &mut QueueSet) -> Preservation {
         let mut preservation = Preservation::default();

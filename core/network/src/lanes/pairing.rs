@@ -91,6 +91,8 @@ struct AdvertExchange {
     must_ask: bool,
     peer_question: u64,
     owes_answer: bool,
+    /// The peer has sent an advert over this session.
+    has_received: bool,
     retry_at_ms: u64,
     retry_delay_ms: u64,
 }
@@ -300,6 +302,11 @@ impl Pairing {
         self.exchange.must_ask = true;
     }
 
+    /// Returns whether the state of the peer's queue is known.
+    pub(super) fn has_advert(&self) -> bool {
+        self.exchange.has_received
+    }
+
     /// Returns whether the peer has answered all questions.
     pub(super) fn has_answered(&self) -> bool {
         !self.exchange.must_ask && self.exchange.asked_ms.is_none()
@@ -322,6 +329,7 @@ impl Pairing {
             ..
         } = advert;
         let now_ms = env.now_ms();
+        self.exchange.has_received = true;
 
         // An answer to the latest question ends the wait. Any other advert restarts its timeout.
         if answer >= self.exchange.question {

@@ -2,6 +2,7 @@
 //! as long as a lane is open.
 
 use super::incoming::Incoming;
+use super::last_credit::LastCredit;
 use super::ordering::OrderState;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
@@ -28,6 +29,7 @@ pub(super) struct QueueLanes {
     pub(super) outgoing: Vec<Outgoing>,
     pub(super) incoming: Vec<Incoming>,
     pub(super) activity: Activity,
+    pub(super) last_credit: LastCredit,
     pub(super) reply_path: Option<Box<ReplyPath>>,
     /// Other nodes' messages may be taking turns with the backlog.
     pub(super) interleaves: bool,
@@ -127,13 +129,14 @@ impl Activity {
 }
 
 impl QueueLanes {
-    pub(super) fn recover(&mut self, env: &Env<'_>, lane: &RecoveredLane) {
+    pub(super) fn recover(&mut self, env: &mut Env<'_>, lane: &RecoveredLane) {
         if self.name.is_none() {
             self.name = QueueName::decode(&lane.label).ok();
         }
         match lane.id.role {
             LaneRole::Source => {
-                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()))
+                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()));
+                self.recover_last_credit(env, lane.id.peer);
             }
             LaneRole::Target => push_exact(&mut self.incoming, Incoming::recover(lane)),
         }
@@ -145,6 +148,7 @@ impl QueueLanes {
             && self.incoming.is_empty()
             && self.ordering.is_none()
             && self.reply_path.is_none()
+            && self.last_credit.is_empty()
     }
 
     /// Returns whether the queue is a temporary destination, or a proxy for one.
@@ -257,6 +261,7 @@ impl QueueLanes {
         }
         if let Some(name) = self.name.clone() {
             self.send_with_leftovers(env, &name);
+            self.report_last_credit(env);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
             let is_watched = !self.pairings.is_empty() || self.ordering.is_some();

@@ -78,7 +78,7 @@ impl QueueLanes {
                 .map(|at| self.credit_of_node(env, at))
                 .sum::<u64>();
         }
-        let credit = u32::try_from(credit).unwrap_or(u32::MAX);
+        let credit = u32::from(u16::try_from(credit).unwrap_or(u16::MAX));
 
         // `change` causes a dispatch, and `lend` does not. A dispatch is needed to trim the
         // messages that no node waits for any more, or to release last values once one waits.
@@ -92,6 +92,73 @@ impl QueueLanes {
         } else if credit != before {
             env.queues
                 .lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
+        }
+    }
+
+    /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
+    /// for them.
+    pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
+        if env.cx.network.cluster.is_none() {
+            return;
+        }
+
+        self.last_credit.recover(peer);
+        let total = self.last_credit.total();
+        env.queues.lend(env.cx, env.id, |queue, _, _| {
+            queue.set_last_peer_credit(total)
+        });
+    }
+
+    /// Tells the queue how many messages it must not drop, also for nodes that are out of contact.
+    pub(super) fn report_last_credit(&mut self, env: &mut Env<'_>) {
+        let Some(queue) = env.queue() else {
+            return self.last_credit.clear();
+        };
+        let before = queue.last_peer_credit();
+        let is_over_limit = queue.is_over_limit();
+
+        // A shutdown pauses queues too.
+        let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
+        if !queue.drops_oldest() || is_paused {
+            self.last_credit.clear();
+        } else if !self.activity.demand.stopped && !env.shared.shutdown.has_begun() {
+            self.last_credit.update(env);
+            self.follow_credit_of_nodes(env);
+        }
+
+        let total = self.last_credit.total();
+        if total < before && is_over_limit {
+            env.queues.change(env.cx, env.id, |queue, _, _| {
+                queue.set_last_peer_credit(total)
+            });
+        } else if total != before {
+            env.queues.lend(env.cx, env.id, |queue, _, _| {
+                queue.set_last_peer_credit(total)
+            });
+        }
+    }
+
+    /// Records the credit of the nodes that are in contact, and asks those that have not reported yet.
+    fn follow_credit_of_nodes(&mut self, env: &mut Env<'_>) {
+        for at in 0..self.pairings.len() {
+            let pairing = &self.pairings[at];
+            let node = pairing.session.peer();
+            if !pairing.session.is_cluster() || is_silent(env, pairing) {
+                continue;
+            }
+            if self.route_to(env, node).is_some_and(|route| route != at) {
+                continue;
+            }
+
+            // One of the nodes may be behind the log, and then takes no messages for a moment.
+            let is_behind = pairing.has_demand() && !pairing.is_same_generation();
+            if pairing.has_advert() && !is_behind {
+                let credit = self.credit_of_node(env, at);
+                self.last_credit.set(node, credit);
+            } else if !pairing.has_advert() && pairing.has_answered() && self.last_credit.has(node)
+            {
+                self.pairings[at].ask();
+            }
         }
     }
 

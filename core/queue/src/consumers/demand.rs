@@ -14,11 +14,18 @@ pub(crate) struct Demand {
     pub(crate) active: u64,
     /// Messages for links whose output is full. A client that stops reading delays them forever.
     pub(crate) blocked: u64,
+    /// Messages that other nodes may take.
+    pub(crate) remote: u64,
 }
 
 impl Demand {
     pub(crate) fn total(self) -> u64 {
-        self.active.saturating_add(self.blocked)
+        self.active.saturating_add(self.waiting())
+    }
+
+    /// Returns the demand that cannot be served at once.
+    pub(crate) fn waiting(self) -> u64 {
+        self.blocked + self.remote
     }
 }
 

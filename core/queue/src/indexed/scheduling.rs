@@ -36,6 +36,12 @@ impl IndexedEntries {
         &self.timers
     }
 
+    pub(crate) fn stop_timers(&mut self) {
+        if let Some(timers) = self.timers.allocated() {
+            timers.stop_all();
+        }
+    }
+
     pub(crate) fn set_timer_clock(&mut self, turn: &Turn<'_>) {
         self.timers.set_time(turn);
     }

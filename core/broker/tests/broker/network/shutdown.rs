@@ -389,3 +389,28 @@ fn a_backlog_that_memory_does_not_hold_is_stored() {
         });
     });
 }
+
+#[test]
+fn messages_that_expire_during_a_shutdown_are_kept() {
+    clusters(|mesh| {
+        let producer = Rabbit::connect(&mut mesh[A]);
+        for commands in [
+            "exchange e fanout; queue q; bind e q k",
+            "queue source x-dead-letter-exchange=e",
+        ] {
+            producer.write(&mut mesh[A], commands);
+            mesh.pass(500);
+        }
+        for number in 0..40 {
+            let ttl_ms = 100 + number * 200;
+            let command = format!("send - source m expiration={ttl_ms} mode=1");
+            producer.write(&mut mesh[A], &command);
+        }
+
+        mesh.muted = vec![B, C];
+        restart(mesh, &[A], 9_000);
+        mesh.muted.clear();
+        mesh.pass(15_000);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 40);
+    });
+}

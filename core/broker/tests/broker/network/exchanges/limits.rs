@@ -128,3 +128,72 @@ fn messages_that_a_hung_worker_cannot_take_reach_an_idle_one_in_time() {
         });
     }
 }
+
+/// Leaves 30 messages on A for a busy consumer on B, in a queue with a limit of 5.
+fn leave_messages_waiting(mesh: &mut Mesh) -> Client {
+    run(mesh, A, "queue q x-max-length=5", "");
+    let busy = consumer(mesh, B, 30);
+    busy.stop_reading(mesh);
+    publish(mesh, 30, 200_000);
+    mesh.pass(1_000);
+    assert!(mesh.depths("q")[A] > 20);
+    busy
+}
+
+#[test]
+fn waiting_messages_outlast_a_pause_of_their_consumers_node() {
+    clusters(|mesh| {
+        let mut busy = leave_messages_waiting(mesh);
+        mesh.muted = vec![B];
+        mesh.pass(15_000);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 30);
+
+        mesh.muted.clear();
+        busy.resume_reading(mesh);
+        mesh.pass(15_000);
+        assert_eq!(busy.count(mesh), 30);
+    });
+}
+
+#[test]
+fn waiting_messages_outlast_a_restart_of_their_node() {
+    for is_graceful in [true, false] {
+        clusters(|mesh| {
+            let mut busy = leave_messages_waiting(mesh);
+            if is_graceful {
+                mesh[A].stop();
+                mesh.pass(2_000);
+            }
+            mesh.crash(A);
+            mesh.pass(10_000);
+
+            busy.resume_reading(mesh);
+            assert_eq!(busy.count(mesh), 30, "graceful: {is_graceful}");
+        });
+    }
+}
+
+#[test]
+fn the_limit_applies_once_a_node_has_returned_without_its_consumer() {
+    clusters(|mesh| {
+        leave_messages_waiting(mesh);
+        mesh.crash(B);
+        mesh.pass(10_000);
+        assert_eq!(mesh.depths("q")[A], 5);
+    });
+}
+
+#[test]
+fn a_limit_on_all_messages_spares_those_of_a_busy_consumer() {
+    for node in [A, B] {
+        clusters(|mesh| {
+            mesh.execute(A, declaration("q", "max_messages=2 full=drop-oldest"));
+            let mut busy = consumer(mesh, node, 30);
+            busy.stop_reading(mesh);
+            publish(mesh, 30, 200_000);
+
+            busy.resume_reading(mesh);
+            assert_eq!(busy.count(mesh), 30, "node {node}");
+        });
+    }
+}
