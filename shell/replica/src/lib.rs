@@ -31,6 +31,7 @@ mod relay;
 mod replica;
 mod report;
 mod restore;
+mod stalls;
 mod storage;
 mod tenure;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::random;
 use packhorse_os::continuous_now;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -66,6 +67,8 @@ pub(crate) struct State {
     pub(crate) suspicions: u64,
     /// The running journal may have read damaged content.
     pub(crate) has_served_damage: bool,
+    /// The members that answer and make no progress, possibly including this one.
+    pub(crate) stalled: BTreeSet<String>,
     /// The member must not lead again in this run.
     pub(crate) resignation: Option<Resignation>,
     pub(crate) clock: Option<BrokerTime>,

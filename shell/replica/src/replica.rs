@@ -9,11 +9,13 @@ use crate::local::Local;
 use crate::machine::StateMachine;
 use crate::peers::OtherMember;
 use crate::relay::Target;
+use crate::stalls::Stalls;
 use crate::transport::client::Network;
 use leadership::Leadership;
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::backoff::ElectionBackoff;
 use packhorse_consensus::types::{Metrics, random};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,6 +36,7 @@ struct Replica {
     raft: Raft,
     leadership: Leadership,
     backoff: ElectionBackoff,
+    stalls: Stalls,
     checkpoint_at: Instant,
     dissolved_at: Option<Instant>,
     /// The mirror was complete at the last update.
@@ -69,6 +72,7 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
         local,
         raft,
         backoff: ElectionBackoff::default(),
+        stalls: Stalls::default(),
         checkpoint_at: Instant::now(),
         dissolved_at: None,
     };
@@ -116,10 +120,34 @@ impl Replica {
 
         self.check_dissolution(&metrics)?;
         self.pace_elections(&metrics);
+        self.find_stalled(&others);
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
         self.report_completion();
         self.maintain_log(&metrics).await
+    }
+
+    fn find_stalled(&mut self, others: &[OtherMember]) {
+        let local = &self.local;
+        let mut positions = BTreeMap::new();
+        positions.insert(local.options.name.clone(), local.storage().mirror.applied());
+        for other in others {
+            positions.insert(other.name.clone(), other.standing.applied);
+        }
+
+        let limit = local.timing.stuck_disk();
+        let stalled = self.stalls.update(positions, Instant::now(), limit);
+        let before = local.with(|state| state.stalled.clone());
+        if stalled == before {
+            return;
+        }
+
+        for name in stalled.difference(&before) {
+            tracing::warn!(
+                "member {name} is falling behind: it is copying files, or its disk is full or stuck"
+            );
+        }
+        local.change(|state| state.stalled = stalled);
     }
 
     fn report_completion(&mut self) {

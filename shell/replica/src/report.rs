@@ -3,6 +3,7 @@
 use crate::local::Local;
 use crate::members::{MemberAddress, Members};
 use crate::peers::Contact;
+use crate::storage::Storage;
 use crate::transport::message::{Stage, Standing};
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::types::ReplicaId;
@@ -18,7 +19,7 @@ pub enum Role {
     Leader,
     /// It votes, and has a copy.
     Follower,
-    /// It gets a copy, and does not count toward the majority yet.
+    /// It gets a copy or has stalled, and so does not count toward the majority.
     CatchingUp,
     /// It does not answer, or cannot be in this set.
     Unreachable,
@@ -36,7 +37,8 @@ pub struct MemberReport {
     /// How many changes it is behind the most advanced member. The answers of the members are up to
     /// a fifth of a second apart, so that is not 0 under load.
     pub lag_entries: Option<u64>,
-    /// The size of those changes, as far as this member's log has them.
+    /// The size of those changes. Once this member's log no longer has them all, that of the files that
+    /// they have changed.
     pub lag_bytes: Option<u64>,
     /// Why it is unreachable.
     pub problem: Option<String>,
@@ -84,6 +86,7 @@ pub(crate) fn report(local: &Local) -> Report {
         voters.extend(metrics.membership_config.voter_ids().filter(is_in_all));
     }
 
+    let stalled = local.with(|state| state.stalled.clone());
     let own = local.greeting("").status;
     let leader = local.with(|state| match state.serves() {
         Some(_) => Some(own.name.clone()),
@@ -96,7 +99,11 @@ pub(crate) fn report(local: &Local) -> Report {
     for member in own.members.all() {
         let contact = contacts.iter().find(|(name, _)| *name == member.name);
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
-        members.push(describe(member, standing, leader.as_deref(), &voters));
+        let mut described = describe(member, standing, leader.as_deref(), &voters);
+        if described.role == Role::Follower && stalled.contains(&member.name) {
+            described.role = Role::CatchingUp;
+        }
+        members.push(described);
     }
     add_lag(local, &mut members);
 
@@ -172,14 +179,26 @@ fn add_lag(local: &Local, members: &mut [MemberReport]) {
     for member in members {
         if member.role != Role::Unreachable {
             member.lag_entries = Some(newest - member.applied.unwrap_or(0));
-            member.lag_bytes = local.storage.get().map(|storage| {
-                let log = &storage.log;
-                // The log may grow between the two readings.
-                let missing = log.bytes_after(member.applied);
-                missing.saturating_sub(log.bytes_after(Some(newest)))
-            });
+            let storage = local.storage.get();
+            member.lag_bytes = storage.map(|storage| lag_bytes(storage, member.applied, newest));
         }
     }
+}
+
+fn lag_bytes(storage: &Storage, applied: Option<u64>, newest: u64) -> u64 {
+    let log = &storage.log;
+    let purged = log.with(|state| state.purged).map(|entry| entry.index);
+    if applied < purged {
+        return storage.mirror.with(|manifest| {
+            let files = manifest.files.values();
+            let changed = files.filter(|file| Some(file.changed) > applied);
+            changed.map(|file| file.length).sum()
+        });
+    }
+
+    // The log may grow between the two readings.
+    let missing = log.bytes_after(applied);
+    missing.saturating_sub(log.bytes_after(Some(newest)))
 }
 
 fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Option<Alarm> {

@@ -38,8 +38,6 @@ pub(super) struct Leadership {
     membership_step: Option<JoinHandle<()>>,
     transferred_at: Option<Instant>,
     voted_at: Option<Instant>,
-    /// The mirror's index, and since when a follower has been beyond it.
-    overtaken: Option<(Option<u64>, Instant)>,
 }
 
 /// Returns whether this member has applied an entry of the current leader, and so all earlier ones.
@@ -73,7 +71,6 @@ impl Leadership {
             membership_step: None,
             transferred_at: None,
             voted_at: None,
-            overtaken: None,
         }
     }
 
@@ -103,7 +100,7 @@ impl Leadership {
         }
 
         let successors = self.successors(metrics, others);
-        if leads && let Some(why) = self.reason_to_resign(metrics, &successors) {
+        if leads && let Some(why) = self.reason_to_resign(&successors) {
             tracing::warn!("{why}: passing the leadership of the replica set on");
             self.local.resign(None);
         }
@@ -136,6 +133,7 @@ impl Leadership {
     fn successors<'a>(&self, metrics: &Metrics, others: &'a [OtherMember]) -> Vec<&'a OtherMember> {
         let mut successors = Vec::from_iter(others.iter().filter(|other| {
             !other.standing.avoids_leading
+                && !self.local.with(|state| state.stalled.contains(&other.name))
                 && is_voter(metrics, other.standing.replica())
                 && self.local.peers.is_fresh(&other.name)
         }));
@@ -146,37 +144,18 @@ impl Leadership {
     }
 
     /// Returns why this member, which may be serving, should make way for a healthier one.
-    fn reason_to_resign(
-        &mut self,
-        metrics: &Metrics,
-        successors: &[&OtherMember],
-    ) -> Option<&'static str> {
-        if self.local.with(|state| state.resignation.is_some()) {
+    fn reason_to_resign(&self, successors: &[&OtherMember]) -> Option<&'static str> {
+        if successors.is_empty() || self.local.with(|state| state.resignation.is_some()) {
             return None;
         }
 
-        let applied = metrics.last_applied.map(|entry| entry.index);
-        let applied = applied.max(self.local.storage().mirror.applied());
-        let is_overtaken = successors
-            .iter()
-            .any(|other| other.standing.applied > applied);
-        self.overtaken = match self.overtaken {
-            Some((index, since)) if is_overtaken && index == applied => Some((index, since)),
-            _ if is_overtaken => Some((applied, Instant::now())),
-            _ => None,
-        };
-
-        let stuck_after = self.local.timing.stuck_disk();
-        if self
-            .overtaken
-            .is_some_and(|(_, since)| since.elapsed() >= stuck_after)
-        {
+        let name = &self.local.options.name;
+        if self.local.with(|state| state.stalled.contains(name)) {
             return Some("this member's disk is stuck or full");
         }
 
         // The broker may have taken messages for damaged, which only a new start reads again.
-        let has_served_damage = self.local.with(|state| state.has_served_damage);
-        if has_served_damage && !successors.is_empty() {
+        if self.local.with(|state| state.has_served_damage) {
             return Some("a file of the running journal was damaged");
         }
         None

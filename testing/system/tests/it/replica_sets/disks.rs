@@ -91,6 +91,8 @@ fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
         lag_entries(&set, "a", "c").is_some_and(|entries| entries >= blobs.len() as u64)
     });
     assert!(!is_disk_full(&set, "a"));
+    until("the alarm", || set.has_alarm("a", "replica-degraded"));
+    assert_eq!(set.report("a")["tolerated_failures"], 0);
 
     disk.volume.remove_filler();
     set.await_identical_copies();
