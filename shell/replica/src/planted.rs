@@ -5,7 +5,7 @@ use crate::change::{Change, Numbered};
 use packhorse_model::{Planted, planted};
 
 /// One proposal in this many is missing. The number decides, so that all mirrors lack the same ones.
-const GAP_EACH: u64 = 256;
+const GAP_EACH: u64 = 32;
 
 /// Returns the changes to apply. The fault leaves some proposals out, as if Raft had refused them and
 /// nobody had noticed. Real refusals are too rare to wait for.
