@@ -185,6 +185,9 @@ struct Replicas {
     /// Gives each set slow links and disks, and first checks that these alone cause no take-over
     #[arg(long)]
     slow: bool,
+    /// The members' replication.time_scale; a higher one avoids elections on a busy machine
+    #[arg(long, default_value_t = 1)]
+    time_scale: u32,
     /// Lets the clients send as fast as they can
     #[arg(long)]
     full_load: bool,
@@ -404,6 +407,7 @@ fn replica_sets(options: &Replicas) -> Result<bool, String> {
         only: options.only.clone(),
         parallel: options.parallel.into(),
         timeout: Duration::from_secs(timeout_seconds),
+        time_scale: options.time_scale,
         is_slow: options.slow,
         has_full_load: options.full_load,
         can_cut_power: layers()?,

@@ -12,8 +12,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ pub(super) fn checker_options() -> Result<Options, String> {
 #[derive(Debug)]
 pub(super) struct Canary {
     stop: Arc<AtomicBool>,
-    broker: Arc<AtomicU32>,
+    /// The ids of the processes that a delivery passes through.
+    processes: Arc<Mutex<Vec<u32>>>,
     thread: JoinHandle<Result<u64, String>>,
 }
 
@@ -56,8 +57,8 @@ impl Canary {
         let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(AtomicBool::new(false));
         let is_stopped = Arc::clone(&stop);
-        let broker = Arc::<AtomicU32>::default();
-        let pid = Arc::clone(&broker);
+        let processes = Arc::<Mutex<Vec<u32>>>::default();
+        let followed = Arc::clone(&processes);
         let watch = move || {
             let (mut stalls, mut since, mut waits) = (0, now_ns(), CpuWaits::default());
             while !is_stopped.load(Ordering::Relaxed) {
@@ -69,8 +70,9 @@ impl Canary {
                     continue;
                 }
                 let window = std::mem::replace(&mut since, end);
-                let is_starved = waits.longest_ns(pid.load(Ordering::Relaxed))
-                    > (end - window) * STARVED_PERCENT / 100;
+                let pids = followed.lock().unwrap().clone();
+                let longest_wait_ns = pids.into_iter().map(|pid| waits.longest_ns(pid)).max();
+                let is_starved = longest_wait_ns > Some((end - window) * STARVED_PERCENT / 100);
                 if is_starved || end - begin > STALL_NS {
                     stalls += 1;
                     let fault = |start| Event::Fault {
@@ -87,14 +89,14 @@ impl Canary {
         };
         Ok(Canary {
             stop,
-            broker,
+            processes,
             thread: std::thread::spawn(watch),
         })
     }
 
-    /// Sets the broker's process id.
-    pub(super) fn follow(&self, pid: u32) {
-        self.broker.store(pid, Ordering::Relaxed);
+    /// Sets the processes that count as the broker.
+    pub(super) fn follow(&self, pids: Vec<u32>) {
+        *self.processes.lock().unwrap() = pids;
     }
 
     /// Stops watching, and returns the number of stalls.

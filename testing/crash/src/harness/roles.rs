@@ -85,6 +85,8 @@ struct Pace {
     /// The approximate number of messages that a producer sends on each link at once.
     burst: u64,
     burst_interval_us: u64,
+    /// The approximate time after which a producer closes its connection.
+    reconnect_interval_us: u64,
     /// The approximate time between two steps of a local transaction.
     transaction_step_us: u64,
     /// The approximate time between two steps of an XA branch.
@@ -98,6 +100,7 @@ impl Pace {
             return Pace {
                 burst: 100,
                 burst_interval_us: 2_000,
+                reconnect_interval_us: 3_000_000,
                 transaction_step_us: 3_000,
                 branch_step_us: 2_000,
                 habits: HABITS,
@@ -107,6 +110,9 @@ impl Pace {
         Pace {
             burst: 25,
             burst_interval_us: interval_ms * 1_000,
+            // A producer that resends begins a large message anew on each connection. On a slow
+            // broker it would never get past that message if connections were short.
+            reconnect_interval_us: interval_ms * 60_000,
             transaction_step_us: 15_000,
             branch_step_us: 10_000,
             // Fewer messages need a greater share of large ones for a fault to meet any.
@@ -127,7 +133,7 @@ pub(super) fn draw(kind: Kind, options: &ClientOptions, draw: &mut Draw) -> Role
             own,
             pace.burst,
             pace.burst_interval_us,
-            3_000_000,
+            pace.reconnect_interval_us,
         )),
         Kind::Consumer => Role::Consume(Consumer::new(
             ins(options, draw),

@@ -360,7 +360,7 @@ impl Run<'_> {
         if !is_slow {
             self.start_time = begin.elapsed();
         }
-        self.canary.follow(broker.pid());
+        self.canary.follow(vec![broker.pid()]);
         self.writer.put(
             broker.ready_ns,
             &Event::Broker {

@@ -24,7 +24,7 @@ struct Hazard {
 const HAZARDS: [Hazard; 3] = [
     Hazard {
         name: "proposal-gap",
-        faults: &[Kind::Outage(Outage::Pause), Kind::HandOver],
+        faults: &[Kind::HandOver, Kind::Outage(Outage::Kill), Kind::HandOver],
         symptoms: &["I1 ", "I2 ", "cannot open this member's copy"],
     },
     Hazard {

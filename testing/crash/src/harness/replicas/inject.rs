@@ -201,9 +201,10 @@ impl Run<'_> {
             return Ok(());
         }
 
-        pause(LAST_CONFIRM);
+        let last_confirm = LAST_CONFIRM * self.scenario.time_scale;
+        pause(last_confirm);
         let before = self.fleet.sums()?.confirmed;
-        pause(duration.saturating_sub(LAST_CONFIRM));
+        pause(duration.saturating_sub(last_confirm));
 
         let late = self.fleet.sums()?.confirmed - before;
         if late > 0 {
@@ -216,8 +217,12 @@ impl Run<'_> {
 
     fn pause_beyond_log(&mut self, follower: usize) -> Result<(), String> {
         let active = self.begin(Outage::Pause, vec![follower])?;
-        let what = "confirms while a follower is paused";
-        self.await_more_confirms(CONFIRMS_DURING_LONG_PAUSE, what)?;
+
+        // Each step has its own timeout, so that a slow machine is not taken for a stopped set.
+        let goal = self.fleet.sums()?.confirmed + CONFIRMS_DURING_LONG_PAUSE;
+        while self.fleet.sums()?.confirmed < goal {
+            self.await_confirms("confirms while a follower is paused")?;
+        }
         self.end(active)
     }
 

@@ -61,6 +61,8 @@ pub struct Campaign {
     pub parallel: usize,
     /// Timeout for anything that must eventually happen.
     pub timeout: Duration,
+    /// The members' `replication.time_scale`.
+    pub time_scale: u32,
     /// Whether links and disks are slow. The seed of a run chooses their speeds.
     pub is_slow: bool,
     /// Whether the clients send as fast as they can.
@@ -151,6 +153,9 @@ impl Campaign {
         }
         if self.has_full_load {
             command += " --full-load";
+        }
+        if self.time_scale > 1 {
+            command += &format!(" --time-scale {}", self.time_scale);
         }
         for kind in &self.only {
             command += &format!(" --only {}", kind.argument());

@@ -216,6 +216,7 @@ impl Run<'_> {
             reasons: "",
         })?;
 
+        self.await_leader()?;
         let history = open_history(dir, "topics", plan)?;
         let topic_pause = plan.burst_interval_ms.map(|_| TOPIC_PAUSE);
         let topics = TopicLoad::start(self.random_listener(), history, topic_pause);
@@ -324,17 +325,18 @@ impl Run<'_> {
     /// Waits until the set is healthy, and returns its leader.
     fn await_leader(&mut self) -> Result<usize, String> {
         let leader = self.set.await_healthy()?;
-        self.canary.follow(self.set.members[leader].broker().pid());
+
+        // A delivery also waits for the followers, and for the proxies in this process.
+        let members = self.set.members.iter();
+        let mut pids = Vec::from_iter(members.map(|member| member.broker().pid()));
+        pids.push(std::process::id());
+        self.canary.follow(pids);
         Ok(leader)
     }
 
     /// Waits until the set has confirmed some more messages.
     pub(super) fn await_confirms(&mut self, what: &str) -> Result<(), String> {
-        self.await_more_confirms(CONFIRMS_BETWEEN_FAULTS, what)
-    }
-
-    pub(super) fn await_more_confirms(&mut self, count: u64, what: &str) -> Result<(), String> {
-        let goal = self.fleet.sums()?.confirmed + count;
+        let goal = self.fleet.sums()?.confirmed + CONFIRMS_BETWEEN_FAULTS;
         let is_reached = Wait::up_to(self.set.timeout).try_until(|| -> Result<bool, String> {
             self.set.check_running()?;
             Ok(self.fleet.sums()?.confirmed >= goal)
@@ -343,11 +345,7 @@ impl Run<'_> {
         if is_reached {
             return Ok(());
         }
-
-        let missing = goal.saturating_sub(self.fleet.sums()?.confirmed);
-        Err(self
-            .set
-            .describe_timeout(&format!("{what} ({missing} of {count} are missing)")))
+        Err(self.set.describe_timeout(what))
     }
 
     fn drain(&mut self) -> Result<(), String> {

@@ -28,6 +28,7 @@ pub(super) struct Scenario {
     /// The queues and clients, and the settings of all members.
     pub(super) plan: Plan,
     pub(super) members: usize,
+    pub(super) time_scale: u32,
     pub(super) disk: Disk,
     pub(super) faults: Vec<Fault>,
     /// Present in a slow run.
@@ -52,10 +53,15 @@ impl Scenario {
             plan.settings.push("replication.log_bytes=64MiB".into());
         }
 
+        let time_scale = campaign.time_scale;
+        plan.settings
+            .push(format!("replication.time_scale={time_scale}"));
+
         let has_five_members = seed.is_multiple_of(FIVE_MEMBERS_EACH);
         Ok(Scenario {
             plan,
             members: if has_five_members { 5 } else { 3 },
+            time_scale,
             disk,
             faults,
             conditions: campaign.is_slow.then(|| Conditions::of_seed(seed)),
@@ -203,6 +209,7 @@ mod tests {
             only: Vec::new(),
             parallel: 1,
             timeout: Duration::ZERO,
+            time_scale: 1,
             is_slow: false,
             has_full_load: false,
             can_cut_power: true,
