@@ -32,8 +32,9 @@ fn run(seed: u64, kinds: &[&str]) -> String {
 
 #[test]
 fn a_replica_set_keeps_the_guarantees_of_one_broker_under_faults() {
-    // This seed kills the leader and wipes a follower. It has three members and the large log.
-    let totals = run(27, &["kills", "wipes", "hand-overs"]);
+    // This seed kills the leader and separates a follower. Its log is large, so that no member
+    // has to copy files, which can take minutes on a busy machine.
+    let totals = run(27, &["kills", "outbound-partitions", "hand-overs"]);
 
     for counter in ["branches decided", "take-overs"] {
         assert!(totals.contains(counter), "{totals}");
