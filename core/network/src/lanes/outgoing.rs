@@ -165,6 +165,11 @@ impl Outgoing {
         limit.saturating_sub(self.source.next_number())
     }
 
+    /// Returns whether the target has sent credit in this epoch, even if that is 0.
+    pub(super) fn has_reported_credit(&self) -> bool {
+        self.current_credit().is_some()
+    }
+
     pub(super) fn shortage(&self) -> Option<Shortage> {
         self.current_credit()?.shortage
     }

@@ -150,16 +150,37 @@ impl QueueLanes {
                 continue;
             }
 
+            if !pairing.has_advert() {
+                if pairing.has_answered() && self.last_credit.has(node) {
+                    self.pairings[at].ask();
+                }
+                continue;
+            }
+
             // One of the nodes may be behind the log, and then takes no messages for a moment.
-            let is_behind = pairing.has_demand() && !pairing.is_same_generation();
-            if pairing.has_advert() && !is_behind {
+            let is_behind = pairing.remote_exists && !pairing.is_same_generation();
+            if !is_behind && !self.awaits_credit_of(env, at) {
                 let credit = self.credit_of_node(env, at);
                 self.last_credit.set(node, credit);
-            } else if !pairing.has_advert() && pairing.has_answered() && self.last_credit.has(node)
-            {
-                self.pairings[at].ask();
             }
         }
+    }
+
+    /// Returns whether a node must say if its consumers still wait. One that is not being read is
+    /// missing from the advert, and shows only in the credit of a lane.
+    fn awaits_credit_of(&self, env: &Env<'_>, at: usize) -> bool {
+        let pairing = &self.pairings[at];
+        let node = pairing.session.peer();
+        if !self.last_credit.has(node) || pairing.has_demand() {
+            return false;
+        }
+
+        let lane = self.lane_of(pairing).map(|lane| &self.outgoing[lane]);
+        !lane.is_some_and(Outgoing::has_reported_credit)
+            && pairing.remote_exists
+            && pairing.remote.refusal.is_none()
+            && self.route_to(env, node) == Some(at)
+            && env.queue().is_some_and(Queue::is_over_limit)
     }
 
     /// Returns how many messages a node would take, now or once its consumers can receive again.
@@ -403,6 +424,7 @@ impl QueueLanes {
         let takes_turns = pairing.turns.share.is_some();
         let is_needed = has_messages_to_send
             || takes_turns
+            || self.awaits_credit_of(env, at)
             || (pairing.has_demand() && !env.shared.draining && is_relay());
 
         let id = LaneId {

@@ -406,6 +406,7 @@ fn messages_that_expire_during_a_shutdown_are_kept() {
             let command = format!("send - source m expiration={ttl_ms} mode=1");
             producer.write(&mut mesh[A], &command);
         }
+        mesh.pass(50);
 
         mesh.muted = vec![B, C];
         restart(mesh, &[A], 9_000);

@@ -188,12 +188,11 @@ fn a_limit_on_all_messages_spares_those_of_a_busy_consumer() {
     for node in [A, B] {
         clusters(|mesh| {
             mesh.execute(A, declaration("q", "max_messages=2 full=drop-oldest"));
-            let mut busy = consumer(mesh, node, 30);
-            busy.stop_reading(mesh);
+            consumer(mesh, node, 30).stop_reading(mesh);
             publish(mesh, 30, 200_000);
 
-            busy.resume_reading(mesh);
-            assert_eq!(busy.count(mesh), 30, "node {node}");
+            mesh.pass(4_000);
+            assert_eq!(mesh.depths("q").iter().sum::<u64>(), 30, "node {node}");
         });
     }
 }
