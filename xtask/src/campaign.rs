@@ -98,6 +98,31 @@ const PARTS: &[Part] = &[
     ("replicas", "crash --replicas 270", true),
     ("replicas", "crash --replicas 30 --slow --parallel 3", true),
     ("replicas", "crash --replicas 3 --planted", false),
+    (
+        "replicas",
+        "test ledger -- --deployment replicas --seeds 200",
+        false,
+    ),
+    (
+        "replicas",
+        "test differential -- --peer replicas --seeds 100",
+        false,
+    ),
+    (
+        "replicas",
+        "test differential -- --peer core-replicas --seeds 100",
+        false,
+    ),
+    (
+        "replicas",
+        "test differential -- --peer openwire-replicas --seeds 100",
+        false,
+    ),
+    (
+        "replicas",
+        "test differential -- --peer slow-consumers-replicas --seeds 20",
+        false,
+    ),
     ("upgrade", "crash --upgrade 6", true),
     ("upgrade", "crash --upgrade 6 --store postgres", false),
     ("catalog", "bench bridge catalog --profile release", false),

@@ -139,7 +139,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "differential",
-        what: "three other brokers and a cluster agree",
+        what: "three other brokers, a cluster and a replica set agree",
         quick: false,
         run: harnesses::differential,
     },
