@@ -41,6 +41,8 @@ pub struct Limits {
 const TURN_BYTES: usize = 256 << 10;
 /// Reading ends after this time in a turn.
 const TURN_TIME: Duration = Duration::from_millis(1);
+/// Reads that take longer than this were interrupted, for example by a pause of the process.
+const PAUSE_US: u64 = 50_000;
 /// Slices in one vectored write.
 const SLICES: usize = 64;
 /// Most writes have fewer slices than this, and need not initialize all [`SLICES`].
@@ -209,7 +211,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
     /// Returns how long the poll may wait.
     fn timeout(&self) -> Option<Duration> {
-        if !self.ready.is_empty() {
+        if !self.ready.is_empty() || !self.unblocked.is_empty() {
             return Some(Duration::ZERO);
         }
         let accept = self.acceptor.next_deadline();
@@ -263,8 +265,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     }
 
     /// Runs one turn: passes mail and input to the machine, and then carries out its effects.
-    fn turn(&mut self, now: Now) -> io::Result<()> {
-        self.report_resets(now);
+    fn turn(&mut self, mut now: Now) -> io::Result<()> {
+        self.report_resets(0, now);
         self.handle_posts(now)?;
         self.acceptor
             .follow_host(now, &*self.host, self.poll.registry());
@@ -274,7 +276,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         // Writing comes first, because it frees the output capacity that dispatch needs.
         self.write_unblocked();
         self.accept(now);
-        self.read(now);
+
+        let began_us = now.mono_us;
+        self.read(&mut now);
+        if now.mono_us - began_us > PAUSE_US {
+            self.read_after_pause(&mut now);
+        }
 
         self.machine.end_turn(now, &mut self.effects);
         for request in self.machine.take_log_requests() {
@@ -290,10 +297,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         Ok(())
     }
 
-    /// Tells the machine which paused connections were reset. At the start of a turn, `ending`
-    /// holds only those.
-    fn report_resets(&mut self, now: Now) {
-        for ending in &self.ending {
+    /// Tells the machine which paused connections were reset. The last poll has added those to
+    /// `ending`, from index `first` on.
+    fn report_resets(&mut self, first: usize, now: Now) {
+        for ending in &self.ending[first..] {
             if let Some(connection) = self.connections.get_mut(&ending.id) {
                 let unsent = self.host.unsent_bytes(connection.transport.descriptor());
                 self.machine.discarded(ConnectionId(ending.id), unsent);
@@ -467,8 +474,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         Ok(())
     }
 
-    /// Reads ready sockets in turn until the budget of the turn is used.
-    fn read(&mut self, now: Now) {
+    /// Reads ready sockets in turn until the budget of the turn is used. Advances `now`.
+    fn read(&mut self, now: &mut Now) {
         if self.ready.is_empty() {
             return;
         }
@@ -492,8 +499,26 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
+    /// Reads what has arrived while the thread did not run, so that the machine's timers do not take
+    /// those peers for silent.
+    #[cold]
+    fn read_after_pause(&mut self, now: &mut Now) {
+        let first_reset = self.ending.len();
+        let mut events = Events::with_capacity(EVENTS);
+
+        // The next wait reports a lasting error.
+        if self.poll.poll(&mut events, Some(Duration::ZERO)).is_ok() {
+            for event in &events {
+                self.on_event(event);
+            }
+        }
+
+        self.report_resets(first_reset, *now);
+        self.read(now);
+    }
+
     /// Reads once, at most `budget` bytes, and returns the number of bytes read.
-    fn read_one(&mut self, id: u64, budget: usize, now: Now) -> usize {
+    fn read_one(&mut self, id: u64, budget: usize, now: &mut Now) -> usize {
         let Some(connection) = self.connections.get_mut(&id) else {
             return 0;
         };
@@ -512,11 +537,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             Ok(length) if length > 0 => {
                 match &mut connection.closing {
                     None => {
+                        // The thread may have been paused since the last reading. A message must not
+                        // be dated before it was sent, or it would come due or expire early.
+                        *now = self.host.now();
                         let input = Input::Received {
                             connection: ConnectionId(id),
                             bytes: &self.buffer[..length],
                         };
-                        self.machine.handle(input, now, &mut self.effects);
+                        self.machine.handle(input, *now, &mut self.effects);
                     }
                     Some(closing) => {
                         closing.dropped += length;
@@ -530,17 +558,17 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 return length;
             }
             // The end of the stream.
-            Ok(_) => self.on_input_ended(id, None, now),
+            Ok(_) => self.on_input_ended(id, None, *now),
             Err(error) if is_transient(&error) && connection.transport.has_input() => {
                 enqueue(&mut self.ready, id, connection)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 // All input has been read, so an earlier write error can now be reported.
                 if let Some(how) = connection.broken.take() {
-                    self.on_input_ended(id, Some(how), now);
+                    self.on_input_ended(id, Some(how), *now);
                 }
             }
-            Err(error) => self.on_input_ended(id, Some(packhorse_tls::explain(&error)), now),
+            Err(error) => self.on_input_ended(id, Some(packhorse_tls::explain(&error)), *now),
         }
         0
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Barrier, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 /// The fake shard's state of a connection.
@@ -24,7 +24,7 @@ struct Peer {
 }
 
 /// Executes the lines `echo X`, `big N` (sends N bytes), `pause` (stops reading for 20 ms), `count`
-/// (sends the number of bytes received), `close`, `login`, `tell` and
+/// (sends the number of bytes received), `time` (sends that of the input), `close`, `login`, `tell` and
 /// `dial HOST PORT [CA CERT KEY]`.
 struct FakeShard {
     connections: BTreeMap<u64, Peer>,
@@ -62,6 +62,7 @@ impl FakeShard {
         let reply = match verb {
             "echo" => format!("{rest}\n").into_bytes(),
             "big" => pattern(rest.parse().unwrap()),
+            "time" => format!("{}\n", now.mono_us).into_bytes(),
             "count" => format!("{}\n", peer.received).into_bytes(),
             "pause" => {
                 peer.resume_at = Some(now.mono_us + 20_000);
@@ -240,16 +241,25 @@ impl Machine for FakeShard {
 }
 
 struct Process {
+    /// The next reading of the clock is followed by two waits for this.
+    pause: Mutex<Option<Arc<Barrier>>>,
     start: Instant,
     reports: Mutex<mpsc::Sender<String>>,
 }
 
 impl Host for Process {
     fn now(&self) -> Now {
-        Now {
+        let now = Now {
             mono_us: self.start.elapsed().as_micros() as u64,
             wall_ms: 0,
+        };
+
+        let pause = self.pause.lock().unwrap().take();
+        if let Some(pause) = pause {
+            pause.wait();
+            pause.wait();
         }
+        now
     }
 
     fn reply(&self, id: u64, reply: Reply) {
@@ -301,6 +311,7 @@ fn world(shards: u16, limits: Limits) -> World {
     let turns = Arc::new(AtomicU64::new(0));
     let host = Arc::new(Process {
         start: Instant::now(),
+        pause: Mutex::default(),
         reports: Mutex::new(reporter.clone()),
     });
 
@@ -379,6 +390,27 @@ fn line(stream: &TcpStream) -> String {
         }
         line.push(byte[0]);
     }
+}
+
+#[test]
+fn input_is_not_dated_before_it_was_sent() {
+    let world = world(1, LIMITS);
+    let mut stream = world.connect();
+    stream.set_nodelay(true).unwrap();
+    stream.write_all(b"echo ready\n").unwrap();
+    assert_eq!(line(&stream), "ready");
+
+    let pause = Arc::new(Barrier::new(2));
+    *world.host.pause.lock().unwrap() = Some(Arc::clone(&pause));
+    stream.write_all(b"junk\n").unwrap();
+    pause.wait();
+
+    let sent_us = world.host.now().mono_us;
+    stream.write_all(b"time\n").unwrap();
+    pause.wait();
+
+    assert!(line(&stream).parse::<u64>().unwrap() >= sent_us);
+    world.stop();
 }
 
 #[test]
