@@ -280,7 +280,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let began_us = now.mono_us;
         self.read(&mut now);
         if now.mono_us - began_us > PAUSE_US {
-            self.read_after_pause(&mut now);
+            self.read_after_pause(&mut now)?;
         }
 
         self.machine.end_turn(now, &mut self.effects);
@@ -499,22 +499,31 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
-    /// Reads what has arrived while the thread did not run, so that the machine's timers do not take
-    /// those peers for silent.
+    /// Takes the posts and the input that have arrived while the thread did not run, so that the
+    /// machine's timers do not take their senders for silent.
     #[cold]
-    fn read_after_pause(&mut self, now: &mut Now) {
+    fn read_after_pause(&mut self, now: &mut Now) -> io::Result<()> {
         let first_reset = self.ending.len();
         let mut events = Events::with_capacity(EVENTS);
+        match self.poll.poll(&mut events, Some(Duration::ZERO)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => result?,
+        }
 
-        // The next wait reports a lasting error.
-        if self.poll.poll(&mut events, Some(Duration::ZERO)).is_ok() {
-            for event in &events {
+        for event in &events {
+            let Token(id) = event.token();
+            let has_ended = self.ending.iter().any(|ending| ending.id == id as u64);
+            if !has_ended {
                 self.on_event(event);
             }
         }
 
+        self.mailboxes[usize::from(self.shard.0)].take(&mut self.posts);
+        *now = self.host.now();
         self.report_resets(first_reset, *now);
+        self.handle_posts(*now)?;
         self.read(now);
+        Ok(())
     }
 
     /// Reads once, at most `budget` bytes, and returns the number of bytes read.

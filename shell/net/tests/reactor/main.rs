@@ -394,7 +394,10 @@ fn line(stream: &TcpStream) -> String {
 
 #[test]
 fn input_is_not_dated_before_it_was_sent() {
+    const LONG_PAUSE_US: u64 = 60_000;
+
     let world = world(1, LIMITS);
+    let mut other = world.connect();
     let mut stream = world.connect();
     stream.set_nodelay(true).unwrap();
     stream.write_all(b"echo ready\n").unwrap();
@@ -407,8 +410,13 @@ fn input_is_not_dated_before_it_was_sent() {
 
     let sent_us = world.host.now().mono_us;
     stream.write_all(b"time\n").unwrap();
+    other.write_all(b"echo meanwhile\n").unwrap();
+    while world.host.now().mono_us < sent_us + LONG_PAUSE_US {
+        std::thread::yield_now();
+    }
     pause.wait();
 
+    assert_eq!(line(&other), "meanwhile");
     assert!(line(&stream).parse::<u64>().unwrap() >= sent_us);
     world.stop();
 }
