@@ -96,6 +96,7 @@ impl Replica {
                     let term = *terms.borrow_and_update();
                     self.backoff.on_vote(term, random()?, Instant::now());
                     self.leadership.on_vote(term);
+                    self.stalls.forget();
                 }
             }
         }
@@ -120,15 +121,20 @@ impl Replica {
 
         self.check_dissolution(&metrics)?;
         self.pace_elections(&metrics);
-        self.find_stalled(&others);
+        self.find_stalled(&metrics, &others);
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
         self.report_completion();
         self.maintain_log(&metrics).await
     }
 
-    fn find_stalled(&mut self, others: &[OtherMember]) {
+    fn find_stalled(&mut self, metrics: &Metrics, others: &[OtherMember]) {
+        // Without a leader, nobody can make progress.
         let local = &self.local;
+        if !metrics.state.is_leader() && local.with(|state| state.leader.is_none()) {
+            self.stalls.forget();
+        }
+
         let mut positions = BTreeMap::new();
         positions.insert(local.options.name.clone(), local.storage().mirror.applied());
         for other in others {

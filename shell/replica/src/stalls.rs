@@ -16,6 +16,11 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
+    /// Gives every member the full time again.
+    pub(crate) fn forget(&mut self) {
+        self.behind.clear();
+    }
+
     /// Takes the last applied entry of each member that answers. Returns those that have been behind
     /// without progress for at least `limit`.
     pub(crate) fn update(
