@@ -537,6 +537,8 @@ impl<S: Store> Shard<S> {
             && (cx.now.mono_us >= until_us || !is_busy())
         {
             self.phase = Phase::Preserving { is_waiting: false };
+            // Returned messages may have started timers in further queues.
+            Preservation::stop_timers(cx, queues);
             *preservation = Preservation::begin(cx, topology, queues);
         }
 

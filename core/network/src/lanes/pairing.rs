@@ -68,6 +68,8 @@ pub(super) struct Pairing {
     pub(super) evacuates: bool,
     /// The reason for `evacuates` is a shutdown, which leaves the persistent messages here.
     pub(super) keeps_persistent: bool,
+    /// What the consumers of the peer wait for has been recorded during this session.
+    pub(super) has_known_credit: bool,
     pub(super) plain: Option<Box<PlainLinks>>,
     /// Only for a temporary name: how far to look it up through this peer.
     pub(super) lookup_hops: Option<u8>,
@@ -137,6 +139,7 @@ impl Pairing {
             backlog: 0,
             evacuates: false,
             keeps_persistent: false,
+            has_known_credit: false,
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
             audience: env

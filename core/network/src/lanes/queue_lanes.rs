@@ -264,7 +264,9 @@ impl QueueLanes {
             self.report_last_credit(env);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
-            let is_watched = !self.pairings.is_empty() || self.ordering.is_some();
+            let is_watched = !self.pairings.is_empty()
+                || self.ordering.is_some()
+                || !self.last_credit.is_empty();
             env.queues.watch(env.id, is_watched, holds_drains);
         }
 

@@ -162,16 +162,17 @@ impl QueueLanes {
             if !is_behind && !self.awaits_credit_of(env, at) {
                 let credit = self.credit_of_node(env, at);
                 self.last_credit.set(node, credit);
+                self.pairings[at].has_known_credit = true;
             }
         }
     }
 
-    /// Returns whether a node must say if its consumers still wait. One that is not being read is
-    /// missing from the advert, and shows only in the credit of a lane.
+    /// Returns whether a node that has connected anew must say if its consumers still wait. One that is
+    /// not being read is missing from the advert, and shows only in the credit of a lane.
     fn awaits_credit_of(&self, env: &Env<'_>, at: usize) -> bool {
         let pairing = &self.pairings[at];
         let node = pairing.session.peer();
-        if !self.last_credit.has(node) || pairing.has_demand() {
+        if pairing.has_known_credit || !self.last_credit.has(node) {
             return false;
         }
 
@@ -180,7 +181,6 @@ impl QueueLanes {
             && pairing.remote_exists
             && pairing.remote.refusal.is_none()
             && self.route_to(env, node) == Some(at)
-            && env.queue().is_some_and(Queue::is_over_limit)
     }
 
     /// Returns how many messages a node would take, now or once its consumers can receive again.
@@ -424,7 +424,7 @@ impl QueueLanes {
         let takes_turns = pairing.turns.share.is_some();
         let is_needed = has_messages_to_send
             || takes_turns
-            || self.awaits_credit_of(env, at)
+            || (!env.shared.draining && self.awaits_credit_of(env, at))
             || (pairing.has_demand() && !env.shared.draining && is_relay());
 
         let id = LaneId {

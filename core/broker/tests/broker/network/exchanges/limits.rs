@@ -19,6 +19,17 @@ impl Client {
     fn count(&mut self, mesh: &mut Mesh) -> usize {
         self.read(mesh).split_whitespace().count()
     }
+
+    /// Acknowledges messages until no more arrive, and returns their number.
+    fn acknowledge_all(&mut self, mesh: &mut Mesh) -> u64 {
+        let mut received = 0;
+        while let count @ 1.. = self.count(mesh) {
+            received += count as u64;
+            self.write(mesh, &format!("ack {received} +multiple"));
+            mesh.pass(500);
+        }
+        received
+    }
 }
 
 fn consumer(mesh: &mut Mesh, node: usize, prefetch: u16) -> Client {
@@ -94,13 +105,7 @@ fn a_limit_on_all_messages_spares_those_that_another_node_waits_for() {
             run(mesh, A, &burst, "");
             assert_eq!(mesh.depths("q").iter().sum::<u64>(), expected);
 
-            let mut received = 0;
-            while let count @ 1.. = worker.count(mesh) {
-                received += count as u64;
-                worker.write(mesh, &format!("ack {received} +multiple"));
-                mesh.pass(500);
-            }
-            assert_eq!(received, expected);
+            assert_eq!(worker.acknowledge_all(mesh), expected);
         });
     }
 }
@@ -174,6 +179,25 @@ fn waiting_messages_outlast_a_restart_of_their_node() {
 }
 
 #[test]
+fn a_busy_consumer_still_counts_after_its_node_was_out_of_contact() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-max-length=5", "");
+        let mut busy = consumer(mesh, B, 30);
+        busy.stop_reading(mesh);
+        publish(mesh, 8, 200_000);
+
+        mesh.muted = vec![B];
+        mesh.pass(15_000);
+        mesh.muted.clear();
+        mesh.pass(15_000);
+        publish(mesh, 22, 200_000);
+
+        busy.resume_reading(mesh);
+        assert_eq!(busy.count(mesh), 30);
+    });
+}
+
+#[test]
 fn the_limit_applies_once_a_node_has_returned_without_its_consumer() {
     clusters(|mesh| {
         leave_messages_waiting(mesh);
@@ -188,11 +212,13 @@ fn a_limit_on_all_messages_spares_those_of_a_busy_consumer() {
     for node in [A, B] {
         clusters(|mesh| {
             mesh.execute(A, declaration("q", "max_messages=2 full=drop-oldest"));
-            consumer(mesh, node, 30).stop_reading(mesh);
+            let mut busy = consumer(mesh, node, 30);
+            busy.stop_reading(mesh);
             publish(mesh, 30, 200_000);
-
             mesh.pass(4_000);
-            assert_eq!(mesh.depths("q").iter().sum::<u64>(), 30, "node {node}");
+
+            busy.resume_reading(mesh);
+            assert_eq!(busy.acknowledge_all(mesh), 30, "node {node}");
         });
     }
 }
