@@ -51,10 +51,15 @@ fn store_path(data: &Path) -> PathBuf {
 }
 
 pub(crate) fn holding(data: &Path) -> io::Result<Holding> {
+    let has_replica = Directory::path_in(data).try_exists()?;
     if store_path(data).try_exists()? && !is_member_directory(data) {
-        return Ok(Holding::Journal);
+        // Without any other file of a journal, this is a member whose seal is damaged.
+        let files = journal_files(data)?;
+        if !has_replica || files.iter().any(|(name, _)| *name != FileName::Store) {
+            return Ok(Holding::Journal);
+        }
     }
-    if Directory::path_in(data).try_exists()? {
+    if has_replica {
         return Ok(Holding::Replica);
     }
 

@@ -167,6 +167,21 @@ fn two_damaged_survivors_repair_each_other_and_deliver_in_order() {
 }
 
 #[test]
+fn a_member_with_a_damaged_seal_returns() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let damaged = set.others(leader)[0];
+    set.send(leader, "before");
+
+    set.kill(damaged);
+    fs::write(set.data(damaged).join("STORE"), [0; 36]).unwrap();
+    set.start(damaged);
+
+    send_last_without_the_leader(&mut set);
+    set.assert_orders(damaged, &["before", "last"]);
+}
+
+#[test]
 fn a_fourth_member_replaces_another() {
     let mut set = ReplicaSet::new();
     let leader = set.start_all();
