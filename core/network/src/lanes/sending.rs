@@ -98,10 +98,6 @@ impl QueueLanes {
     /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
     /// for them.
     pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
-        if env.cx.network.cluster.is_none() {
-            return;
-        }
-
         self.last_credit.recover(peer);
         let total = self.last_credit.total();
         env.queues.lend(env.cx, env.id, |queue, _, _| {
@@ -119,7 +115,7 @@ impl QueueLanes {
 
         // A shutdown pauses queues too.
         let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
-        if !queue.drops_oldest() || is_paused {
+        if !queue.drops_oldest() || is_paused || env.cx.network.cluster.is_none() {
             self.last_credit.clear();
         } else if !self.activity.demand.stopped && !env.shared.shutdown.has_begun() {
             self.last_credit.update(env);
