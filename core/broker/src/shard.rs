@@ -93,6 +93,28 @@ pub struct Shard<S> {
     xa_clients: XaClients,
 }
 
+/// Returns whether non-persistent messages have arrived since [`Phase::Preserving`].
+fn find_late_arrivals(owners: &mut Owners) -> bool {
+    let Owners {
+        cx,
+        topology,
+        queues,
+        preservation,
+        ..
+    } = owners;
+    preservation.find_arrivals(cx, topology, queues)
+}
+
+/// Stores as much as is possible without waiting for the store.
+fn preserve_at_once(owners: &mut Owners) {
+    let mut step = PreservationStep::Continue;
+    while step == PreservationStep::Continue {
+        step = owners
+            .preservation
+            .advance(&mut owners.cx, &mut owners.queues);
+    }
+}
+
 /// Continues [`Phase::Preserving`], and returns the phase that follows.
 #[cold]
 fn preserve(owners: &mut Owners) -> Phase {
@@ -417,8 +439,12 @@ impl<S: Store> Shard<S> {
             .cx
             .storage
             .set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
-        if let Phase::Preserving { .. } = self.phase {
-            self.phase = preserve(owners);
+        match self.phase {
+            Phase::Preserving { .. } => self.phase = preserve(owners),
+            Phase::Flushing if find_late_arrivals(owners) => self.phase = preserve(owners),
+            // The store flushes what it has got before the process exits.
+            Phase::Stopped if find_late_arrivals(owners) => preserve_at_once(owners),
+            _ => {}
         }
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);

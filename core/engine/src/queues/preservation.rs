@@ -20,6 +20,7 @@ use packhorse_queue::entry::State;
 use packhorse_queue::{EntryView, Queue};
 use packhorse_store::{Loaded, Op, Stored, Ticket};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Maximum entries that one turn looks at, and that are paged in at once.
 const SLICE_ENTRIES: usize = 1024;
@@ -55,6 +56,25 @@ struct Remaining {
 }
 
 impl Remaining {
+    fn new(queue: &Queue, range: Range<Sequence>) -> Remaining {
+        let mut survey = None;
+        if queue.on_full() == OnFull::DropOldest && queue.settings().limits.any() {
+            survey = Some(Survey {
+                after_last_persistent: range.start,
+                ..Survey::default()
+            });
+        }
+
+        Remaining {
+            id: queue.id(),
+            next: range.start,
+            end: range.end,
+            stored: 0,
+            dropped: 0,
+            survey,
+        }
+    }
+
     fn end_pass(&mut self) -> PreservationStep {
         match &mut self.survey {
             Some(survey) if !survey.is_complete => {
@@ -110,10 +130,39 @@ impl Survey {
     }
 }
 
+/// How far the entries of a queue have been looked at.
+#[derive(Debug, Default)]
+struct Covered {
+    end: Sequence,
+    /// The non-persistent entries before `end` whose arrival was undecided.
+    staged: Vec<Sequence>,
+}
+
+impl Covered {
+    /// Returns the ranges of the entries that have arrived since, which then count as covered.
+    fn take_arrivals(&mut self, queue: &Queue) -> Vec<Range<Sequence>> {
+        let is_staged = |sequence| {
+            queue
+                .entry(sequence)
+                .is_some_and(|entry| entry.state == State::Staged)
+        };
+        let decided = self.staged.extract_if(.., |sequence| !is_staged(*sequence));
+        let mut ranges = Vec::from_iter(decided.map(|sequence| sequence..sequence + 1));
+
+        if queue.has_any_between(self.end, Sequence::MAX) {
+            ranges.push(self.end..queue.next_sequence());
+            self.end = queue.next_sequence();
+        }
+        ranges
+    }
+}
+
 /// The progress of one shard.
 #[derive(Debug, Default)]
 pub struct Preservation {
     queues: VecDeque<Remaining>,
+    /// The queues that have been looked at.
+    covered: SortedMap<QueueId, Covered>,
     /// The last bodies that the store has read for each priority level of the first queue.
     loaded: SortedMap<u8, Loaded>,
     is_loading: bool,
@@ -209,30 +258,38 @@ impl Preservation {
     /// Finds the queues that have something to store, and stops their deliveries.
     pub fn begin(cx: &mut Context, topology: &Topology, queues: &mut QueueSet) -> Preservation {
         let mut preservation = Preservation::default();
+        preservation.find_arrivals(cx, topology, queues);
+        preservation
+    }
+
+    /// Finds the messages that have not been looked at yet, and stops the deliveries of their queues.
+    /// Other shards may still be passing some on. Returns whether there are any.
+    pub fn find_arrivals(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        queues: &mut QueueSet,
+    ) -> bool {
         if cx.members.others.is_empty() {
-            return preservation;
+            return false;
         }
 
         for queue in queues.iter() {
             let has_some = queue.may_have_non_persistent() || queue.has_delayed_non_persistent();
-            if has_some && queues.outlives_node(cx, topology, queue.id()) {
-                let drops_oldest =
-                    queue.on_full() == OnFull::DropOldest && queue.settings().limits.any();
-                preservation.queues.push_back(Remaining {
-                    id: queue.id(),
-                    next: 0,
-                    end: queue.next_sequence(),
-                    stored: 0,
-                    dropped: 0,
-                    survey: drops_oldest.then(Survey::default),
-                });
+            if !has_some || !queues.outlives_node(cx, topology, queue.id()) {
+                continue;
+            }
+
+            let covered = self.covered.entry(queue.id()).or_default();
+            for range in covered.take_arrivals(queue) {
+                self.queues.push_back(Remaining::new(queue, range));
             }
         }
 
-        for remaining in &preservation.queues {
+        for remaining in &self.queues {
             queues.lend(cx, remaining.id, |queue, _, _| queue.set_paused(true));
         }
-        preservation
+        !self.queues.is_empty()
     }
 
     /// Takes the bodies that [`Preservation::advance`] has asked the store for.
@@ -320,6 +377,12 @@ impl Preservation {
             match &mut remaining.survey {
                 Some(survey) if !survey.is_complete => survey.note(queue, &entry),
                 Some(_) if matches!(entry.state, State::Acquired | State::Moving) => {}
+                _ if entry.state == State::Staged && !entry.head.persistent() => {
+                    let covered = self.covered.entry(remaining.id).or_default();
+                    if covered.staged.last() < Some(&entry.sequence) {
+                        covered.staged.push(entry.sequence);
+                    }
+                }
                 _ => copies.extend(PersistentCopy::of(queue, &entry)),
             }
             slice_end = Some(entry.sequence + 1);
