@@ -96,6 +96,12 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a socket's input has ended because of the process that relays it, and not
+    /// because of its client.
+    fn is_relay_interrupted(&self, _socket: BorrowedFd<'_>) -> bool {
+        false
+    }
+
     /// Returns how many bytes a socket has taken and not sent, or 0 if that is unknown.
     fn unsent_bytes(&self, _socket: BorrowedFd<'_>) -> usize {
         0

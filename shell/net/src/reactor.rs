@@ -595,7 +595,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 let unsent = self.host.unsent_bytes(connection.transport.descriptor());
                 self.machine.discarded(ConnectionId(id), unsent);
 
-                let how = error.map_or(Lost::Eof, Lost::Error);
+                let mut how = error.map_or(Lost::Eof, Lost::Error);
+                if self
+                    .host
+                    .is_relay_interrupted(connection.transport.descriptor())
+                {
+                    how = Lost::Suspended;
+                }
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push(Ending { id, abort });
             }

@@ -11,6 +11,7 @@ use crate::disk::{Name, is_zeros};
 use crate::local::Local;
 use crate::machine::decode_manifest;
 use crate::mirror::{Copying, FileEntry, Files, Manifest, Mirror};
+use crate::restore::halve;
 use crate::transport::client::Caller;
 use crate::transport::connection::unexpected;
 use crate::transport::message::{
@@ -19,6 +20,7 @@ use crate::transport::message::{
 use bytes::Bytes;
 use packhorse_consensus::types::Vote;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -309,8 +311,8 @@ impl Round<'_> {
         match response.content {
             ChunkContent::Absent => return Ok(false),
             ChunkContent::Unreadable => {
-                let name = Name::File(number);
-                return Err(io::Error::other(format!("it cannot read replica/{name}")));
+                let range = offset..offset + u64::from(length);
+                return self.copy_around_damage(number, range, is_new).await;
             }
             ChunkContent::Known => {}
             ChunkContent::Zeros(_) if is_new => {
@@ -325,6 +327,31 @@ impl Round<'_> {
                 self.throttle
                     .charge(length.into(), self.bytes_per_second)
                     .await;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Copies the pages of a range that the leader can read. The others are left to be repaired from
+    /// any member, so that one damaged message does not keep all the rest from being copied.
+    async fn copy_around_damage(
+        &mut self,
+        number: u64,
+        range: Range<u64>,
+        is_new: bool,
+    ) -> io::Result<bool> {
+        let Some(halves) = halve(&range) else {
+            self.change(move |files| files.mark_damaged(number, range.start))
+                .await?;
+            self.local
+                .suspect("the leader could not read all of its copy".into());
+            return Ok(true);
+        };
+
+        for half in halves {
+            let length = (half.end - half.start) as u32;
+            if !Box::pin(self.copy_chunk(number, half.start, length, is_new)).await? {
+                return Ok(false);
             }
         }
         Ok(true)

@@ -69,6 +69,8 @@ pub(crate) struct State {
     pub(crate) has_served_damage: bool,
     /// The members that answer and make no progress, possibly including this one.
     pub(crate) stalled: BTreeSet<String>,
+    /// The last known leader does not list this member.
+    pub(crate) is_removed: bool,
     /// The member must not lead again in this run.
     pub(crate) resignation: Option<Resignation>,
     pub(crate) clock: Option<BrokerTime>,

@@ -12,9 +12,11 @@ use crate::{conversion, joining, lock, replica};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_disk::Lock;
+use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
@@ -197,6 +199,13 @@ impl Member {
     /// it is relayed.
     pub fn take_origin(&self, source: SocketAddr) -> Option<Origin> {
         self.local.relays.take_origin(source)
+    }
+
+    /// Returns whether a listener's connection is a relay that ends because its follower has.
+    pub fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
+        let source = SockRef::from(&socket).peer_addr().ok();
+        let source = source.and_then(|source| source.as_socket());
+        source.is_some_and(|source| self.local.relays.is_interrupted(source))
     }
 
     /// Passes the clients of these listeners to the leader.

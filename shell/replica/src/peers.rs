@@ -3,6 +3,7 @@
 
 use crate::local::Local;
 use crate::lock;
+use crate::members::Members;
 use crate::transport::client::Caller;
 use crate::transport::handshake::Failure;
 use crate::transport::message::{Standing, Status};
@@ -146,6 +147,7 @@ impl Peers {
                     asked_at,
                     journal_format: status.journal_format,
                     time_scale: status.time_scale,
+                    members: status.members.clone(),
                 });
             }
         }
@@ -200,6 +202,7 @@ pub(crate) struct OtherMember {
     pub(crate) asked_at: Instant,
     pub(crate) journal_format: u32,
     pub(crate) time_scale: u32,
+    pub(crate) members: Members,
 }
 
 async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {

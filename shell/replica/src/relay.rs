@@ -4,6 +4,8 @@
 //! the listener first takes the client's real [`Origin`], and no byte is passed on before it has.
 //! Relays have their own thread, so that clients delay no heartbeat.
 
+mod framing;
+
 use crate::local::Local;
 use crate::lock;
 use crate::members::MemberAddress;
@@ -14,9 +16,10 @@ use crate::transport::server::{self, Eviction};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::struct_codec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
@@ -31,6 +34,11 @@ const BUFFER_BYTES: usize = 32 << 10;
 const RETRY: Duration = Duration::from_millis(50);
 /// How long the leader's listener may take to accept a relay.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the other direction of a relay may go on after the client's has ended, or the reverse.
+const LINGER: Duration = Duration::from_secs(10);
+/// The scheme of the management API, whose relays are not framed.
+const HTTP: &str = "http";
 
 const ACCEPTED: u8 = 1;
 const NOT_SERVING: u8 = 2;
@@ -95,6 +103,8 @@ pub(crate) struct Relays {
     listeners: Mutex<Vec<(&'static str, SocketAddr)>>,
     /// The connections to those listeners that have yet to be accepted, by their source address.
     announced: Mutex<BTreeMap<SocketAddr, Announced>>,
+    /// The source addresses of those that end because their follower has, and not their client.
+    interrupted: Mutex<BTreeSet<SocketAddr>>,
 }
 
 /// Accepts clients for the leader until it is dropped.
@@ -125,6 +135,7 @@ impl Relays {
             target: watch::Sender::default(),
             listeners: Mutex::default(),
             announced: Mutex::default(),
+            interrupted: Mutex::default(),
         })
     }
 
@@ -150,6 +161,10 @@ impl Relays {
         // The relay may have ended meanwhile.
         let _ = announced.taken.send(());
         Some(announced.origin)
+    }
+
+    pub(crate) fn is_interrupted(&self, source: SocketAddr) -> bool {
+        lock(&self.interrupted).contains(&source)
     }
 
     pub(crate) fn relay_clients(
@@ -229,14 +244,31 @@ async fn relay_client(
         local: client.local_addr()?,
         is_encrypted: false,
     };
-    let (mut leader, target) = open(local, scheme, origin).await?;
+    let (leader, target) = open(local, scheme, origin).await?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_leader, mut to_leader) = tokio::io::split(leader);
+
+    let inbound = async {
+        let _ = framing::send(&mut from_client, &mut to_leader).await;
+    };
+    let outbound = framing::pass_back(&mut from_leader, &mut to_client);
 
     // That also frees the client from a leader that is paused.
-    let copy = copy_bidirectional_with_sizes(&mut client, &mut leader, BUFFER_BYTES, BUFFER_BYTES);
     tokio::select! {
-        result = copy => result.map(drop),
-        () = leader_changed(local, &target) => Ok(()),
+        () = run_both(inbound, outbound) => {}
+        () = leader_changed(local, &target) => {}
     }
+    Ok(())
+}
+
+/// Runs both directions of a relay. Once one has ended, the other has a limited time.
+async fn run_both(inbound: impl Future<Output = ()>, outbound: impl Future<Output = ()>) {
+    let mut inbound = pin!(inbound);
+    let mut outbound = pin!(outbound);
+    let _ = tokio::select! {
+        () = &mut inbound => timeout(LINGER, outbound).await,
+        () = &mut outbound => timeout(LINGER, inbound).await,
+    };
 }
 
 async fn leader_changed(local: &Local, target: &Target) {
@@ -348,9 +380,42 @@ async fn serve_relay(
     stream.write_u8(answer).await?;
     stream.flush().await?;
 
-    if let Ok(mut own) = connected {
+    let Ok(mut own) = connected else {
+        return Ok(());
+    };
+    if header.scheme == HTTP {
         copy_bidirectional_with_sizes(&mut stream, &mut own, BUFFER_BYTES, BUFFER_BYTES).await?;
+        return Ok(());
     }
+    pass_to_broker(relays, stream, own).await
+}
+
+/// Joins a follower's relay with the connection to this member's listener.
+async fn pass_to_broker(
+    relays: &Relays,
+    member: Box<dyn Stream>,
+    mut broker: TcpStream,
+) -> io::Result<()> {
+    let source = broker.local_addr()?;
+    let (mut from_member, mut to_member) = tokio::io::split(member);
+    let (mut from_broker, mut to_broker) = broker.split();
+
+    let inbound = async {
+        if framing::receive(&mut from_member, &mut to_broker)
+            .await
+            .is_err()
+        {
+            lock(&relays.interrupted).insert(source);
+        }
+        let _ = to_broker.shutdown().await;
+    };
+    run_both(
+        inbound,
+        framing::pass_back(&mut from_broker, &mut to_member),
+    )
+    .await;
+
+    lock(&relays.interrupted).remove(&source);
     Ok(())
 }
 

@@ -211,8 +211,14 @@ impl Replica {
             .filter(|other| other.standing.serving_term >= Some(min_term))
             .max_by_key(|other| other.standing.serving_term);
 
+        // A member that was away when it was removed never gets that entry.
         let members = local.members();
-        let is_member = members.get(&local.options.name).is_some();
+        let listed = serving.map_or(&members, |leader| &leader.members);
+        let is_member = listed.get(&local.options.name).is_some();
+        if serving.is_some() && local.with(|state| state.is_removed) == is_member {
+            local.change(|state| state.is_removed = !is_member);
+        }
+
         let mut target = None;
         if is_member
             && let Some(leader) = serving

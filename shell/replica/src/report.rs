@@ -100,7 +100,8 @@ pub(crate) fn report(local: &Local) -> Report {
         let contact = contacts.iter().find(|(name, _)| *name == member.name);
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
         let mut described = describe(member, standing, leader.as_deref(), &voters);
-        if described.role == Role::Follower && stalled.contains(&member.name) {
+        let is_behind = stalled.contains(&member.name) || must_copy(local, &described);
+        if described.role == Role::Follower && is_behind {
             described.role = Role::CatchingUp;
         }
         members.push(described);
@@ -126,6 +127,19 @@ pub(crate) fn report(local: &Local) -> Report {
     report.alarms.extend(lag_alarm(local));
     report.alarms.extend(settings_alarm(local, &contacts));
     report
+}
+
+/// Returns whether the log no longer has what a member lacks.
+fn must_copy(local: &Local, member: &MemberReport) -> bool {
+    let Some(storage) = local.storage.get() else {
+        return false;
+    };
+    if member.member.name == local.options.name {
+        return !storage.mirror.is_complete();
+    }
+
+    let purged = storage.log.with(|state| state.purged);
+    member.applied < purged.map(|entry| entry.index)
 }
 
 /// Returns `None` for a member that has not joined yet, and otherwise why it is unreachable.
@@ -209,11 +223,12 @@ fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Opt
             text: format!("this member belongs to no replica set yet: {reason}"),
         });
     }
-    if report
+
+    let is_listed = report
         .members
         .iter()
-        .all(|member| member.member.name != report.name)
-    {
+        .any(|member| member.member.name == report.name);
+    if !is_listed || local.with(|state| state.is_removed) {
         return Some(Alarm {
             code: "replica-removed",
             text: "this member was removed from its replica set; stop it".into(),

@@ -70,7 +70,10 @@ pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) -> bo
     // The rest of the copy is compared too.
     local.suspect("a file of the journal was damaged".into());
 
-    for other in local.peers.in_set(local.storage().identity.set_id) {
+    let mut others = local.peers.in_set(local.storage().identity.set_id);
+    others.sort_by_key(|other| std::cmp::Reverse(other.standing.applied));
+
+    for other in others {
         match restore_from(local, &other.name, number, range.clone()).await {
             Ok(true) => return true,
             Ok(false) => {}
@@ -143,9 +146,10 @@ async fn restore_from(
             .content;
 
         // The other member's damage may be in another page.
-        let middle = offset + u64::from(length) / PAGE_BYTES / 2 * PAGE_BYTES;
-        if content == ChunkContent::Unreadable && middle > offset {
-            parts.extend([offset..middle, middle..part.end]);
+        if content == ChunkContent::Unreadable
+            && let Some(halves) = halve(&part)
+        {
+            parts.extend(halves);
             continue;
         }
 
@@ -158,6 +162,17 @@ async fn restore_from(
         is_intact &= is_part_intact(local, number, offset, length).await;
     }
     Ok(is_intact)
+}
+
+/// Splits a range at the beginning of a page, unless it has only one.
+pub(crate) fn halve(range: &Range<u64>) -> Option<[Range<u64>; 2]> {
+    let pages = (range.end - range.start).div_ceil(PAGE_BYTES);
+    if pages < 2 {
+        return None;
+    }
+
+    let middle = range.start + pages / 2 * PAGE_BYTES;
+    Some([range.start..middle, middle..range.end])
 }
 
 async fn is_part_intact(local: &Local, number: u64, offset: u64, length: u32) -> bool {

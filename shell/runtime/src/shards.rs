@@ -131,6 +131,11 @@ impl Host for Process {
         self.membership.as_ref()?.relayed_ends(source)
     }
 
+    fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
+        let membership = self.membership.as_ref();
+        membership.is_some_and(|membership| membership.is_relay_interrupted(socket))
+    }
+
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
         self.holder
             .as_ref()

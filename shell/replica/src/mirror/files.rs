@@ -147,6 +147,17 @@ impl Files {
         )
     }
 
+    /// Makes the page that begins at `offset` fail its checksum.
+    pub(crate) fn mark_damaged(&self, number: u64, offset: u64) -> io::Result<()> {
+        let page = self.0.read(Name::File(number), offset, PAGE_BYTES as u32);
+        let wrong = !checksum(&page.unwrap_or_default());
+        self.0.write(
+            Name::Checksums(number),
+            checksums_length(offset),
+            &wrong.to_le_bytes(),
+        )
+    }
+
     /// Computes the checksums of a file that has none, and flushes both.
     pub(crate) fn adopt(&self, number: u64) -> io::Result<()> {
         self.allocate(number, 0)?;

@@ -10,6 +10,7 @@ use packhorse_model::QueueId;
 use packhorse_net::{Ends, Post};
 use packhorse_replica::{Key, Member, Tenure};
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -83,6 +84,10 @@ impl Membership {
             peer: origin.peer,
             local: origin.local,
         })
+    }
+
+    pub(crate) fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
+        self.member.is_relay_interrupted(socket)
     }
 
     /// Returns why the broker ends after its journal has failed.

@@ -1,8 +1,8 @@
 //! Any member serves any client, with the users and the guarantees of one broker.
 
-use super::fixture::{ADMIN_PASSWORD_FLAG, FOUNDERS, ReplicaSet, await_some};
+use super::fixture::{ADMIN_PASSWORD_FLAG, FOUNDERS, Name, ReplicaSet, await_some};
 use crate::cluster_view::has;
-use packhorse_test_support::{HANG_TIMEOUT, read_ready_file};
+use packhorse_test_support::{HANG_TIMEOUT, Signal, read_ready_file};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
@@ -100,4 +100,38 @@ fn a_relayed_connection_is_listed_with_the_address_of_its_client() {
         page["connections"].get(0).cloned()
     });
     assert_eq!(connection["peer"], client.local_addr().unwrap().to_string());
+}
+
+/// Subscribes to `orders` over STOMP, and returns the connection once a message has arrived.
+fn hold_an_order(set: &ReplicaSet, via: Name) -> TcpStream {
+    let mut client = TcpStream::connect(set.ports[via].stomp.address()).unwrap();
+    client.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+    let frames = "CONNECT\naccept-version:1.2\n\n\0\
+                  SUBSCRIBE\nid:1\ndestination:/queue/orders\nack:client\n\n\0";
+    client.write_all(frames.as_bytes()).unwrap();
+
+    let mut lines = BufReader::new(&client).lines();
+    assert!(lines.any(|line| line.unwrap().ends_with("MESSAGE")));
+    client
+}
+
+#[test]
+fn a_lost_client_uses_a_delivery_attempt_and_a_lost_follower_does_not() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+    set.done(leader, "queue create orders --max-deliveries 1");
+    set.send(leader, "healthy");
+
+    for signal in [Signal::TERM, Signal::KILL] {
+        let _client = hold_an_order(&set, follower);
+        set.signal(follower, signal);
+        set.await_exit(follower);
+
+        set.start(follower);
+        set.await_healthy();
+    }
+
+    drop(hold_an_order(&set, follower));
+    await_some("the dead letter", || set.get(leader, "/api/v1/queues/DLQ"));
 }

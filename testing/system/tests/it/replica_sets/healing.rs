@@ -206,3 +206,42 @@ fn a_fourth_member_replaces_another() {
     send_last_without_the_leader(&mut set);
     set.assert_orders(SPARE, &["three", "four", "replaced", "last"]);
 }
+
+#[test]
+fn a_member_that_was_removed_while_it_was_down_says_so() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let removed = set.others(leader)[0];
+    set.kill(removed);
+
+    let address = set.ports[SPARE].replication.address();
+    set.done(leader, &format!("replica add {SPARE}={address}"));
+    set.listed.insert(SPARE, address);
+    set.start(SPARE);
+    let remove = format!("replica remove {removed}");
+    until("the removal", || set.run(leader, &remove).status.success());
+
+    set.start(removed);
+    until("the alarm", || set.has_alarm(removed, "replica-removed"));
+    assert!(!set.is_ready(removed));
+}
+
+#[test]
+fn a_page_that_no_member_has_does_not_keep_a_wiped_one_from_catching_up() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let followers = set.others(leader);
+    for body in ["first", "<saddle>", "last"] {
+        set.send(leader, body);
+    }
+    set.await_identical_copies();
+
+    damage(&set, leader, b"<saddle>");
+    damage(&set, followers[0], b"<saddle>");
+    set.kill(followers[1]);
+    fs::remove_dir_all(set.data(followers[1])).unwrap();
+    set.start(followers[1]);
+
+    set.await_healthy();
+    assert!(set.has_alarm(followers[1], "replica-damage"));
+}
