@@ -1,12 +1,13 @@
 //! What the consumers on each other node were last known to wait for.
 //!
 //! A queue that drops its oldest keeps messages beyond its limit for them. That must not end because
-//! their node is silent, or this one restarts. It ends when their node reports less.
+//! their node is silent, this one restarts, or the queue's home moves. It ends when their node reports
+//! less.
 
-use super::Env;
+use packhorse_engine::mail::Members;
 use packhorse_model::{BrokerId, SortedMap};
 
-/// Stands for the credit from before this run, until the queue is recovered.
+/// Stands for the credit of a node that has yet to report.
 const UNKNOWN: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
@@ -38,8 +39,8 @@ impl LastCredit {
         }
     }
 
-    /// Notes that messages went to a node before this run.
-    pub(super) fn recover(&mut self, node: BrokerId) {
+    /// Notes that a node's consumers may be waiting for any number of messages.
+    pub(super) fn set_unknown(&mut self, node: BrokerId) {
         self.set(node, UNKNOWN);
     }
 
@@ -47,19 +48,11 @@ impl LastCredit {
         self.by_node = SortedMap::new();
     }
 
-    /// Forgets the nodes that have left the cluster, and takes all recovered messages for awaited.
-    pub(super) fn update(&mut self, env: &Env<'_>) {
-        if self.is_empty() {
-            return;
+    /// Forgets the nodes that have left the cluster.
+    pub(super) fn forget_removed(&mut self, members: &Members) {
+        if members.is_complete {
+            self.by_node
+                .retain(|node, _| members.others.contains_key(node));
         }
-
-        let members = &env.cx.members;
-        let depth = env.queue().map_or(0, |queue| queue.stats().depth);
-        self.by_node.retain(|node, credit| {
-            if *credit == UNKNOWN {
-                *credit = depth;
-            }
-            *credit > 0 && (!members.is_complete || members.others.contains_key(node))
-        });
     }
 }

@@ -492,6 +492,15 @@ impl OrderState {
             || matches!(&self.role, Role::Home(home) if home.is_handing_over())
     }
 
+    /// Returns whether the queue's messages are on their way to a home on another node, or wait for one.
+    pub(super) fn passes_to_home(&self, env: &Env<'_>) -> bool {
+        match self.role {
+            Role::NoHome => env.queue().is_some_and(|queue| env.needs_home(queue)),
+            Role::Home(_) => self.awaits_log(env.cx),
+            Role::Yielded | Role::Follower { .. } => true,
+        }
+    }
+
     /// Returns whether the catalog still names this node as the home. A drain waits until it does
     /// not.
     pub(super) fn is_home(&self) -> bool {

@@ -98,7 +98,7 @@ impl QueueLanes {
     /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
     /// for them.
     pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
-        self.last_credit.recover(peer);
+        self.last_credit.set_unknown(peer);
         let total = self.last_credit.total();
         env.queues.lend(env.cx, env.id, |queue, _, _| {
             queue.set_last_peer_credit(total)
@@ -118,8 +118,16 @@ impl QueueLanes {
         if !queue.drops_oldest() || is_paused || env.cx.network.cluster.is_none() {
             self.last_credit.clear();
         } else if !self.activity.demand.stopped && !env.shared.shutdown.has_begun() {
-            self.last_credit.update(env);
-            self.follow_credit_of_nodes(env);
+            self.last_credit.forget_removed(&env.cx.members);
+            if self
+                .ordering
+                .as_ref()
+                .is_some_and(|ordering| ordering.passes_to_home(env))
+            {
+                self.doubt_credit_of_nodes();
+            } else {
+                self.follow_credit_of_nodes(env);
+            }
         }
 
         let total = self.last_credit.total();
@@ -131,6 +139,17 @@ impl QueueLanes {
             env.queues.lend(env.cx, env.id, |queue, _, _| {
                 queue.set_last_peer_credit(total)
             });
+        }
+    }
+
+    /// Leaves the limit to the home, because only that knows all consumers. Should this node become the
+    /// home, each of the others must report first.
+    fn doubt_credit_of_nodes(&mut self) {
+        for pairing in &mut self.pairings {
+            if pairing.is_node() {
+                pairing.has_known_credit = false;
+                self.last_credit.set_unknown(pairing.session.peer());
+            }
         }
     }
 
@@ -155,7 +174,10 @@ impl QueueLanes {
 
             // One of the nodes may be behind the log, and then takes no messages for a moment.
             let is_behind = pairing.remote_exists && !pairing.is_same_generation();
-            if !is_behind && !self.awaits_credit_of(env, at) {
+            // A new home sends nothing until it knows where the consumers are.
+            let is_unsettled =
+                !pairing.has_known_credit && pairing.restrictions.flow == Flow::Withheld;
+            if !is_behind && !is_unsettled && !self.awaits_credit_of(env, at) {
                 let credit = self.credit_of_node(env, at);
                 self.last_credit.set(node, credit);
                 self.pairings[at].has_known_credit = true;

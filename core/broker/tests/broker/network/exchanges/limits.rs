@@ -135,9 +135,9 @@ fn messages_that_a_hung_worker_cannot_take_reach_an_idle_one_in_time() {
 }
 
 /// Leaves 30 messages on A for a busy consumer on B, in a queue with a limit of 5.
-fn leave_messages_waiting(mesh: &mut Mesh) -> Client {
+fn leave_messages_waiting(mesh: &mut Mesh, prefetch: u16) -> Client {
     run(mesh, A, "queue q x-max-length=5", "");
-    let busy = consumer(mesh, B, 30);
+    let busy = consumer(mesh, B, prefetch);
     busy.stop_reading(mesh);
     publish(mesh, 30, 200_000);
     mesh.pass(1_000);
@@ -148,7 +148,7 @@ fn leave_messages_waiting(mesh: &mut Mesh) -> Client {
 #[test]
 fn waiting_messages_outlast_a_pause_of_their_consumers_node() {
     clusters(|mesh| {
-        let mut busy = leave_messages_waiting(mesh);
+        let mut busy = leave_messages_waiting(mesh, 30);
         mesh.muted = vec![B];
         mesh.pass(15_000);
         assert_eq!(mesh.depths("q").iter().sum::<u64>(), 30);
@@ -164,7 +164,7 @@ fn waiting_messages_outlast_a_pause_of_their_consumers_node() {
 fn waiting_messages_outlast_a_restart_of_their_node() {
     for is_graceful in [true, false] {
         clusters(|mesh| {
-            let mut busy = leave_messages_waiting(mesh);
+            let mut busy = leave_messages_waiting(mesh, 30);
             if is_graceful {
                 mesh[A].stop();
                 mesh.pass(2_000);
@@ -198,9 +198,25 @@ fn a_busy_consumer_still_counts_after_its_node_was_out_of_contact() {
 }
 
 #[test]
+fn new_messages_do_not_displace_waiting_ones_after_a_restart() {
+    clusters(|mesh| {
+        let mut busy = leave_messages_waiting(mesh, 40);
+        mesh.muted = vec![B];
+        mesh.crash(A);
+        mesh.pass(5_000);
+        publish(mesh, 10, 200_000);
+
+        mesh.muted.clear();
+        mesh.pass(15_000);
+        busy.resume_reading(mesh);
+        assert_eq!(busy.count(mesh), 40);
+    });
+}
+
+#[test]
 fn the_limit_applies_once_a_node_has_returned_without_its_consumer() {
     clusters(|mesh| {
-        leave_messages_waiting(mesh);
+        leave_messages_waiting(mesh, 30);
         mesh.crash(B);
         mesh.pass(10_000);
         assert_eq!(mesh.depths("q")[A], 5);
@@ -221,4 +237,24 @@ fn a_limit_on_all_messages_spares_those_of_a_busy_consumer() {
             assert_eq!(busy.acknowledge_all(mesh), 30, "node {node}");
         });
     }
+}
+
+#[test]
+fn messages_wait_for_a_home_that_is_out_of_contact() {
+    clusters(|mesh| {
+        mesh.execute(
+            A,
+            declaration("q", "max_messages=5 full=drop-oldest home=c"),
+        );
+        mesh.pass(3_000);
+        let mut worker = consumer(mesh, B, 30);
+
+        mesh.muted = vec![C];
+        mesh.pass(5_000);
+        publish(mesh, 30, 100);
+        mesh.muted.clear();
+        mesh.pass(15_000);
+
+        assert_eq!(worker.acknowledge_all(mesh), 30);
+    });
 }
