@@ -5,6 +5,7 @@ use crate::exit::ExitReason;
 use crate::panics;
 use crate::postgres::{pause, spawn};
 use crate::shards::Event;
+use crate::signals;
 use packhorse_broker::Mail;
 use packhorse_model::QueueId;
 use packhorse_net::{Ends, Post};
@@ -123,6 +124,12 @@ impl Membership {
                 }
             } else if was_suspended && !is_suspended {
                 tracing::info!("a majority answers: accepting connections again");
+            }
+
+            // A shutdown would wait for writes that no majority takes.
+            let is_leaving = signals::is_shutdown_requested() || self.departure.get().is_some();
+            if is_suspended && is_leaving {
+                self.member.resign(None);
             }
 
             was_suspended = is_suspended;

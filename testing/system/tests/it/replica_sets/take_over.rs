@@ -184,3 +184,17 @@ fn a_leader_without_a_majority_reports_only_its_state() {
     }
     assert!(set.get(leader, "/api/v1/replicas").is_some());
 }
+
+#[test]
+fn a_leader_without_a_majority_stops_without_the_timeout() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    set.send(leader, "kept");
+    for follower in set.others(leader) {
+        set.kill(follower);
+    }
+
+    set.signal(leader, Signal::TERM);
+    assert_eq!(set.await_exit(leader), Some(0));
+    assert!(!set.log(leader).contains("did not stop"));
+}
