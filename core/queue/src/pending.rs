@@ -1,5 +1,6 @@
 //! The work of a dispatch other than deliveries. A queue in which messages simply flow has none.
 
+use crate::Gate;
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::Demand;
 use crate::context::Context;
@@ -181,7 +182,9 @@ impl PendingWork<'_, '_> {
 
     /// As [`Relocations::drop_overflow`], but allocates the relocations only if an entry must go.
     fn drop_overflow(&mut self, demand: Demand, work: &mut u32) -> bool {
-        if !self.relocations.may_drop(&self.cx.entries.base, demand) {
+        if !self.relocations.may_drop(&self.cx.entries.base, demand)
+            || Gate::awaits_exclusive_consumer(self.cx.entries)
+        {
             return true;
         }
         self.relocations

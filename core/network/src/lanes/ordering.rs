@@ -492,11 +492,12 @@ impl OrderState {
             || matches!(&self.role, Role::Home(home) if home.is_handing_over())
     }
 
-    /// Returns whether the queue's messages are on their way to a home on another node, or wait for one.
-    pub(super) fn passes_to_home(&self, env: &Env<'_>) -> bool {
-        match self.role {
+    /// Returns whether this node cannot tell which consumers wait for the queue's messages. Only the
+    /// home can, and not while it changes the exclusive consumer or takes messages back.
+    pub(super) fn hides_demand(&self, env: &Env<'_>) -> bool {
+        match &self.role {
             Role::NoHome => env.queue().is_some_and(|queue| env.needs_home(queue)),
-            Role::Home(_) => self.awaits_log(env.cx),
+            Role::Home(home) => self.awaits_log(env.cx) || home.is_rearranging(),
             Role::Yielded | Role::Follower { .. } => true,
         }
     }

@@ -122,7 +122,7 @@ impl QueueLanes {
             if self
                 .ordering
                 .as_ref()
-                .is_some_and(|ordering| ordering.passes_to_home(env))
+                .is_some_and(|ordering| ordering.hides_demand(env))
             {
                 self.doubt_credit_of_nodes();
             } else {
@@ -142,8 +142,7 @@ impl QueueLanes {
         }
     }
 
-    /// Leaves the limit to the home, because only that knows all consumers. Should this node become the
-    /// home, each of the others must report first.
+    /// Keeps the messages until each of the other nodes has reported its credit again.
     fn doubt_credit_of_nodes(&mut self) {
         for pairing in &mut self.pairings {
             if pairing.is_node() {
@@ -179,7 +178,15 @@ impl QueueLanes {
                 !pairing.has_known_credit && pairing.restrictions.flow == Flow::Withheld;
             if !is_behind && !is_unsettled && !self.awaits_credit_of(env, at) {
                 let credit = self.credit_of_node(env, at);
-                self.last_credit.set(node, credit);
+                let is_ready_only = env
+                    .queue()
+                    .is_some_and(|queue| queue.policy().limit_ready_only);
+                if credit > 0 && is_ready_only {
+                    // Such a limit takes any credit as a sign that more will follow.
+                    self.last_credit.set_unknown(node);
+                } else {
+                    self.last_credit.set(node, credit);
+                }
                 self.pairings[at].has_known_credit = true;
             }
         }

@@ -127,6 +127,15 @@ impl Gate {
             .find(may_be_ready)
     }
 
+    /// Returns whether the exclusive consumer has left, and the next one may be on another node. A new
+    /// gate follows.
+    pub(crate) fn awaits_exclusive_consumer(entries: &IndexedEntries) -> bool {
+        let matcher = entries.matching().matcher.as_ref();
+        let gate = matcher.and_then(|matcher| matcher.gate.as_deref());
+        gate.is_some_and(|gate| gate.serving == Serving::Exclusive)
+            && entries.exclusive_consumer().is_none()
+    }
+
     /// Returns whether the gate keeps any message or group from a consumer.
     pub(super) fn restricts(&self) -> bool {
         self.serving != Serving::All

@@ -48,6 +48,8 @@ pub(super) struct Home {
     attempted_ms: Option<u64>,
     /// When this node may stop being the home. Set while no node needs one.
     release_ms: Option<u64>,
+    /// It is not clear yet which consumers get the next messages.
+    is_rearranging: bool,
 }
 
 /// A move of the home to another node that is in progress.
@@ -88,6 +90,10 @@ impl Home {
         self.handover.is_some()
     }
 
+    pub(super) fn is_rearranging(&self) -> bool {
+        self.is_rearranging
+    }
+
     /// Makes the home's decisions for one visit. `own` is this node's report. Returns the successor
     /// once this node must stop being the home.
     pub(super) fn serve(
@@ -97,9 +103,15 @@ impl Home {
         borrowings: &mut Borrowings,
         own: CustodyReport,
     ) -> Option<Successor> {
+        let former_holder = self.holder;
         self.elect_exclusive_node(visit, loans, own);
         self.choose_successor(visit, loans, own);
         self.direct_messages(visit, loans);
+
+        if self.holder != former_holder {
+            self.is_rearranging = true;
+            visit.env.revisit();
+        }
         loans.restrain(visit);
 
         let has_credit = has_usable_credit(visit) && self.handover.is_none();
@@ -248,6 +260,11 @@ impl Home {
     /// Decides which local consumers and which other nodes get messages.
     fn direct_messages(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
         let waits = self.must_pause(visit, loans);
+        let is_holder_leaving = self
+            .holder
+            .is_some_and(|holder| !self.candidates.contains(&holder));
+        self.is_rearranging = waits || is_holder_leaving || self.handover.is_some();
+
         visit.gate.home = Some(visit.env.broker());
         visit.gate.serving = match self.holder {
             Some(holder) if holder != visit.env.broker() => Serving::Standby,

@@ -258,3 +258,21 @@ fn messages_wait_for_a_home_that_is_out_of_contact() {
         assert_eq!(worker.acknowledge_all(mesh), 30);
     });
 }
+
+#[test]
+fn a_standby_on_another_node_gets_what_the_single_active_consumer_returns() {
+    for active_node in [A, B] {
+        clusters(|mesh| {
+            let arguments = "x-max-length=5 x-single-active-consumer=true";
+            run(mesh, A, &format!("queue q {arguments}"), "");
+            let active = consumer(mesh, active_node, 30);
+            let mut standby = consumer(mesh, C, 30);
+            publish(mesh, 30, 100);
+            mesh.pass(1_000);
+
+            active.hang_up(mesh);
+            mesh.pass(5_000);
+            assert_eq!(standby.count(mesh), 30, "node {active_node}");
+        });
+    }
+}
