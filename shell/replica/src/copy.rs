@@ -151,6 +151,10 @@ pub(crate) async fn install(
         return Ok(current);
     }
 
+    if let Some(last) = snapshot.meta.last_log_id {
+        local.check_for_divergence(vote.leader_id, last)?;
+    }
+
     // Raft ignores a snapshot of what it has committed. The files then stay as they are.
     let committed = raft.with_raft_state(|state| state.local_committed().copied());
     let committed = committed.await.map_err(io::Error::other)?;

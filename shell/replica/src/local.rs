@@ -15,7 +15,7 @@ use crate::transport::message::{Assets, Greeting, Stage, Standing, Status};
 use crate::{POISONED, Raft, lock};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
-use packhorse_consensus::types::random;
+use packhorse_consensus::types::{EntryId, LeaderId, random};
 use packhorse_os::continuous_now;
 use std::collections::BTreeSet;
 use std::io;
@@ -282,6 +282,19 @@ impl Local {
             greeting.status.name
         );
         self.fail(End::Restart(why.clone()));
+        Err(io::Error::other(why))
+    }
+
+    /// Stops the member if a leader contradicts what it has committed. Raft would skip the leader's
+    /// entries up to there, and the copies would differ from then on.
+    pub(crate) fn check_for_divergence(&self, leader: LeaderId, entry: EntryId) -> io::Result<()> {
+        if !self.storage().log.is_contradicted_by(leader, entry) {
+            return Ok(());
+        }
+
+        let why = "this member has confirmed changes that the set has lost, because another member's disk lost them while this one was away; \
+                   run `packhorse replica recover` on a copy of this data directory to get its messages, and then start this member with an empty one";
+        self.fail(End::Data(why.into()));
         Err(io::Error::other(why))
     }
 

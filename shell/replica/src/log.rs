@@ -15,7 +15,7 @@ use crate::disk::{self, Disk};
 use crate::{POISONED, lock};
 use entries::{Entries, Source};
 use packhorse_consensus::rollback::{Sighting, Watermark};
-use packhorse_consensus::types::{Entry, EntryId};
+use packhorse_consensus::types::{Entry, EntryId, LeaderId};
 use packhorse_model::BrokerId;
 use std::io;
 use std::ops::RangeBounds;
@@ -244,6 +244,29 @@ impl Log {
 
     pub(crate) fn layout(&self) -> Layout {
         self.0.layout
+    }
+
+    /// Returns whether the log of a current leader, which has `entry`, lacks an entry that this member
+    /// knows to be committed. Raft rules that out, unless a disk has lost flushed entries.
+    pub(crate) fn is_contradicted_by(&self, leader: LeaderId, entry: EntryId) -> bool {
+        let inner = lock(&self.0.inner);
+        let state = &inner.state;
+        let Some(committed) = state.committed.max(state.purged) else {
+            return false;
+        };
+
+        let is_deposed =
+            state.vote.is_some_and(|vote| vote.leader_id > leader) || committed.leader_id > leader;
+        if is_deposed || entry.index > committed.index {
+            return false;
+        }
+
+        match inner.entries.id_at(entry.index) {
+            Some(own) => own != entry,
+            None => state
+                .purged
+                .is_some_and(|purged| entry.leader_id > purged.leader_id),
+        }
     }
 
     /// Returns whether damage was found since the start. The next start cuts the log there.

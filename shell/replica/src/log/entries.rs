@@ -112,6 +112,11 @@ impl Entries {
         Some(at)
     }
 
+    pub(super) fn id_at(&self, index: u64) -> Option<EntryId> {
+        let at = self.count_through(Some(index)).checked_sub(1)?;
+        Some(self.index[at].id).filter(|id| id.index == index)
+    }
+
     pub(super) fn contains(&self, id: EntryId) -> bool {
         self.find(id).is_some()
     }

@@ -171,6 +171,16 @@ async fn respond(
     }
 }
 
+fn is_divergent(local: &Local, Append { request, .. }: &Append) -> bool {
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    let mut ids = request.prev_log_id.into_iter().chain(entries);
+    ids.any(|id| {
+        local
+            .check_for_divergence(request.vote.leader_id, id)
+            .is_err()
+    })
+}
+
 async fn serve_appends(
     local: &Arc<Local>,
     raft: &Raft,
@@ -193,6 +203,11 @@ async fn serve_appends(
                 watermark: append.watermark,
                 ..caller
             });
+
+            // The member ends, and Raft must not see the request.
+            if is_divergent(&local, &append) {
+                std::future::pending::<()>().await;
+            }
 
             let has_entries = !append.request.entries.is_empty();
             while has_entries && storage.log.is_full(storage.mirror.applied()) {

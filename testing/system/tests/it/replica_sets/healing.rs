@@ -2,8 +2,10 @@
 
 use super::fixture::{Name, ReplicaSet, SPARE, read_tree};
 use packhorse_test_support::until;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 /// Sends the message `last`, which only the votes of both present followers can confirm.
 #[track_caller]
@@ -12,6 +14,15 @@ fn send_last_without_the_leader(set: &mut ReplicaSet) {
     set.kill(leader);
     let successor = set.await_leader();
     set.send(successor, "last");
+}
+
+fn replace_tree(dir: &Path, files: BTreeMap<PathBuf, Vec<u8>>) {
+    fs::remove_dir_all(dir).unwrap();
+    for (name, content) in files {
+        let path = dir.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
 }
 
 /// Flips a bit of `body` in a member's copy of the journal.
@@ -84,12 +95,7 @@ fn a_member_with_an_older_directory_returns_as_a_voter() {
     set.await_identical_copies();
 
     set.kill(rolled_back);
-    fs::remove_dir_all(&data).unwrap();
-    for (name, content) in older_files {
-        let path = data.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, content).unwrap();
-    }
+    replace_tree(&data, older_files);
 
     set.start(rolled_back);
     set.await_identical_copies();
@@ -244,4 +250,38 @@ fn a_page_that_no_member_has_does_not_keep_a_wiped_one_from_catching_up() {
 
     set.await_healthy();
     assert!(set.has_alarm(followers[1], "replica-damage"));
+}
+
+#[test]
+fn a_member_with_messages_that_the_majority_has_lost_stops_and_keeps_them() {
+    let mut set = ReplicaSet::new();
+    let keeper = set.start_all();
+    let followers = set.others(keeper);
+    let rolled_back = followers[0];
+    let absent = followers[1];
+    set.send(keeper, "common");
+    set.await_identical_copies();
+
+    set.kill(absent);
+    set.pause(rolled_back);
+    let older_files = read_tree(&set.data(rolled_back));
+    set.resume(rolled_back);
+    for _ in 0..3 {
+        set.send(keeper, "<lost>");
+    }
+
+    set.kill_all();
+    replace_tree(&set.data(rolled_back), older_files);
+    set.start(rolled_back);
+    set.start(absent);
+    let leader = set.await_leader();
+    set.send(leader, "later");
+
+    set.spawn(keeper, &mut set.serve(keeper));
+    assert_eq!(set.await_exit(keeper), Some(65));
+    assert!(set.log(keeper).contains("the set has lost"));
+
+    let files = read_tree(&set.data(keeper));
+    let has_lost = |content: &Vec<u8>| content.windows(6).any(|part| part == b"<lost>");
+    assert!(files.values().any(has_lost));
 }
