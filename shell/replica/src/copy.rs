@@ -31,6 +31,8 @@ pub(crate) const CHUNK_BYTES: u32 = 256 << 10;
 /// A file is flushed after this many bytes, so that a slow disk slows the copy down, and not the log.
 const SYNC_BYTES: u64 = 16 << 20;
 
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A checksum would not do: the journal's own ones make different contents have the same.
 pub(crate) fn digest(bytes: &[u8]) -> Digest {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
@@ -159,13 +161,9 @@ pub(crate) async fn install(
     let committed = raft.with_raft_state(|state| state.local_committed().copied());
     let committed = committed.await.map_err(io::Error::other)?;
     if committed < snapshot.meta.last_log_id {
-        // An entry that is applied during the copy would end it.
-        let applied = committed.map(|entry| entry.index);
-        while storage.mirror.applied() < applied {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-
         let manifest = decode_manifest(snapshot.snapshot.clone())?;
+        await_applied(local, committed.map(|entry| entry.index), &manifest).await?;
+
         let users = manifest.values.get(&Key::Users).cloned();
         local.change(|state| state.offered_users = users);
 
@@ -178,6 +176,23 @@ pub(crate) async fn install(
 
     let response = raft.install_full_snapshot(vote, snapshot).await;
     Ok(response.map_err(io::Error::other)?.vote)
+}
+
+/// Waits until the mirror has applied the entry at `index`, because an entry that is applied during the
+/// copy would end it. If the disk is full, that needs the space of the files that `target` no longer
+/// has. The leader offers a newer manifest after a failure.
+async fn await_applied(local: &Local, index: Option<u64>, target: &Manifest) -> io::Result<()> {
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    while local.storage().mirror.applied() < index {
+        if Instant::now() >= deadline {
+            let _end = EndOfCopy(local);
+            let target = target.clone();
+            with_mirror(local, move |mirror| mirror.remove_obsolete(&target)).await?;
+            return Err(io::Error::other("the disk is full or slow"));
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
 }
 
 /// Notes the end of a copy, even if that is canceled.

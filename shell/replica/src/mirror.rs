@@ -406,18 +406,23 @@ impl Mirror {
         Some(snapshot)
     }
 
-    /// Begins to copy the files of a committed manifest, and ends any earlier round. Files that the
-    /// manifest has unlinked are deleted, because no later state needs them and the copy may need
-    /// their space.
-    pub(crate) fn begin_copy(&self, target: &Manifest) -> io::Result<Copying> {
+    /// Deletes the files that a committed manifest has unlinked, because no later state needs them and
+    /// their space may be needed. The mirror is incomplete from then on.
+    pub(crate) fn remove_obsolete(&self, target: &Manifest) -> io::Result<()> {
         let _writing = lock(&self.writing);
         lock(&self.state).complete_at = UNKNOWN;
         self.checkpoint()?;
 
         let kept = BTreeSet::from_iter(target.files.values().map(|file| file.number));
         self.files
-            .remove_where(|number| number < target.next_file && !kept.contains(&number))?;
+            .remove_where(|number| number < target.next_file && !kept.contains(&number))
+    }
 
+    /// Begins to copy the files of a committed manifest, and ends any earlier round.
+    pub(crate) fn begin_copy(&self, target: &Manifest) -> io::Result<Copying> {
+        self.remove_obsolete(target)?;
+
+        let _writing = lock(&self.writing);
         let copy = Copying {
             number: lock(&self.saved).generation,
             is_overtaken: false,

@@ -52,7 +52,13 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
+    /// Raft applies the entries up to this one before it starts. A member that may lack the space for
+    /// that must start nevertheless, because only the leader can tell it which files are obsolete.
     async fn read_committed(&mut self) -> io::Result<Option<EntryId>> {
+        let volume = self.0.disk.volume();
+        if volume.is_some_and(|volume| volume.free_bytes < self.layout().capacity_bytes()) {
+            return Ok(None);
+        }
         Ok(self.with(|state| state.committed))
     }
 

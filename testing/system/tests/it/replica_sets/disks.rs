@@ -103,6 +103,27 @@ fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_follower_that_a_backlog_has_filled_catches_up_once_that_is_consumed() {
+    let mut set = ReplicaSet::new();
+    let disk = SmallDisk::mount(&set, "c");
+    set.start_all();
+    set.hand_over_to("a");
+    set.send("a", "before");
+    set.await_identical_copies();
+
+    disk.volume.leave_free(9 << 20);
+    let blobs = Vec::from_iter((0..12).map(|seed| set.send_blob("a", 2 << 20, seed)));
+    until("the alarm", || set.has_alarm("a", "replica-degraded"));
+
+    set.kill("c");
+    set.start("c");
+    set.assert_blobs("a", &blobs);
+    set.await_healthy();
+    set.await_identical_copies();
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
     let mut set = ReplicaSet::new();
     let disk = SmallDisk::mount(&set, "a");
