@@ -25,6 +25,13 @@ fn replace_tree(dir: &Path, files: BTreeMap<PathBuf, Vec<u8>>) {
     }
 }
 
+/// Sends more than the log holds, so that a wiped member gets the earlier messages by copying files.
+fn overrun_log(set: &ReplicaSet, leader: Name) {
+    for seed in 0..12 {
+        set.send_blob(leader, 512 << 10, seed);
+    }
+}
+
 /// Flips a bit of `body` in a member's copy of the journal.
 fn damage(set: &ReplicaSet, member: Name, body: &[u8]) {
     for (name, content) in set.copy(member).unwrap() {
@@ -137,6 +144,7 @@ fn damage_on_the_leader_does_not_spread_through_a_wiped_member() {
     for body in ["first", "<saddle>", "last"] {
         set.send(leader, body);
     }
+    overrun_log(&set, leader);
     set.await_identical_copies();
 
     damage(&set, leader, b"<saddle>");
@@ -146,6 +154,10 @@ fn damage_on_the_leader_does_not_spread_through_a_wiped_member() {
     set.await_healthy();
     set.await_identical_copies();
 
+    // A member that suspects its copy would pass the leadership on.
+    until("the end of the alarm", || {
+        !set.has_alarm(wiped, "replica-damage")
+    });
     set.hand_over_to(wiped);
     set.assert_orders(wiped, &["first", "<saddle>", "last"]);
 }
@@ -240,6 +252,7 @@ fn a_page_that_no_member_has_does_not_keep_a_wiped_one_from_catching_up() {
     for body in ["first", "<saddle>", "last"] {
         set.send(leader, body);
     }
+    overrun_log(&set, leader);
     set.await_identical_copies();
 
     damage(&set, leader, b"<saddle>");
@@ -277,7 +290,7 @@ fn a_member_with_messages_that_the_majority_has_lost_stops_and_keeps_them() {
     let leader = set.await_leader();
     set.send(leader, "later");
 
-    set.spawn(keeper, &mut set.serve(keeper));
+    set.start(keeper);
     assert_eq!(set.await_exit(keeper), Some(65));
     assert!(set.log(keeper).contains("the set has lost"));
 
