@@ -592,16 +592,17 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let abort = error.is_some();
         match &mut connection.closing {
             None => {
-                let unsent = self.host.unsent_bytes(connection.transport.descriptor());
-                self.machine.discarded(ConnectionId(id), unsent);
-
+                let socket = connection.transport.descriptor();
+                let mut unsent = self.host.unsent_bytes(socket);
                 let mut how = error.map_or(Lost::Eof, Lost::Error);
-                if self
-                    .host
-                    .is_relay_interrupted(connection.transport.descriptor())
-                {
+
+                // No message is to blame, because any of them may have ended with the relay.
+                if self.host.is_relay_interrupted(socket) {
+                    unsent = usize::MAX;
                     how = Lost::Suspended;
                 }
+
+                self.machine.discarded(ConnectionId(id), unsent);
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push(Ending { id, abort });
             }

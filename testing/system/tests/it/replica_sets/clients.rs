@@ -2,7 +2,7 @@
 
 use super::fixture::{ADMIN_PASSWORD_FLAG, FOUNDERS, Name, ReplicaSet, await_some};
 use crate::cluster_view::has;
-use packhorse_test_support::{HANG_TIMEOUT, Signal, read_ready_file};
+use packhorse_test_support::{HANG_TIMEOUT, Signal, read_ready_file, until};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
@@ -134,4 +134,26 @@ fn a_lost_client_uses_a_delivery_attempt_and_a_lost_follower_does_not() {
 
     drop(hold_an_order(&set, follower));
     await_some("the dead letter", || set.get(leader, "/api/v1/queues/DLQ"));
+}
+
+#[test]
+fn the_end_of_a_follower_uses_no_attempt_of_an_amqp_consumer() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+    set.done(leader, "queue create orders --max-deliveries 1");
+    set.send(leader, "healthy");
+
+    let await_acquired = |set: &ReplicaSet, count: u64| {
+        until("the change of the acquired messages", || {
+            let queue = set.get(leader, "/api/v1/queues/orders").unwrap_or_default();
+            queue["acquired"] == count
+        });
+    };
+    let _consumer = set.begin(follower, "receive orders --no-ack --count 2 --timeout 5m");
+    await_acquired(&set, 1);
+
+    set.kill(follower);
+    await_acquired(&set, 0);
+    set.assert_orders(leader, &["healthy"]);
 }
