@@ -181,8 +181,10 @@ impl QueueLanes {
                 let is_ready_only = env
                     .queue()
                     .is_some_and(|queue| queue.policy().limit_ready_only);
-                if credit > 0 && is_ready_only {
-                    // Such a limit takes any credit as a sign that more will follow.
+                let has_selectors = !self.pairings[at].remote.selectors.is_empty();
+
+                // In these cases, any credit is only a sign that more will follow.
+                if credit > 0 && (is_ready_only || has_selectors) {
                     self.last_credit.set_unknown(node);
                 } else {
                     self.last_credit.set(node, credit);

@@ -1,6 +1,7 @@
 //! Selectors, groups and exclusive consumers over on-demand bridges and in clusters.
 
 use super::{A, B, C};
+use crate::address_settings::declaration;
 use crate::matching::{closing, grouped, select, send, tagged};
 use crate::world::{self, Mesh, mesh, meshes};
 use packhorse_broker::{BridgeDirection, BridgeMode};
@@ -110,6 +111,20 @@ fn a_local_consumer_that_matches_nothing_does_not_keep_messages() {
             (vec![], vec![1, 3, 5])
         );
         assert_eq!((mesh[A].counts("q").0, sent(mesh, A)), (3, 3));
+    });
+}
+
+#[test]
+fn a_limit_spares_a_burst_that_a_selector_on_another_node_matches() {
+    super::fairness::clusters(|mesh| {
+        mesh.execute(A, declaration("q", "max_messages=5 full=drop-oldest"));
+        let remote = Consumer::new(mesh, B, "x = 1", 500);
+        mesh.pass(3_000);
+
+        send(&mut mesh[A], (0..50).map(|n| tagged(n, 1)));
+        mesh.pass(1_000);
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 50);
+        assert_eq!(remote.numbers(mesh)[0], 0);
     });
 }
 
