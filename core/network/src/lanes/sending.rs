@@ -119,11 +119,7 @@ impl QueueLanes {
             self.last_credit.clear();
         } else if !self.activity.demand.stopped && !env.shared.shutdown.has_begun() {
             self.last_credit.forget_removed(&env.cx.members);
-            if self
-                .ordering
-                .as_ref()
-                .is_some_and(|ordering| ordering.hides_demand(env))
-            {
+            if self.is_demand_unclear(env) {
                 self.doubt_credit_of_nodes();
             } else {
                 self.follow_credit_of_nodes(env);
@@ -140,6 +136,16 @@ impl QueueLanes {
                 queue.set_last_peer_credit(total)
             });
         }
+    }
+
+    /// Returns whether messages are being passed on or taken back, so that the credit of the other nodes
+    /// says little about their consumers.
+    fn is_demand_unclear(&self, env: &Env<'_>) -> bool {
+        let Some(ordering) = &self.ordering else {
+            return false;
+        };
+        let is_withheld = |pairing: &Pairing| pairing.restrictions.flow == Flow::Withheld;
+        ordering.hides_demand(env) || self.pairings.iter().any(is_withheld)
     }
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
@@ -173,10 +179,7 @@ impl QueueLanes {
 
             // One of the nodes may be behind the log, and then takes no messages for a moment.
             let is_behind = pairing.remote_exists && !pairing.is_same_generation();
-            // A new home sends nothing until it knows where the consumers are.
-            let is_unsettled =
-                !pairing.has_known_credit && pairing.restrictions.flow == Flow::Withheld;
-            if !is_behind && !is_unsettled && !self.awaits_credit_of(env, at) {
+            if !is_behind && !self.awaits_credit_of(env, at) {
                 let credit = self.credit_of_node(env, at);
                 let is_ready_only = env
                     .queue()
