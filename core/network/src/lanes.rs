@@ -231,6 +231,25 @@ impl Lanes {
         });
     }
 
+    /// Keeps the queues of a node that start beyond their limit from dropping messages, until the other
+    /// nodes have said whether their consumers wait for them.
+    pub fn finish_recovery(&mut self, host: &mut Host<'_>) {
+        if host.cx.network.cluster.is_none() {
+            return;
+        }
+
+        let queues = host.queues.iter();
+        let overfull = queues.filter(|queue| queue.drops_oldest() && queue.is_over_limit());
+        for id in Vec::from_iter(overfull.map(Queue::id)) {
+            self.at(host, id, |queue_lanes, env| {
+                queue_lanes.last_credit.set_all_unknown();
+                let total = queue_lanes.last_credit.total();
+                env.queues
+                    .lend(env.cx, id, |queue, _, _| queue.set_last_peer_credit(total));
+            });
+        }
+    }
+
     /// Takes in the unconfirmed messages of a deleted queue's lane.
     pub fn recover_in_transit(&mut self, cx: &mut Context, meta: &Meta) {
         if let Some(lane) = InTransit::lane_of(meta)

@@ -193,14 +193,13 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
     lanes.configure_topics(cx, topology);
     topology.resolve_default_dead_letter_queue(cx);
     queues.subscriptions(cx, topology).restore_subscriptions();
-    lanes.route_topics(
-        &mut Host {
-            cx,
-            topology,
-            queues,
-        },
-        &Pattern::any(),
-    );
+    let mut host = Host {
+        cx,
+        topology,
+        queues,
+    };
+    lanes.route_topics(&mut host, &Pattern::any());
+    lanes.finish_recovery(&mut host);
     owners.deliver_events(connections);
 
     connections

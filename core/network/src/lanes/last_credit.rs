@@ -14,11 +14,17 @@ const UNKNOWN: u64 = u64::MAX;
 pub(super) struct LastCredit {
     /// Has no zeros.
     by_node: SortedMap<BrokerId, u64>,
+    /// Every other node has yet to report, and the members are not known yet.
+    awaits_members: bool,
 }
 
 impl LastCredit {
     pub(super) fn is_empty(&self) -> bool {
-        self.by_node.is_empty()
+        self.by_node.is_empty() && !self.awaits_members
+    }
+
+    pub(super) fn awaits_members(&self) -> bool {
+        self.awaits_members
     }
 
     pub(super) fn has(&self, node: BrokerId) -> bool {
@@ -26,6 +32,10 @@ impl LastCredit {
     }
 
     pub(super) fn total(&self) -> u16 {
+        if self.awaits_members {
+            return u16::MAX;
+        }
+
         let credits = self.by_node.values().copied();
         let total = credits.fold(0, u64::saturating_add);
         u16::try_from(total).unwrap_or(u16::MAX)
@@ -44,15 +54,27 @@ impl LastCredit {
         self.set(node, UNKNOWN);
     }
 
-    pub(super) fn clear(&mut self) {
-        self.by_node = SortedMap::new();
+    /// Like [`LastCredit::set_unknown`], for all other nodes.
+    pub(super) fn set_all_unknown(&mut self) {
+        self.awaits_members = true;
     }
 
-    /// Forgets the nodes that have left the cluster.
-    pub(super) fn forget_removed(&mut self, members: &Members) {
-        if members.is_complete {
-            self.by_node
-                .retain(|node, _| members.others.contains_key(node));
+    pub(super) fn clear(&mut self) {
+        *self = LastCredit::default();
+    }
+
+    /// Forgets the nodes that have left the cluster, and adds those that were not known.
+    pub(super) fn follow_members(&mut self, members: &Members) {
+        if !members.is_complete {
+            return;
         }
+
+        if std::mem::take(&mut self.awaits_members) {
+            for node in members.others.keys() {
+                self.set_unknown(*node);
+            }
+        }
+        self.by_node
+            .retain(|node, _| members.others.contains_key(node));
     }
 }

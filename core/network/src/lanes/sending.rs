@@ -117,9 +117,11 @@ impl QueueLanes {
         let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
         if !queue.drops_oldest() || is_paused || env.cx.network.cluster.is_none() {
             self.last_credit.clear();
-        } else if !self.activity.demand.stopped && !env.shared.shutdown.has_begun() {
-            self.last_credit.forget_removed(&env.cx.members);
-            if self.is_demand_unclear(env) {
+        } else if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
+            self.doubt_credit_of_nodes();
+        } else {
+            self.last_credit.follow_members(&env.cx.members);
+            if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
                 self.doubt_credit_of_nodes();
             } else {
                 self.follow_credit_of_nodes(env);
