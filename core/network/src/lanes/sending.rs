@@ -186,10 +186,13 @@ impl QueueLanes {
                 let is_ready_only = env
                     .queue()
                     .is_some_and(|queue| queue.policy().limit_ready_only);
-                let has_selectors = !self.pairings[at].remote.selectors.is_empty();
+                let pairing = &self.pairings[at];
+                let mut selectors = pairing.remote.selectors.iter();
+                let has_open_selector = selectors.any(|(_, credit)| *credit > 0);
 
-                // In these cases, any credit is only a sign that more will follow.
-                if credit > 0 && (is_ready_only || has_selectors) {
+                // In these cases, the number says little about how many more will follow.
+                let is_matched = has_open_selector && (credit > 0 || pairing.backlog > 0);
+                if is_matched || (credit > 0 && is_ready_only) {
                     self.last_credit.set_unknown(node);
                 } else {
                     self.last_credit.set(node, credit);

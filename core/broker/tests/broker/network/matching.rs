@@ -121,8 +121,10 @@ fn a_limit_spares_a_burst_that_a_selector_on_another_node_matches() {
         let remote = Consumer::new(mesh, B, "x = 1", 500);
         mesh.pass(3_000);
 
-        send(&mut mesh[A], (0..50).map(|n| tagged(n, 1)));
-        mesh.pass(1_000);
+        for number in 0..50 {
+            send(&mut mesh[A], [tagged(number, 1)]);
+            mesh.pass(20);
+        }
         assert_eq!(mesh.depths("q").iter().sum::<u64>(), 50);
         assert_eq!(remote.numbers(mesh)[0], 0);
     });
