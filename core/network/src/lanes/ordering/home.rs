@@ -116,7 +116,6 @@ impl Home {
 
         let has_credit = has_usable_credit(visit) && self.handover.is_none();
         if let Some(former) = self.inheritance(visit, loans, borrowings, has_credit) {
-            self.is_rearranging = true;
             visit.gate.only_from = Some(former);
             for pairing in visit.nodes_mut() {
                 pairing.restrictions.send_policy.scope = Scope::Inherited(former);
