@@ -116,6 +116,8 @@ impl Home {
 
         let has_credit = has_usable_credit(visit) && self.handover.is_none();
         if let Some(former) = self.inheritance(visit, loans, borrowings, has_credit) {
+            // Waiting consumers get the newer messages afterwards.
+            self.is_rearranging |= has_credit;
             visit.gate.only_from = Some(former);
             for pairing in visit.nodes_mut() {
                 pairing.restrictions.send_policy.scope = Scope::Inherited(former);
