@@ -10,6 +10,7 @@ mod transitions;
 
 pub(crate) use top_priority::HIGHEST_LEVEL;
 
+use crate::consumers::MAX_BLOCKED_CREDIT;
 use crate::counts::PackedCounts;
 use crate::discard::Discards;
 use crate::entry::State;
@@ -210,6 +211,8 @@ pub struct Entries {
     peer_credit: u16,
     /// Like `peer_credit`, but a node that is out of contact counts with its last report.
     pub(crate) last_peer_credit: u16,
+    /// `last_peer_credit` is recent enough to defer expiry too.
+    pub(crate) is_last_peer_credit_recent: bool,
     /// A non-persistent entry has become ready since the queue was last empty.
     pub(crate) may_have_non_persistent: bool,
     pub(crate) capacity: Capacity,
@@ -251,6 +254,7 @@ impl Entries {
             feeds_quorum_queue: false,
             peer_credit: 0,
             last_peer_credit: 0,
+            is_last_peer_credit_recent: false,
             may_have_non_persistent: false,
             capacity: Capacity::default(),
             levels: Lazy::default(),
@@ -286,6 +290,15 @@ impl Entries {
     /// Returns how many messages consumers on other nodes have asked for.
     pub fn peer_credit(&self) -> u32 {
         self.peer_credit.into()
+    }
+
+    /// Returns how many messages must not expire, because consumers on other nodes may wait for them.
+    pub(crate) fn recent_peer_credit(&self) -> u64 {
+        if self.is_last_peer_credit_recent {
+            u64::from(self.last_peer_credit).min(MAX_BLOCKED_CREDIT)
+        } else {
+            0
+        }
     }
 
     /// Notes that a consumer has just returned an entry. A quorum queue redelivers entries in the

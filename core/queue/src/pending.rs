@@ -82,9 +82,11 @@ impl PendingWork<'_, '_> {
     #[cold]
     pub(crate) fn trim_backlog(&mut self, demand: Demand, mut work: u32) -> bool {
         let cx = &mut self.cx;
+        let remote = demand.remote.max(cx.entries.base.recent_peer_credit());
+        let awaited = Demand { remote, ..demand }.total();
         let has_started_all = cx
             .entries
-            .start_deferred_expiry(demand.total(), &mut work, cx.turn);
+            .start_deferred_expiry(awaited, &mut work, cx.turn);
         if !has_started_all {
             return true;
         }

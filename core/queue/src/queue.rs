@@ -1049,6 +1049,17 @@ impl Queue {
         self.entries.base.last_peer_credit
     }
 
+    /// Sets whether [`Queue::last_peer_credit`] also keeps messages from expiring. Dispatch after
+    /// clearing it.
+    pub fn set_last_peer_credit_recent(&mut self, is_recent: bool) {
+        self.entries.base.is_last_peer_credit_recent = is_recent;
+    }
+
+    /// Returns what [`Queue::set_last_peer_credit_recent`] has set.
+    pub fn is_last_peer_credit_recent(&self) -> bool {
+        self.entries.base.is_last_peer_credit_recent
+    }
+
     /// Sets a peer's selectors, each with its credit. [`crate::Queue::leave_matching`] then gives
     /// the peer only matching messages, of groups that nobody else owns. An empty list lifts both
     /// restrictions.

@@ -2,18 +2,26 @@
 //!
 //! A queue that drops its oldest keeps messages beyond its limit for them. That must not end because
 //! their node is silent, this one restarts, or the queue's home moves. It ends when their node reports
-//! less.
+//! less. A time to live spares them too, but only until the report has been in doubt for the grace
+//! period of a silent node, because consumers would otherwise get messages of any age.
 
 use packhorse_engine::mail::Members;
 use packhorse_model::{BrokerId, SortedMap};
 
-/// Stands for the credit of a node that has yet to report.
-const UNKNOWN: u64 = u64::MAX;
+/// Stands for credit that may have any size.
+pub(super) const UNKNOWN: u64 = u64::MAX;
+
+#[derive(Debug)]
+struct NodeCredit {
+    /// Is never 0.
+    count: u64,
+    /// Since when the count may be out of date.
+    doubted_since_ms: Option<u64>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct LastCredit {
-    /// Has no zeros.
-    by_node: SortedMap<BrokerId, u64>,
+    by_node: SortedMap<BrokerId, NodeCredit>,
     /// Every other node has yet to report, and the members are not known yet.
     awaits_members: bool,
 }
@@ -36,22 +44,51 @@ impl LastCredit {
             return u16::MAX;
         }
 
-        let credits = self.by_node.values().copied();
+        let credits = self.by_node.values().map(|credit| credit.count);
         let total = credits.fold(0, u64::saturating_add);
         u16::try_from(total).unwrap_or(u16::MAX)
     }
 
-    pub(super) fn set(&mut self, node: BrokerId, credit: u64) {
-        if credit == 0 {
+    /// Returns the time at which the last of the reports will have been in doubt for `grace_ms`.
+    pub(super) fn stale_at_ms(&self, grace_ms: u64) -> u64 {
+        let stale_at_ms = |credit: &NodeCredit| match credit.doubted_since_ms {
+            Some(since_ms) => since_ms.saturating_add(grace_ms),
+            None => u64::MAX,
+        };
+        self.by_node.values().map(stale_at_ms).max().unwrap_or(0)
+    }
+
+    /// Records what a node has just reported.
+    pub(super) fn set(&mut self, node: BrokerId, count: u64) {
+        if count == 0 {
             self.by_node.remove(&node);
-        } else {
-            self.by_node.insert(node, credit);
+            return;
         }
+
+        let credit = NodeCredit {
+            count,
+            doubted_since_ms: None,
+        };
+        self.by_node.insert(node, credit);
     }
 
     /// Notes that a node's consumers may be waiting for any number of messages.
-    pub(super) fn set_unknown(&mut self, node: BrokerId) {
-        self.set(node, UNKNOWN);
+    pub(super) fn set_unknown(&mut self, node: BrokerId, now_ms: u64) {
+        let earlier = self.by_node.get(&node);
+        let since_ms = earlier.and_then(|credit| credit.doubted_since_ms);
+
+        let credit = NodeCredit {
+            count: UNKNOWN,
+            doubted_since_ms: Some(since_ms.unwrap_or(now_ms)),
+        };
+        self.by_node.insert(node, credit);
+    }
+
+    /// Notes that each report is in doubt from now on, unless [`LastCredit::set`] renews it.
+    pub(super) fn doubt_all(&mut self, now_ms: u64) {
+        for credit in self.by_node.values_mut() {
+            credit.doubted_since_ms.get_or_insert(now_ms);
+        }
     }
 
     /// Like [`LastCredit::set_unknown`], for all other nodes.
@@ -64,14 +101,14 @@ impl LastCredit {
     }
 
     /// Forgets the nodes that have left the cluster, and adds those that were not known.
-    pub(super) fn follow_members(&mut self, members: &Members) {
+    pub(super) fn follow_members(&mut self, members: &Members, now_ms: u64) {
         if !members.is_complete {
             return;
         }
 
         if std::mem::take(&mut self.awaits_members) {
             for node in members.others.keys() {
-                self.set_unknown(*node);
+                self.set_unknown(*node, now_ms);
             }
         }
         self.by_node

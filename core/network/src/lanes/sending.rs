@@ -1,6 +1,7 @@
 //! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the
 //! backlog among them.
 
+use super::last_credit::UNKNOWN;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
@@ -98,45 +99,66 @@ impl QueueLanes {
     /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
     /// for them.
     pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
-        self.last_credit.set_unknown(peer);
+        self.last_credit.set_unknown(peer, env.now_ms());
         let total = self.last_credit.total();
         env.queues.lend(env.cx, env.id, |queue, _, _| {
             queue.set_last_peer_credit(total)
         });
     }
 
-    /// Tells the queue how many messages it must not drop, also for nodes that are out of contact.
+    /// Tells the queue how many messages it must neither drop nor expire, also for nodes that are out
+    /// of contact.
     pub(super) fn report_last_credit(&mut self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else {
             return self.last_credit.clear();
         };
         let before = queue.last_peer_credit();
+        let was_recent = queue.is_last_peer_credit_recent();
         let is_over_limit = queue.is_over_limit();
+        let has_expiring = queue.has_expiring();
+        let expires = has_expiring || has_time_to_live(queue);
 
         // A shutdown pauses queues too.
         let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
-        if !queue.drops_oldest() || is_paused || env.cx.network.cluster.is_none() {
-            self.last_credit.clear();
-        } else if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
-            self.doubt_credit_of_nodes();
+        if (queue.drops_oldest() || expires) && !is_paused && env.cx.network.cluster.is_some() {
+            self.update_last_credit(env);
         } else {
-            self.last_credit.follow_members(&env.cx.members);
-            if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
-                self.doubt_credit_of_nodes();
-            } else {
-                self.follow_credit_of_nodes(env);
-            }
+            self.last_credit.clear();
         }
 
         let total = self.last_credit.total();
-        if total < before && is_over_limit {
-            env.queues.change(env.cx, env.id, |queue, _, _| {
-                queue.set_last_peer_credit(total)
-            });
-        } else if total != before {
-            env.queues.lend(env.cx, env.id, |queue, _, _| {
-                queue.set_last_peer_credit(total)
-            });
+        let stale_at_ms = self.last_credit.stale_at_ms(silent_node_grace_ms(env));
+        let is_recent = expires && env.now_ms() < stale_at_ms;
+        if is_recent && has_expiring && stale_at_ms < u64::MAX {
+            env.revisit_at(stale_at_ms);
+        }
+
+        let apply = |queue: &mut Queue| {
+            queue.set_last_peer_credit(total);
+            queue.set_last_peer_credit_recent(is_recent);
+        };
+
+        let spares_fewer = total < before || (was_recent && !is_recent);
+        if spares_fewer && (is_over_limit || has_expiring) {
+            env.queues
+                .change(env.cx, env.id, |queue, _, _| apply(queue));
+        } else if total != before || is_recent != was_recent {
+            env.queues.lend(env.cx, env.id, |queue, _, _| apply(queue));
+        }
+    }
+
+    fn update_last_credit(&mut self, env: &mut Env<'_>) {
+        let now_ms = env.now_ms();
+        if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
+            return self.doubt_credit_of_nodes(now_ms);
+        }
+
+        self.last_credit.follow_members(&env.cx.members, now_ms);
+        self.last_credit.doubt_all(now_ms);
+        if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
+            self.doubt_credit_of_nodes(now_ms);
+        } else {
+            self.follow_credit_of_nodes(env);
         }
     }
 
@@ -151,11 +173,11 @@ impl QueueLanes {
     }
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
-    fn doubt_credit_of_nodes(&mut self) {
+    fn doubt_credit_of_nodes(&mut self, now_ms: u64) {
         for pairing in &mut self.pairings {
             if pairing.is_node() {
                 pairing.has_known_credit = false;
-                self.last_credit.set_unknown(pairing.session.peer());
+                self.last_credit.set_unknown(pairing.session.peer(), now_ms);
             }
         }
     }
@@ -193,7 +215,7 @@ impl QueueLanes {
                 // In these cases, the number says little about how many more will follow.
                 let is_matched = has_open_selector && (credit > 0 || pairing.backlog > 0);
                 if is_matched || (credit > 0 && is_ready_only) {
-                    self.last_credit.set_unknown(node);
+                    self.last_credit.set(node, UNKNOWN);
                 } else {
                     self.last_credit.set(node, credit);
                 }
@@ -689,8 +711,18 @@ pub(super) fn removes_backlog(queue: &Queue) -> bool {
     policy.queue_type.is_some()
         || policy.limit_ready_only
         || queue.drops_oldest()
-        || policy.ttl_ms + policy.max_ttl_ms > 0
+        || has_time_to_live(queue)
         || policy.last_value_key.is_some()
+}
+
+fn silent_node_grace_ms(env: &Env<'_>) -> u64 {
+    let cluster = env.cx.network.cluster.as_ref();
+    cluster.map_or(0, |cluster| cluster.silent_node_grace_ms)
+}
+
+fn has_time_to_live(queue: &Queue) -> bool {
+    let policy = queue.policy();
+    policy.ttl_ms + policy.max_ttl_ms > 0
 }
 
 /// Returns whether a node's consumers get messages soon enough to count as waiting for them.

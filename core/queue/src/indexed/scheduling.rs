@@ -100,10 +100,9 @@ impl IndexedEntries {
         sequence: Sequence,
         turn: &mut Turn<'_>,
     ) {
-        let demand = self
-            .consumers
-            .max_demand()
-            .saturating_add(self.base.peer_credit().into());
+        let peer_credit = u64::from(self.base.peer_credit());
+        let remote_demand = peer_credit.max(self.base.recent_peer_credit());
+        let demand = self.consumers.max_demand().saturating_add(remote_demand);
         let is_awaited = self.base.counts().of(State::Available) <= demand
             && self.base.runs_timers()
             && self.base.slot_at(level, sequence).is_some_and(|slot| {

@@ -341,3 +341,23 @@ fn an_exclusive_queue_serves_its_local_consumer_or_else_one_peer() {
         );
     });
 }
+
+#[test]
+fn a_time_to_live_spares_a_burst_that_a_selector_on_another_node_matches() {
+    super::fairness::clusters(|mesh| {
+        mesh.execute(A, declaration("q", "ttl_ms=1000"));
+        let remote = Consumer::new(mesh, B, "x = 1", 500);
+        mesh.pass(3_000);
+
+        mesh.muted = vec![B];
+        send(&mut mesh[A], (0..50).map(|n| tagged(n, 1)));
+        mesh.pass(2_000);
+        mesh.muted.clear();
+        mesh.pass(5_000);
+        assert_eq!(remote.numbers(mesh), Vec::from_iter(0..50));
+
+        send(&mut mesh[A], (50..60).map(|n| tagged(n, 2)));
+        mesh.pass(3_000);
+        assert_eq!(mesh.depths("q")[A], 0);
+    });
+}

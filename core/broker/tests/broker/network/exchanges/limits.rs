@@ -1,7 +1,7 @@
 //! Limits and times to live spare the messages that a consumer on another node waits for.
 
 use super::{A, B, C, Client, clusters, run};
-use crate::address_settings::declaration;
+use crate::address_settings::{change, declaration};
 use crate::world::Mesh;
 
 impl Client {
@@ -273,6 +273,105 @@ fn a_standby_on_another_node_gets_what_the_single_active_consumer_returns() {
             active.hang_up(mesh);
             mesh.pass(5_000);
             assert_eq!(standby.count(mesh), 30, "node {active_node}");
+        });
+    }
+}
+
+/// Leaves 30 messages with a time to live of 2 s on A, for a busy consumer on B.
+fn leave_expiring_messages_waiting(mesh: &mut Mesh, arguments: &str, properties: &str) -> Client {
+    run(mesh, A, &format!("queue q {arguments}"), "");
+    let busy = consumer(mesh, B, 30);
+    busy.stop_reading(mesh);
+
+    let producer = Client::connect(mesh, A);
+    for _ in 0..30 {
+        producer.write(mesh, &format!("send - q 200000 {properties}"));
+        mesh.pass(10);
+    }
+    assert!(mesh.depths("q")[A] > 20);
+    busy
+}
+
+#[test]
+fn waiting_messages_do_not_expire_in_a_pause_of_their_consumers_node() {
+    for (arguments, properties) in [
+        ("x-message-ttl=2000", ""),
+        ("x-message-ttl=2000 x-max-length=5", ""),
+        ("", "expiration=2000"),
+    ] {
+        clusters(|mesh| {
+            let mut busy = leave_expiring_messages_waiting(mesh, arguments, properties);
+            mesh.muted = vec![B];
+            mesh.pass(20_000);
+
+            mesh.muted.clear();
+            busy.resume_reading(mesh);
+            mesh.pass(15_000);
+            assert_eq!(busy.count(mesh), 30, "{arguments}{properties}");
+        });
+    }
+}
+
+#[test]
+fn waiting_messages_expire_once_their_consumers_node_has_been_silent_for_a_minute() {
+    for arguments in ["x-message-ttl=2000", "x-message-ttl=2000 x-max-length=5"] {
+        clusters(|mesh| {
+            leave_expiring_messages_waiting(mesh, arguments, "");
+            mesh.muted = vec![B];
+            mesh.pass(50_000);
+            assert!(mesh.depths("q")[A] > 20, "{arguments}");
+
+            mesh.pass(40_000);
+            assert_eq!(mesh.depths("q")[A], 0, "{arguments}");
+        });
+    }
+}
+
+#[test]
+fn waiting_messages_expire_once_a_node_has_returned_without_its_consumer() {
+    clusters(|mesh| {
+        leave_expiring_messages_waiting(mesh, "x-message-ttl=2000", "");
+        mesh.crash(B);
+        mesh.pass(10_000);
+        assert_eq!(mesh.depths("q")[A], 0);
+    });
+}
+
+#[test]
+fn a_queue_that_changes_its_home_keeps_what_a_busy_consumer_waits_for() {
+    clusters(|mesh| {
+        let settings = "max_messages=5 full=drop-oldest home=a";
+        mesh.execute(A, declaration("q", settings));
+        mesh.pass(3_000);
+        let mut busy = consumer(mesh, B, 30);
+        busy.stop_reading(mesh);
+        publish(mesh, 30, 200_000);
+
+        mesh.execute(A, change("q", "home=c"));
+        mesh.pass(15_000);
+
+        busy.resume_reading(mesh);
+        assert_eq!(busy.acknowledge_all(mesh), 30);
+    });
+}
+
+#[test]
+fn a_worker_on_another_node_gets_what_the_worker_of_a_restarted_node_held() {
+    for is_graceful in [true, false] {
+        clusters(|mesh| {
+            run(mesh, A, "queue q x-max-length=5", "");
+            let mut first = consumer(mesh, A, 30);
+            publish(mesh, 30, 100);
+            assert_eq!(first.count(mesh), 30);
+
+            let mut second = consumer(mesh, B, 30);
+            if is_graceful {
+                mesh[A].stop();
+                mesh.pass(2_000);
+            }
+            mesh.crash(A);
+            mesh.pass(10_000);
+            assert_eq!(second.acknowledge_all(mesh), 30, "graceful: {is_graceful}");
         });
     }
 }
