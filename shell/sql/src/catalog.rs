@@ -22,7 +22,7 @@ use packhorse_model::BrokerId;
 use std::time::Duration;
 use table::{Existing, PAGE_ENTRIES, Table};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// A little longer than the interval of renewals, so that a node which renews does not poll too.
 const POLL_INTERVAL: Duration = Duration::from_millis(600);
@@ -142,12 +142,26 @@ impl Worker {
             self.lease.set_log_lacks_space(false);
             self.table.connection.probe_early();
             self.report_status(None);
-            if let Next::OnRequest = next
-                && let Ok(Some(request)) = timeout(POLL_INTERVAL, requests.recv()).await
-            {
-                self.on_request(request);
+            if let Next::OnRequest = next {
+                self.await_request(&mut requests).await;
             }
         }
+    }
+
+    /// Waits until there is a reason for the next step, or the log is due to be polled.
+    async fn await_request(&mut self, requests: &mut UnboundedReceiver<LogRequest>) {
+        let deadline = Instant::now() + POLL_INTERVAL;
+        while let Ok(Some(request)) = timeout_at(deadline, requests.recv()).await {
+            if !self.is_repeat(&request) {
+                return self.on_request(request);
+            }
+        }
+    }
+
+    /// Returns whether the node has repeated its proposal during a slow commit. A step for that would
+    /// double the load, and delay the next proposal.
+    fn is_repeat(&self, request: &LogRequest) -> bool {
+        matches!(request, LogRequest::Propose(proposal) if self.appended.as_ref() == Some(proposal))
     }
 
     fn on_request(&mut self, request: LogRequest) {
@@ -165,8 +179,7 @@ impl Worker {
                     (self.on_event)(LogEvent::Snapshot(follower.encode().into()));
                 }
             }
-            // The node repeats a proposal during a slow commit, which would double the load.
-            LogRequest::Propose(proposal) if self.appended.as_ref() == Some(&proposal) => {}
+            LogRequest::Propose(_) if self.is_repeat(&request) => {}
             LogRequest::Propose(proposal) => self.proposal = Some(proposal),
             // A database has no voters, so its nodes renew their leases by proposals.
             LogRequest::Read(_) => {}

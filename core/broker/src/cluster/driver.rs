@@ -186,7 +186,7 @@ pub(super) fn alarm(cx: &Context) -> Option<Alarm> {
     } else if cx.log.status().has_majority {
         (
             "not-current",
-            "this node has not applied its cluster's latest definitions, so it is not ready; \
+            "this node has not applied its cluster's latest definitions; \
              check its load, and its disk or database",
         )
     } else if cx.network.shares_database {

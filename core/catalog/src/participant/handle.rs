@@ -3,7 +3,7 @@
 use crate::log::{LogEvent, LogRequest, LogStatus};
 use crate::{Catalog, State};
 
-/// How long entries wait for the services to finish the previous ones. Without that wait, holds
+/// The least time that entries wait for the services to finish the previous ones. Without that wait, holds
 /// could overlap for ever under a stream of changes, and nothing would count as in force.
 const DEFERRAL_MS: u64 = 250;
 
@@ -119,10 +119,17 @@ impl LogHandle {
         self.inbox.push(event);
     }
 
-    /// Takes the events to apply now. `is_busy` says that the services are applying earlier ones.
-    pub(super) fn take_events(&mut self, is_busy: bool, now_ms: u64) -> Vec<LogEvent> {
+    /// Takes the events to apply now. `is_busy` says that the services are applying earlier ones, and
+    /// `slow_work_ms` how long that may take on a slow store.
+    pub(super) fn take_events(
+        &mut self,
+        is_busy: bool,
+        slow_work_ms: u64,
+        now_ms: u64,
+    ) -> Vec<LogEvent> {
         if is_busy && !self.inbox.is_empty() {
-            let ends_ms = *self.deferral_ends_ms.get_or_insert(now_ms + DEFERRAL_MS);
+            let deferral_ms = DEFERRAL_MS.max(slow_work_ms);
+            let ends_ms = *self.deferral_ends_ms.get_or_insert(now_ms + deferral_ms);
             if now_ms < ends_ms {
                 return Vec::new();
             }

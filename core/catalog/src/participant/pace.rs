@@ -89,6 +89,16 @@ impl Pace {
         lease_ms
     }
 
+    /// Returns how long a change may take to come into force, or 0 if the node is not slow.
+    pub(super) fn slow_work_ms(&self) -> u64 {
+        let expected_ms = self.expected_ms();
+        if expected_ms > Lease::CURRENT_MS * self.scale {
+            expected_ms / 2
+        } else {
+            0
+        }
+    }
+
     /// Returns for how long the next lease keeps the node's claims.
     pub(super) fn claims_ms(&self) -> u64 {
         self.current_ms() + (Lease::CLAIMS_MS - Lease::CURRENT_MS) * self.scale

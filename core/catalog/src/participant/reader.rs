@@ -32,7 +32,8 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     pub(super) fn read_inbox(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
         let is_busy = self.had_entered && !catalog.is_in_force();
-        for event in self.log.take_events(is_busy, now_ms) {
+        let slow_work_ms = self.lease.pace.slow_work_ms();
+        for event in self.log.take_events(is_busy, slow_work_ms, now_ms) {
             match event {
                 LogEvent::Snapshot(bytes) => {
                     let state = State::decode(&bytes).expect("the log has checked its snapshot");

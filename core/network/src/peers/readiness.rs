@@ -9,6 +9,10 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, Closure};
 use packhorse_sasl::scram::hmac;
 
+/// How long a slow node stays ready after its lease. It takes that long to adapt the lease to a store
+/// that has suddenly become slow.
+const TOLERATED_LAPSE_MS: u64 = 10_000;
+
 /// How long a starting node waits for other nodes to accept or refuse it. This exceeds the time
 /// that they need to detect a copied data directory.
 const VERIFY_MS: u64 = 7_000;
@@ -204,7 +208,7 @@ impl Peers {
             ),
             None => {
                 self.check_joined(cx)?;
-                if cx.is_current() {
+                if cx.is_current() || is_only_slow(cx) {
                     return Ok(());
                 }
                 (
@@ -224,4 +228,15 @@ impl Peers {
         let Refusal { code, detail, .. } = self.readiness.closure?.refusal();
         Some(Alarm { code, text: detail })
     }
+}
+
+/// Returns whether a node that is not current still follows its log, so that requests wait until it has
+/// caught up. The other nodes are probably as slow, so its clients would gain nothing by moving.
+fn is_only_slow(cx: &Context) -> bool {
+    let follows_log =
+        cx.log.has_entered() && !cx.log.is_superseded() && cx.log.status().has_majority;
+    let lapse_ms = cx.now.mono_ms() - cx.currency.current_until_ms();
+    let is_brief = lapse_ms < TOLERATED_LAPSE_MS * cx.time_scale();
+
+    follows_log && is_brief && !cx.is_in_doubt() && cx.holds_claims()
 }

@@ -30,6 +30,32 @@ pub(crate) fn assert_ready_until(nodes: &[Broker], mut is_done: impl FnMut() -> 
     assert!(failures * 10 < samples, "{failures} of {samples}");
 }
 
+/// Checks that the nodes stay ready while clients of each keep declaring queues with `declare`.
+pub(crate) fn assert_ready_during_declarations(
+    nodes: &[Broker],
+    declare: impl Fn(&Broker, &str) + Sync,
+) {
+    let start = Instant::now();
+    let is_over = || start.elapsed() > Duration::from_secs(25);
+    let run_client = |client: usize| {
+        // The declarations must overlap.
+        pause(Duration::from_millis(300) * client as u32);
+        for number in (0..).take_while(|_| !is_over()) {
+            declare(
+                &nodes[client % nodes.len()],
+                &format!("q-{client}-{number}"),
+            );
+        }
+    };
+
+    std::thread::scope(|scope| {
+        for client in 0..12 {
+            scope.spawn(move || run_client(client));
+        }
+        assert_ready_until(nodes, is_over);
+    });
+}
+
 fn await_change(node: &Broker) {
     until("a change", || {
         let output = run_as(node, "admin", "policy set p --match # ttl=1h");
@@ -93,6 +119,19 @@ fn nodes_stay_ready_although_each_flush_takes_a_second() {
 
     let start = Instant::now();
     assert_ready_until(&nodes, || start.elapsed() > Duration::from_secs(20));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn nodes_stay_ready_while_queues_are_declared_on_disks_that_have_become_slow() {
+    let mut site = Site::new();
+    site.delay_flushes(Duration::ZERO);
+    let nodes = site.form();
+
+    site.delay_flushes(Duration::from_millis(700));
+    assert_ready_during_declarations(&nodes, |node, queue| {
+        admin(node, &format!("queue create {queue}"));
+    });
 }
 
 #[test]

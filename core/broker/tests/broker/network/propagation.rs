@@ -165,6 +165,8 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
             }
             mesh.pass(5_000);
             assert!(is_attached(mesh));
+
+            mesh.pass(15_000);
             assert_eq!(super::life_cycle::readiness(mesh, B), "not-current");
 
             mesh[B].free_store();

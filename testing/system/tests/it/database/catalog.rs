@@ -3,7 +3,7 @@
 use super::nodes::{start, start_at, stop};
 use super::{Site, receive, runtime, until};
 use crate::common::{Broker, get, get_text, packhorse};
-use crate::slow_cluster::assert_ready_until;
+use crate::slow_cluster::{assert_ready_during_declarations, assert_ready_until};
 use packhorse_client::{ConnectOptions, Message};
 use packhorse_postgres::url_at;
 use packhorse_test_support::SlowFlush;
@@ -184,14 +184,34 @@ fn a_cluster_keeps_its_latest_definitions_through_migrations_whichever_node_star
     assert_eq!(max_deliveries(&a, "q"), 3);
 }
 
-#[test]
-#[ignore = "needs PostgreSQL"]
-fn five_nodes_stay_ready_although_each_commit_takes_400_ms() {
-    let site = Site::new();
+/// Restarts the database on a disk whose flushes can be delayed.
+fn restart_on_slow_disk(site: &Site) -> SlowFlush {
     let disk = SlowFlush::build_for_postgres(site.server.dir()).unwrap();
     let (variable, library) = disk.variable();
     site.server.stop();
     site.server.launch_with(&[(variable, &library)]);
+    disk
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn nodes_stay_ready_while_queues_are_declared_with_commits_of_700_ms() {
+    let site = Site::new();
+    let disk = restart_on_slow_disk(&site);
+    let nodes = ["a", "b", "c"].map(|node| start(&site, node));
+    nodes.iter().for_each(until_ready);
+
+    disk.set_delay(Duration::from_millis(700));
+    assert_ready_during_declarations(&nodes, |node, queue| {
+        node.done(&["queue", "create", queue]);
+    });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn five_nodes_stay_ready_although_each_commit_takes_400_ms() {
+    let site = Site::new();
+    let disk = restart_on_slow_disk(&site);
 
     let nodes = ["a", "b", "c", "d", "e"].map(|node| start(&site, node));
     nodes.iter().for_each(until_ready);
