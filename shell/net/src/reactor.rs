@@ -593,16 +593,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         match &mut connection.closing {
             None => {
                 let socket = connection.transport.descriptor();
-                let mut unsent = self.host.unsent_bytes(socket);
-                let mut how = error.map_or(Lost::Eof, Lost::Error);
-
-                // No message is to blame, because any of them may have ended with the relay.
-                if self.host.is_relay_interrupted(socket) {
-                    unsent = usize::MAX;
-                    how = Lost::Suspended;
-                }
-
+                let unsent = self.host.unsent_bytes(socket);
                 self.machine.discarded(ConnectionId(id), unsent);
+
+                let how = if self.host.is_relay_interrupted(socket) {
+                    Lost::Suspended
+                } else {
+                    error.map_or(Lost::Eof, Lost::Error)
+                };
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push(Ending { id, abort });
             }

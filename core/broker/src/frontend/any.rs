@@ -141,16 +141,18 @@ impl AnyFrontend {
         self.session_mut().txns.transmission.on_discarded(count);
     }
 
-    /// Ends a connection whose queues can end with it, so that its client does not count as having
-    /// given up their messages.
+    /// Ends a connection through no fault of its client. Its messages use no delivery attempt, and
+    /// do not count as given up if their queues end with it.
     pub(crate) fn keep_messages(&mut self, broker: &mut Broker<'_>, why: &str) {
-        let has_own_queues = matches!(self, AnyFrontend::Amqp091(_) | AnyFrontend::Stomp(_));
-        if !has_own_queues || !self.is_authenticated() {
+        if !self.is_authenticated() {
             return;
         }
 
-        let peer = &self.session().peer;
-        broker.declare(peer.origin, &peer.user, Declaration::Dismiss);
+        let has_own_queues = matches!(self, AnyFrontend::Amqp091(_) | AnyFrontend::Stomp(_));
+        if has_own_queues {
+            let peer = &self.session().peer;
+            broker.declare(peer.origin, &peer.user, Declaration::Dismiss);
+        }
 
         let error = Error::new(ErrorKind::NotJoined, why.to_owned());
         self.on_notice(broker, Notice::Revoked(error));

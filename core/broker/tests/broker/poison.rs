@@ -1,7 +1,9 @@
 //! The poison guard, as peers and operators see it (FS-58; `docs/decisions/0010-poison-guard.md`).
 //! What it does to one queue is tested in `packhorse_queue`.
 
+use crate::address_settings::declare;
 use crate::world::{World, each, number};
+use packhorse_broker::Lost;
 
 const POISON: u64 = 3;
 
@@ -148,4 +150,22 @@ fn a_consumer_that_says_nothing_keeps_others_waiting_for_a_tenth_of_a_second_onl
             "nothing else has to happen for that"
         );
     });
+}
+
+#[test]
+fn a_suspension_of_the_broker_uses_no_delivery_attempt() {
+    for (how, is_dead_letter) in [(Lost::Suspended, false), (Lost::Eof, true)] {
+        each(|world| {
+            declare(world, "q", "max_deliveries=1");
+            fill(world);
+            let worker = world.client("worker");
+            let receiver = world[worker].receiver("q", 1);
+            world.run();
+            assert_eq!(world[worker].numbers(receiver), [0]);
+
+            world.cut_pipe(world[worker].pipe, how.clone());
+            world.run();
+            assert_eq!(world.exists("DLQ"), is_dead_letter, "{how:?}");
+        });
+    }
 }

@@ -303,3 +303,30 @@ fn closes_without_an_earlier_error_reach_the_default_limit() {
         assert_eq!(peek(world, "DLQ"), "1");
     });
 }
+
+#[test]
+fn a_suspension_of_the_broker_charges_no_message_that_was_seen() {
+    for is_transacted in [false, true] {
+        each(|world| {
+            declare(world, "q", "max_deliveries=1");
+            Jms::connect(world, "p").fill(world, "q", [1]);
+            let mut jms = Jms::connect(world, "c");
+            jms.ok(world, consume("q", 9));
+
+            if is_transacted {
+                jms.tell(world, txn(Begin, local(1)));
+                let in_transaction = MessageAck {
+                    transaction_id: local(1),
+                    ..ack(AckKind::Standard, 1, 1)
+                };
+                jms.tell(world, in_transaction);
+            } else {
+                jms.tell(world, ack(AckKind::Delivered, 1, 1));
+            }
+
+            world.cut_pipe(jms.pipe, packhorse_broker::Lost::Suspended);
+            world.run();
+            assert_eq!(peek(world, "q"), "1*", "transacted: {is_transacted}");
+        });
+    }
+}
