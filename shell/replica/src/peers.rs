@@ -207,6 +207,7 @@ pub(crate) struct OtherMember {
 
 async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
     let mut connection = None;
+    let mut failures = 0u64;
     loop {
         let asked_at = Instant::now();
         let contact = match ask(&local, &name, connection.take()).await {
@@ -219,6 +220,11 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
             Err(Failure::Io(error)) => Contact::Silent(error.to_string()),
             Err(failure) => Contact::Refused(failure.to_string()),
         };
+
+        // A single failure may be due to a pause of this member, or to an old connection.
+        let has_answered = matches!(contact, Contact::Answered(_));
+        failures = if has_answered { 0 } else { failures + 1 };
+        local.relays.set_silent(&name, failures > 1);
 
         if local.peers.set_contact(&name, contact, asked_at) {
             local.changed.notify_one();

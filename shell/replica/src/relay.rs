@@ -58,6 +58,8 @@ pub struct Origin {
 
 /// The first message of a relay.
 pub(crate) struct Header {
+    /// The name of the member that relays.
+    member: String,
     /// The kind of listener, such as `amqps`.
     scheme: String,
     peer: String,
@@ -65,6 +67,7 @@ pub(crate) struct Header {
     is_encrypted: bool,
 }
 struct_codec!(Header {
+    member,
     scheme,
     peer,
     local,
@@ -105,6 +108,8 @@ pub(crate) struct Relays {
     announced: Mutex<BTreeMap<SocketAddr, Announced>>,
     /// The source addresses of those that end because their follower has, and not their client.
     interrupted: Mutex<BTreeSet<SocketAddr>>,
+    /// The members that have stopped answering.
+    silent: watch::Sender<BTreeSet<String>>,
 }
 
 /// Accepts clients for the leader until it is dropped.
@@ -136,6 +141,7 @@ impl Relays {
             listeners: Mutex::default(),
             announced: Mutex::default(),
             interrupted: Mutex::default(),
+            silent: watch::Sender::default(),
         })
     }
 
@@ -152,6 +158,26 @@ impl Relays {
         })
     }
 
+    /// Ends the relays of a member that has stopped answering. A member without power closes none, and
+    /// its clients would be blamed for their silence.
+    pub(crate) fn set_silent(&self, member: &str, is_silent: bool) {
+        self.silent.send_if_modified(|silent| {
+            if is_silent {
+                silent.insert(member.into())
+            } else {
+                silent.remove(member)
+            }
+        });
+    }
+
+    /// Waits until a member stops answering. One that is silent already has to answer first, because
+    /// its new relay shows that it runs.
+    async fn await_silence(&self, member: &str) {
+        let mut silent = self.silent.subscribe();
+        let _ = silent.wait_for(|names| !names.contains(member)).await;
+        let _ = silent.wait_for(|names| names.contains(member)).await;
+    }
+
     pub(crate) fn set_listeners(&self, listeners: Vec<(&'static str, SocketAddr)>) {
         *lock(&self.listeners) = listeners;
     }
@@ -161,6 +187,10 @@ impl Relays {
         // The relay may have ended meanwhile.
         let _ = announced.taken.send(());
         Some(announced.origin)
+    }
+
+    fn interrupt(&self, source: SocketAddr) {
+        lock(&self.interrupted).insert(source);
     }
 
     pub(crate) fn is_interrupted(&self, source: SocketAddr) -> bool {
@@ -335,6 +365,7 @@ async fn try_open(
     let mut stream = dialed.map_err(io::Error::other)?;
 
     let header = Header {
+        member: local.options.name.clone(),
         scheme: scheme.into(),
         peer: origin.peer.to_string(),
         local: origin.local.to_string(),
@@ -387,36 +418,49 @@ async fn serve_relay(
         copy_bidirectional_with_sizes(&mut stream, &mut own, BUFFER_BYTES, BUFFER_BYTES).await?;
         return Ok(());
     }
-    pass_to_broker(relays, stream, own).await
+    pass_to_broker(relays, &header.member, stream, own).await
 }
 
 /// Joins a follower's relay with the connection to this member's listener.
 async fn pass_to_broker(
     relays: &Relays,
-    member: Box<dyn Stream>,
+    follower: &str,
+    stream: Box<dyn Stream>,
     mut broker: TcpStream,
 ) -> io::Result<()> {
     let source = broker.local_addr()?;
-    let (mut from_member, mut to_member) = tokio::io::split(member);
+    tokio::select! {
+        () = exchange_bytes(relays, source, stream, &mut broker) => {}
+        () = relays.await_silence(follower) => relays.interrupt(source),
+    }
+
+    // The broker may not be reading the connection. It asks for the cause when it sees the end.
+    if relays.is_interrupted(source) {
+        let _ = broker.shutdown().await;
+        let _ = tokio::io::copy(&mut broker, &mut tokio::io::sink()).await;
+        lock(&relays.interrupted).remove(&source);
+    }
+    Ok(())
+}
+
+async fn exchange_bytes(
+    relays: &Relays,
+    source: SocketAddr,
+    follower: Box<dyn Stream>,
+    broker: &mut TcpStream,
+) {
+    let (mut from_follower, mut to_follower) = tokio::io::split(follower);
     let (mut from_broker, mut to_broker) = broker.split();
 
     let inbound = async {
-        if framing::receive(&mut from_member, &mut to_broker)
-            .await
-            .is_err()
-        {
-            lock(&relays.interrupted).insert(source);
+        let end = framing::receive(&mut from_follower, &mut to_broker).await;
+        if end.is_err() {
+            relays.interrupt(source);
         }
         let _ = to_broker.shutdown().await;
     };
-    run_both(
-        inbound,
-        framing::pass_back(&mut from_broker, &mut to_member),
-    )
-    .await;
-
-    lock(&relays.interrupted).remove(&source);
-    Ok(())
+    let outbound = framing::pass_back(&mut from_broker, &mut to_follower);
+    run_both(inbound, outbound).await;
 }
 
 /// Connects to one of this member's listeners, and waits until that has taken the origin.
