@@ -136,10 +136,16 @@ impl Replica {
         }
 
         let mut positions = BTreeMap::new();
-        positions.insert(local.options.name.clone(), local.storage().mirror.applied());
         for other in others {
             positions.insert(other.name.clone(), other.standing.applied);
         }
+
+        // If the disks of all followers are stuck, nobody applies the leader's latest entries.
+        let mut own = local.storage().mirror.applied();
+        if metrics.state.is_leader() && positions.values().all(|other| *other <= own) {
+            own = metrics.last_log_index;
+        }
+        positions.insert(local.options.name.clone(), own);
 
         let limit = local.timing.stuck_disk();
         let stalled = self.stalls.update(positions, Instant::now(), limit);
