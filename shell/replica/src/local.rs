@@ -288,7 +288,9 @@ impl Local {
     /// Stops the member if a leader contradicts what it has committed. Raft would skip the leader's
     /// entries up to there, and the copies would differ from then on.
     pub(crate) fn check_for_divergence(&self, leader: LeaderId, entry: EntryId) -> io::Result<()> {
-        if !self.storage().log.is_contradicted_by(leader, entry) {
+        let storage = self.storage();
+        let applied = storage.mirror.with(|manifest| manifest.meta.last_log_id);
+        if !storage.log.is_contradicted_by(leader, entry, applied) {
             return Ok(());
         }
 

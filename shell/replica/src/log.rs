@@ -58,10 +58,14 @@ struct Inner {
     on_durable: Vec<OnDurable>,
     /// The committed entry or a sighting has changed. They are written only with other records.
     has_notes: bool,
+    /// Raft was not told of the committed entry at its start, and applies none until it learns anew.
+    is_commit_withheld: bool,
     watermark: Watermark,
     used_files: usize,
     /// The highest index in the oldest file.
     oldest_file_end: Option<u64>,
+    /// The highest index in the files that the next purge frees. That is at least the oldest file.
+    purge_end: Option<u64>,
     /// A flushed entry could not be read back.
     is_damaged: bool,
     is_stopped: bool,
@@ -94,6 +98,13 @@ impl Inner {
         self.watermark = files.watermark();
         self.used_files = files.used().len();
         self.oldest_file_end = files.used().front().and_then(|file| file.last_index);
+
+        // Purges are 50 ms apart, so freeing one file with each would limit the rate of a small log.
+        let surplus = self
+            .used_files
+            .saturating_sub(files.layout().purge_threshold());
+        let purged = files.used().iter().take(surplus + 1);
+        self.purge_end = purged.filter_map(|file| file.last_index).max();
     }
 }
 
@@ -248,10 +259,20 @@ impl Log {
 
     /// Returns whether the log of a current leader, which has `entry`, lacks an entry that this member
     /// knows to be committed. Raft rules that out, unless a disk has lost flushed entries.
-    pub(crate) fn is_contradicted_by(&self, leader: LeaderId, entry: EntryId) -> bool {
+    ///
+    /// The mirror has come to `applied`, which the log may not have recorded as committed.
+    pub(crate) fn is_contradicted_by(
+        &self,
+        leader: LeaderId,
+        entry: EntryId,
+        applied: Option<EntryId>,
+    ) -> bool {
         let inner = lock(&self.0.inner);
         let state = &inner.state;
-        let Some(committed) = state.committed.max(state.purged) else {
+
+        // A mirror that was copied can be ahead of the log.
+        let applied = applied.filter(|id| inner.entries.id_at(id.index) == Some(*id));
+        let Some(committed) = state.committed.max(state.purged).max(applied) else {
             return false;
         };
 
@@ -312,12 +333,12 @@ impl Log {
     /// Returns the index up to which the log should be purged, once it is three quarters full.
     pub(crate) fn due_purge(&self) -> Option<u64> {
         let inner = lock(&self.0.inner);
-        let is_due =
-            inner.used_files * 4 >= self.0.layout.files * 3 || inner.entries.len() > MAX_ENTRIES;
+        let is_due = inner.used_files >= self.0.layout.purge_threshold()
+            || inner.entries.len() > MAX_ENTRIES;
         if !is_due || inner.used_files < 2 {
             return None;
         }
-        inner.oldest_file_end
+        inner.purge_end
     }
 
     /// Returns whether a follower that has the entries up to `stored` keeps the log from being
@@ -332,6 +353,10 @@ impl Log {
     /// caught up. Uncommitted entries never cause that, because only a later one can commit them.
     pub(crate) fn is_full(&self, applied: Option<u64>) -> bool {
         let inner = lock(&self.0.inner);
+        if inner.is_commit_withheld {
+            return false;
+        }
+
         let committed = record::index(inner.state.committed);
         let lacks_files =
             inner.used_files >= self.0.layout.files && inner.oldest_file_end <= committed;

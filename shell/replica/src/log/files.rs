@@ -35,6 +35,11 @@ impl Layout {
         }
     }
 
+    /// Returns the number of used files from which the log is purged.
+    pub(crate) fn purge_threshold(self) -> usize {
+        (self.files * 3).div_ceil(4)
+    }
+
     pub(crate) fn capacity_bytes(self) -> u64 {
         self.files as u64 * self.file_bytes
     }
@@ -166,6 +171,10 @@ impl LogFiles {
 
     pub(crate) fn watermark(&self) -> Watermark {
         self.watermark
+    }
+
+    pub(crate) fn layout(&self) -> Layout {
+        self.layout
     }
 
     pub(crate) fn used(&self) -> &VecDeque<UsedFile> {

@@ -1,6 +1,7 @@
 //! The log as openraft uses it.
 
 use super::{Log, Record};
+use crate::lock;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, RaftLogReader};
 use packhorse_consensus::types::{Entry, EntryId, Types, Vote};
@@ -49,6 +50,7 @@ impl RaftLogStorage<Types> for Log {
     /// Costs no flush: a member that loses this record learns it from the next leader.
     async fn save_committed(&mut self, committed: Option<EntryId>) -> io::Result<()> {
         self.note(&Record::Committed(committed));
+        lock(&self.0.inner).is_commit_withheld = false;
         Ok(())
     }
 
@@ -57,6 +59,7 @@ impl RaftLogStorage<Types> for Log {
     async fn read_committed(&mut self) -> io::Result<Option<EntryId>> {
         let volume = self.0.disk.volume();
         if volume.is_some_and(|volume| volume.free_bytes < self.layout().capacity_bytes()) {
+            lock(&self.0.inner).is_commit_withheld = true;
             return Ok(None);
         }
         Ok(self.with(|state| state.committed))
