@@ -39,6 +39,9 @@ pub trait ReplicaSet: Send + Sync {
     /// Returns whether another member serves the clients, so that requests are to be forwarded.
     fn has_other_leader(&self) -> bool;
 
+    /// Returns whether the set is known to have users, even if this member lacks them so far.
+    fn has_users(&self) -> bool;
+
     /// Returns the client behind a connection, if another member has relayed it. The server calls
     /// this at once for every accepted HTTP and HTTPS connection, with its peer address.
     fn take_origin(&self, source: SocketAddr) -> Option<RelayedClient>;

@@ -4,6 +4,7 @@ use crate::change::Key;
 use crate::end::End;
 use crate::local::{BrokerTime, Local};
 use crate::members::{MemberAddress, Members};
+use crate::peers::Contact;
 use crate::relay::{self, Origin, Relaying};
 use crate::report::{self, Report, Role};
 use crate::tenure::Tenure;
@@ -171,6 +172,18 @@ impl Member {
             return mirror.value(Key::Users);
         }
         self.local.with(|state| state.offered_users.clone())
+    }
+
+    /// Returns whether the set is known to have users, even if this member lacks them so far.
+    pub fn has_users(&self) -> bool {
+        let reports_users = |(_, contact): &(String, Contact)| match contact {
+            Contact::Answered(status) => status.has_users(),
+            _ => false,
+        };
+
+        self.users().is_some()
+            || self.local.greeting("").status.has_users()
+            || self.local.peers.contacts().iter().any(reports_users)
     }
 
     /// Returns the broker's time in milliseconds, unless all members have restarted since a leader

@@ -26,6 +26,10 @@ pub(crate) async fn authenticate(
     headers: &HeaderMap,
 ) -> Result<(Principal, Scheme), Problem> {
     let access = node.access();
+    if access.is_open() && node.replica_set().is_some_and(|set| set.has_users()) {
+        let detail = "this member has yet to get the users of its replica set; ask another member";
+        return Err(Problem::unavailable("users-unavailable", detail));
+    }
     if access.is_open() && channel.loopback {
         return Ok((Principal::Guest(None), Scheme::None));
     }

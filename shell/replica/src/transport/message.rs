@@ -127,6 +127,7 @@ pub(crate) struct Standing {
     pub(crate) capacity_bytes: Option<u64>,
     /// The broker's time, if it has followed that since a leader served.
     pub(crate) broker_ms: Option<u64>,
+    pub(crate) has_users: bool,
 }
 struct_codec!(Standing {
     set_id,
@@ -135,7 +136,8 @@ struct_codec!(Standing {
     serving_term,
     avoids_leading,
     capacity_bytes,
-    broker_ms
+    broker_ms,
+    has_users
 });
 
 impl Status {
@@ -151,6 +153,14 @@ impl Status {
         match self.stage {
             Stage::Joined(standing) => standing.serving_term,
             Stage::Waiting(_) => None,
+        }
+    }
+
+    /// Returns whether the member has users, or brings them to a new set.
+    pub(crate) fn has_users(&self) -> bool {
+        match self.stage {
+            Stage::Joined(standing) => standing.has_users,
+            Stage::Waiting(assets) => assets.has_users,
         }
     }
 }

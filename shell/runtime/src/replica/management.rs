@@ -47,6 +47,10 @@ impl ReplicaSet for Membership {
         self.member.other_leader().is_some()
     }
 
+    fn has_users(&self) -> bool {
+        self.member.has_users()
+    }
+
     fn take_origin(&self, source: SocketAddr) -> Option<RelayedClient> {
         let origin = self.member.take_origin(source)?;
         Some(RelayedClient {

@@ -157,3 +157,41 @@ fn the_end_of_a_follower_uses_no_attempt_of_an_amqp_consumer() {
     await_acquired(&set, 0);
     set.assert_orders(leader, &["healthy"]);
 }
+
+#[test]
+fn a_follower_that_falls_silent_gives_up_its_deliveries_without_an_attempt() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+    set.done(leader, "queue create orders --max-deliveries 1");
+    set.send(leader, "healthy");
+
+    let _client = hold_an_order(&set, follower);
+    set.pause(follower);
+    until("the return of the message", || {
+        let queue = set.get(leader, "/api/v1/queues/orders").unwrap_or_default();
+        queue["acquired"] == 0
+    });
+
+    set.assert_orders(leader, &["healthy"]);
+}
+
+#[test]
+fn a_wiped_member_admits_no_guest_while_it_lacks_the_users() {
+    let mut set = ReplicaSet::new();
+    set.flags.push(ADMIN_PASSWORD_FLAG);
+    set.user = Some("admin");
+    set.start_all();
+    set.await_identical_copies();
+
+    // Without a leader, it cannot get the users.
+    set.kill("b");
+    set.kill("c");
+    std::fs::remove_dir_all(set.data("c")).unwrap();
+    set.start("c");
+
+    until("the refusal", || {
+        let output = set.run_as("c", "admin", "replica status");
+        String::from_utf8_lossy(&output.stderr).contains("has yet to get the users")
+    });
+}

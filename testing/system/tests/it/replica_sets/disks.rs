@@ -1,6 +1,6 @@
 //! One member's disk is stuck or full.
 
-use super::fixture::{Name, ReplicaSet, await_some};
+use super::fixture::{FOUNDERS, Name, ReplicaSet, await_some};
 use crate::cluster_view::has;
 use packhorse_test_support::{SlowFlush, Volume, until};
 use std::fs;
@@ -17,8 +17,12 @@ struct SmallDisk {
 
 impl SmallDisk {
     fn mount(set: &ReplicaSet, member: Name) -> SmallDisk {
+        SmallDisk::mount_with(set, member, 64 << 20)
+    }
+
+    fn mount_with(set: &ReplicaSet, member: Name, bytes: u64) -> SmallDisk {
         let dir = tempfile::tempdir().unwrap();
-        let volume = Volume::mount(dir.path(), 64 << 20);
+        let volume = Volume::mount(dir.path(), bytes);
 
         let data = volume.path().join("data");
         fs::create_dir(&data).unwrap();
@@ -73,6 +77,24 @@ fn a_leader_whose_disk_is_stuck_hands_over() {
 }
 
 #[test]
+#[ignore = "needs a C compiler"]
+fn the_leader_raises_an_alarm_while_the_disks_of_both_followers_are_stuck() {
+    let mut set = ReplicaSet::new();
+    let slow_flush = SlowFlush::build(&set.home("a")).unwrap();
+    set.start("a");
+    for name in ["b", "c"] {
+        let mut command = set.serve(name);
+        command.envs([slow_flush.variable()]);
+        set.spawn(name, &mut command);
+    }
+    set.hand_over_to("a");
+
+    slow_flush.set_delay(Duration::from_secs(3600));
+    let _unconfirmed = set.begin("a", "send undecided text");
+    until("the alarm", || set.has_alarm("a", "replica-degraded"));
+}
+
+#[test]
 #[ignore = "needs root"]
 fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
     let mut set = ReplicaSet::new();
@@ -120,6 +142,22 @@ fn a_follower_that_a_backlog_has_filled_catches_up_once_that_is_consumed() {
     set.assert_blobs("a", &blobs);
     set.await_healthy();
     set.await_identical_copies();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_set_whose_disks_are_nearly_full_serves_after_all_members_are_killed() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=replication.log_bytes=256MiB");
+    let _disks = FOUNDERS.map(|name| SmallDisk::mount_with(&set, name, 400 << 20));
+    let leader = set.start_all();
+
+    // No checkpoint is due yet, so a start has to apply all of this again.
+    let blobs = Vec::from_iter((0..12).map(|seed| set.send_blob(leader, 2 << 20, seed)));
+    set.kill_all();
+
+    let leader = set.start_all();
+    set.assert_blobs(leader, &blobs);
 }
 
 #[test]
