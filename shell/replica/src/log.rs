@@ -346,7 +346,7 @@ impl Log {
     pub(crate) fn is_held_back_by(&self, stored: Option<u64>) -> bool {
         let inner = lock(&self.0.inner);
         let is_nearly_full = inner.used_files * 8 >= self.0.layout.files * 7;
-        is_nearly_full && stored < inner.oldest_file_end
+        is_nearly_full && stored < inner.purge_end
     }
 
     /// Returns whether further entries must wait until the mirror, which has come to `applied`, has
