@@ -176,13 +176,20 @@ impl Member {
 
     /// Returns whether the set is known to have users, even if this member lacks them so far.
     pub fn has_users(&self) -> bool {
+        if self.users().is_some() {
+            return true;
+        }
+
+        if let Some(storage) = self.local.storage.get() {
+            let others = self.local.peers.in_set(storage.identity.set_id);
+            return others.iter().any(|other| other.standing.has_users);
+        }
+
         let reports_users = |(_, contact): &(String, Contact)| match contact {
             Contact::Answered(status) => status.has_users(),
             _ => false,
         };
-
-        self.users().is_some()
-            || self.local.greeting("").status.has_users()
+        self.local.with(|state| state.assets.has_users)
             || self.local.peers.contacts().iter().any(reports_users)
     }
 

@@ -27,7 +27,8 @@ pub(crate) async fn authenticate(
 ) -> Result<(Principal, Scheme), Problem> {
     let access = node.access();
     if access.is_open() && node.replica_set().is_some_and(|set| set.has_users()) {
-        let detail = "this member has yet to get the users of its replica set; ask another member";
+        let detail = "this member has yet to get the users of its replica set; ask another member, \
+                      or see this one's log for what it waits for";
         return Err(Problem::unavailable("users-unavailable", detail));
     }
     if access.is_open() && channel.loopback {
