@@ -23,6 +23,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_millis(150);
 const TIME_WITHOUT_DISK: Duration = Duration::from_millis(200);
 /// By this time after the loss of the majority, the lease has ended and all confirms have arrived.
 const LAST_CONFIRM: Duration = Duration::from_secs(2);
+/// The least time after that in which confirms are looked for.
+const MIN_OBSERVATION: Duration = Duration::from_millis(500);
 /// The second of two outages begins up to this long after the first, so before or after a take-over.
 const MAX_OVERLAP_DELAY_MS: usize = 2_000;
 /// The second of two outages ends up to this long after the first.
@@ -204,7 +206,7 @@ impl Run<'_> {
         let last_confirm = LAST_CONFIRM * self.scenario.time_scale;
         pause(last_confirm);
         let before = self.fleet.sums()?.confirmed;
-        pause(duration.saturating_sub(last_confirm));
+        pause(duration.saturating_sub(last_confirm).max(MIN_OBSERVATION));
 
         let late = self.fleet.sums()?.confirmed - before;
         if late > 0 {

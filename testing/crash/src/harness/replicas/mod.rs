@@ -45,6 +45,8 @@ const FAULTS_PER_SLOW_SEED: u64 = 3;
 const MAX_FAILED_RUNS: u64 = 3;
 /// A campaign with this many faults fails if its load has lacked XA or large messages.
 const MIN_FAULTS_FOR_COVERAGE: u64 = 20;
+/// A campaign with this many random faults fails if an important effect has never occurred.
+const MIN_FAULTS_FOR_EFFECTS: u64 = 200;
 
 /// What all runs of a campaign have in common.
 #[derive(Clone, Debug)]
@@ -109,6 +111,9 @@ impl Campaign {
         print_kinds(&total);
         if faults >= MIN_FAULTS_FOR_COVERAGE && total.is_clean() {
             verdict::check_coverage(&mut total);
+        }
+        if faults >= MIN_FAULTS_FOR_EFFECTS && self.only.is_empty() && total.is_clean() {
+            verdict::check_effects(&mut total);
         }
         total
     }

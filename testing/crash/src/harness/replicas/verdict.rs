@@ -71,6 +71,22 @@ pub(super) fn check_coverage(total: &mut Figures) {
     }
 }
 
+/// Reports what the faults of a whole campaign have never brought about.
+pub(super) fn check_effects(total: &mut Figures) {
+    let counters = [
+        "take-overs",
+        "disks that lost writes",
+        "kills while a member caught up",
+        "rounds of copying",
+        "repairs",
+    ];
+    for counter in counters {
+        if total.of(counter) == 0 {
+            total.found.push(format!("blind: no {counter}"));
+        }
+    }
+}
+
 /// Reports the first unexpected error in a member's log, and counts how the member has healed.
 pub(super) fn check_log(member: &Member, figures: &mut Figures) {
     let log = read_log(&member.setup.log());
