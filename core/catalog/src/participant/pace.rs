@@ -89,11 +89,12 @@ impl Pace {
         lease_ms
     }
 
-    /// Returns how long a change may take to come into force, or 0 if the node is not slow.
+    /// Returns how long a change may take to come into force, or 0 if the node is not slow. Renewals
+    /// wait that long too, so two of them must fit into the time of its claims.
     pub(super) fn slow_work_ms(&self) -> u64 {
         let expected_ms = self.expected_ms();
         if expected_ms > Lease::CURRENT_MS * self.scale {
-            expected_ms / 2
+            (expected_ms / 2).min(self.claims_ms() / 3)
         } else {
             0
         }
