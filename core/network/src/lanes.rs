@@ -231,7 +231,7 @@ impl Lanes {
         });
     }
 
-    /// Keeps the queues of a node that start beyond their limit from dropping messages, until the other
+    /// Keeps each queue that was recovered beyond its limit from dropping messages, until the other
     /// nodes have said whether their consumers wait for them.
     pub fn finish_recovery(&mut self, host: &mut Host<'_>) {
         if host.cx.network.cluster.is_none() {

@@ -11,12 +11,15 @@ use packhorse_model::{BrokerId, SortedMap};
 /// Stands for credit that may have any size.
 pub(super) const UNKNOWN: u64 = u64::MAX;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct NodeCredit {
     /// Is never 0.
     count: u64,
     /// Since when the count may be out of date.
     doubted_since_ms: Option<u64>,
+    /// The node has reported some credit. A mere assumption defers no expiry, or a delay queue would
+    /// stall whenever a node is down.
+    is_reported: bool,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +58,8 @@ impl LastCredit {
             Some(since_ms) => since_ms.saturating_add(grace_ms),
             None => u64::MAX,
         };
-        self.by_node.values().map(stale_at_ms).max().unwrap_or(0)
+        let reported = self.by_node.values().filter(|credit| credit.is_reported);
+        reported.map(stale_at_ms).max().unwrap_or(0)
     }
 
     /// Records what a node has just reported.
@@ -68,20 +72,14 @@ impl LastCredit {
         let credit = NodeCredit {
             count,
             doubted_since_ms: None,
+            is_reported: true,
         };
         self.by_node.insert(node, credit);
     }
 
     /// Notes that a node's consumers may be waiting for any number of messages.
-    pub(super) fn set_unknown(&mut self, node: BrokerId, now_ms: u64) {
-        let earlier = self.by_node.get(&node);
-        let since_ms = earlier.and_then(|credit| credit.doubted_since_ms);
-
-        let credit = NodeCredit {
-            count: UNKNOWN,
-            doubted_since_ms: Some(since_ms.unwrap_or(now_ms)),
-        };
-        self.by_node.insert(node, credit);
+    pub(super) fn set_unknown(&mut self, node: BrokerId) {
+        self.by_node.entry(node).or_default().count = UNKNOWN;
     }
 
     /// Notes that each report is in doubt from now on, unless [`LastCredit::set`] renews it.
@@ -101,14 +99,14 @@ impl LastCredit {
     }
 
     /// Forgets the nodes that have left the cluster, and adds those that were not known.
-    pub(super) fn follow_members(&mut self, members: &Members, now_ms: u64) {
+    pub(super) fn follow_members(&mut self, members: &Members) {
         if !members.is_complete {
             return;
         }
 
         if std::mem::take(&mut self.awaits_members) {
             for node in members.others.keys() {
-                self.set_unknown(*node, now_ms);
+                self.set_unknown(*node);
             }
         }
         self.by_node

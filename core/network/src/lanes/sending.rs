@@ -99,7 +99,7 @@ impl QueueLanes {
     /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
     /// for them.
     pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
-        self.last_credit.set_unknown(peer, env.now_ms());
+        self.last_credit.set_unknown(peer);
         let total = self.last_credit.total();
         env.queues.lend(env.cx, env.id, |queue, _, _| {
             queue.set_last_peer_credit(total)
@@ -148,15 +148,14 @@ impl QueueLanes {
     }
 
     fn update_last_credit(&mut self, env: &mut Env<'_>) {
-        let now_ms = env.now_ms();
+        self.last_credit.doubt_all(env.now_ms());
         if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
-            return self.doubt_credit_of_nodes(now_ms);
+            return self.doubt_credit_of_nodes();
         }
 
-        self.last_credit.follow_members(&env.cx.members, now_ms);
-        self.last_credit.doubt_all(now_ms);
+        self.last_credit.follow_members(&env.cx.members);
         if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
-            self.doubt_credit_of_nodes(now_ms);
+            self.doubt_credit_of_nodes();
         } else {
             self.follow_credit_of_nodes(env);
         }
@@ -173,11 +172,11 @@ impl QueueLanes {
     }
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
-    fn doubt_credit_of_nodes(&mut self, now_ms: u64) {
+    fn doubt_credit_of_nodes(&mut self) {
         for pairing in &mut self.pairings {
             if pairing.is_node() {
                 pairing.has_known_credit = false;
-                self.last_credit.set_unknown(pairing.session.peer(), now_ms);
+                self.last_credit.set_unknown(pairing.session.peer());
             }
         }
     }
@@ -212,7 +211,7 @@ impl QueueLanes {
                 let mut selectors = pairing.remote.selectors.iter();
                 let has_open_selector = selectors.any(|(_, credit)| *credit > 0);
 
-                // In these cases, the number says little about how many more will follow.
+                // With a selector or a limit on ready messages, more may follow than the credit says.
                 let is_matched = has_open_selector && (credit > 0 || pairing.backlog > 0);
                 if is_matched || (credit > 0 && is_ready_only) {
                     self.last_credit.set(node, UNKNOWN);

@@ -375,3 +375,22 @@ fn a_worker_on_another_node_gets_what_the_worker_of_a_restarted_node_held() {
         });
     }
 }
+
+#[test]
+fn messages_expire_in_time_after_a_restart_while_a_former_consumers_node_is_silent() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-message-ttl=1000", "");
+        let mut worker = consumer(mesh, B, 30);
+        publish(mesh, 1, 100);
+        assert_eq!(worker.acknowledge_all(mesh), 1);
+        worker.hang_up(mesh);
+        mesh.pass(1_000);
+
+        mesh.muted = vec![B];
+        mesh.crash(A);
+        mesh.pass(10_000);
+        publish(mesh, 5, 100);
+        mesh.pass(2_000);
+        assert_eq!(mesh.depths("q")[A], 0);
+    });
+}
