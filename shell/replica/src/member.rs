@@ -254,6 +254,11 @@ impl Member {
         self.local.suspect(what.into());
     }
 
+    /// Returns whether the journal has read content that fails its checksums and was not restored.
+    pub fn has_served_damage(&self) -> bool {
+        self.local.with(|state| state.has_served_damage)
+    }
+
     /// Returns what may be wrong with this member's copy, until a comparison has cleared it.
     pub fn suspicion(&self) -> Option<String> {
         self.local.with(|state| state.suspicion.clone())

@@ -190,7 +190,8 @@ impl Backend for ReplicaBackend {
             match recover(member, &tenure, config, context) {
                 Ok(recovered) => break (tenure, elected_at, recovered),
                 Err(_) if tenure.has_ended() => {}
-                Err(error) if is_damage(&error) => {
+                // A damaged header can look like another format.
+                Err(error) if is_damage(&error) || member.has_served_damage() => {
                     tracing::error!("cannot open this member's copy of the journal: {error}");
                     member.report_damage(&error.to_string());
                 }

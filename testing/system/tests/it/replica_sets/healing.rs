@@ -1,7 +1,7 @@
 //! A lagging, wiped, rolled-back, damaged or new member gets a complete copy.
 
 use super::fixture::{Name, ReplicaSet, SPARE, read_tree};
-use packhorse_test_support::until;
+use packhorse_test_support::{Signal, until};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -197,6 +197,31 @@ fn a_member_with_a_damaged_seal_returns() {
 
     send_last_without_the_leader(&mut set);
     set.assert_orders(damaged, &["before", "last"]);
+}
+
+#[test]
+fn a_member_whose_journal_header_and_checksums_are_overwritten_heals_and_leads() {
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let damaged = set.others(leader)[0];
+    set.send(leader, "before");
+    set.await_identical_copies();
+
+    set.signal(damaged, Signal::TERM);
+    set.await_exit(damaged);
+    for name in ["file.0", "checksums.0"] {
+        let path = set.data(damaged).join("replica").join(name);
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(&b"\x01garbage".repeat(4), 0).unwrap();
+    }
+    set.start(damaged);
+
+    until("the damaged member to lead", || {
+        let leader = set.await_healthy();
+        set.run(leader, &format!("replica hand-over --to {damaged}"));
+        set.await_leader() == damaged
+    });
+    set.assert_orders(damaged, &["before"]);
 }
 
 #[test]
