@@ -230,13 +230,17 @@ impl Peers {
     }
 }
 
-/// Returns whether a node that is not current still follows its log, so that requests wait until it has
-/// caught up. The other nodes are probably as slow, so its clients would gain nothing by moving.
+/// Returns whether a node has stopped being current just now, and probably because of slow disks or
+/// links. Requests wait until it has caught up, and its clients would gain nothing by moving.
 fn is_only_slow(cx: &Context) -> bool {
-    let follows_log =
-        cx.log.has_entered() && !cx.log.is_superseded() && cx.log.status().has_majority;
-    let lapse_ms = cx.now.mono_ms() - cx.currency.current_until_ms();
-    let is_brief = lapse_ms < TOLERATED_LAPSE_MS * cx.time_scale();
+    let lapsed_ms = cx.currency.current_until_ms();
+    let tolerated_ms = TOLERATED_LAPSE_MS * cx.time_scale();
+    let has_just_lapsed = lapsed_ms > 0 && cx.now.mono_ms() - lapsed_ms < tolerated_ms;
+    if !has_just_lapsed || !cx.log.has_entered() || cx.log.is_superseded() {
+        return false;
+    }
 
-    follows_log && is_brief && !cx.is_in_doubt() && cx.holds_claims()
+    // In a slow cluster, an election outlasts a lease.
+    let has_majority = cx.log.status().has_majority && !cx.is_in_doubt();
+    has_majority || cx.log.slowness_ms() > 0
 }
