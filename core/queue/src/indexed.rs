@@ -296,7 +296,7 @@ impl IndexedEntries {
 
                 if change.owes_backoff {
                     self.back_off(level, place, turn);
-                } else if change.is_timed && change.from == State::Staged {
+                } else if change.is_timed && self.may_be_awaited(change.from) {
                     self.start_first_timers(level, sequence, turn);
                 } else if change.is_timed {
                     self.start_timers(level, sequence, turn);

@@ -116,7 +116,7 @@ impl QueueLanes {
         let was_recent = queue.is_last_peer_credit_recent();
         let is_over_limit = queue.is_over_limit();
         let has_expiring = queue.has_expiring();
-        let expires = has_expiring || has_time_to_live(queue);
+        let expires = spares_awaited_from_expiry(queue);
 
         // A shutdown pauses queues too.
         let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
@@ -707,10 +707,9 @@ fn leaves_at_shutdown(env: &Env<'_>, pairing: &Pairing) -> bool {
 /// no consumer waits for.
 pub(super) fn removes_backlog(queue: &Queue) -> bool {
     let policy = queue.policy();
-    policy.queue_type.is_some()
+    spares_awaited_from_expiry(queue)
         || policy.limit_ready_only
         || queue.drops_oldest()
-        || has_time_to_live(queue)
         || policy.last_value_key.is_some()
 }
 
@@ -719,9 +718,10 @@ fn silent_node_grace_ms(env: &Env<'_>) -> u64 {
     cluster.map_or(0, |cluster| cluster.silent_node_grace_ms)
 }
 
-fn has_time_to_live(queue: &Queue) -> bool {
+/// Returns whether a queue can have messages that expire only if no consumer waits for them.
+fn spares_awaited_from_expiry(queue: &Queue) -> bool {
     let policy = queue.policy();
-    policy.ttl_ms + policy.max_ttl_ms > 0
+    policy.queue_type.is_some() || policy.ttl_ms + policy.max_ttl_ms > 0
 }
 
 /// Returns whether a node's consumers get messages soon enough to count as waiting for them.

@@ -89,6 +89,13 @@ impl IndexedEntries {
         self.timers.watch_expiry(&mut self.base, level, place, turn);
     }
 
+    /// Returns whether an entry that becomes ready from the state `from` may be one that a consumer has
+    /// been waiting for. A transfer to another node can fail while that node's consumer waits.
+    #[inline]
+    pub(super) fn may_be_awaited(&self, from: State) -> bool {
+        from == State::Staged || (from == State::Moving && self.base.recent_peer_credit() > 0)
+    }
+
     /// Starts the timers of an entry that is ready for the first time.
     ///
     /// If a consumer is waiting for the entry, a time to live that starts now is not enforced yet.

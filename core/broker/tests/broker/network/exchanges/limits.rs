@@ -394,3 +394,28 @@ fn messages_expire_in_time_after_a_restart_while_a_former_consumers_node_is_sile
         assert_eq!(mesh.depths("q")[A], 0);
     });
 }
+
+#[test]
+fn messages_that_are_sent_during_a_pause_of_their_consumers_node_do_not_expire() {
+    for (arguments, properties) in [("x-message-ttl=3000", ""), ("", "expiration=3000")] {
+        clusters(|mesh| {
+            run(mesh, A, &format!("queue q {arguments}"), "");
+            let mut worker = consumer(mesh, B, 100);
+            let producer = Client::connect(mesh, A);
+            producer.write(mesh, &format!("send - q job {properties}"));
+            mesh.pass(1_000);
+
+            // The first ones are in transit when the session ends.
+            mesh.pause(B);
+            for _ in 0..40 {
+                producer.write(mesh, &format!("send - q job {properties}"));
+                mesh.pass(500);
+            }
+            mesh.cut_unnoticed(B);
+            mesh.resume();
+
+            mesh.pass(15_000);
+            assert_eq!(worker.count(mesh), 41, "{arguments}{properties}");
+        });
+    }
+}
