@@ -26,8 +26,9 @@ use tokio::time::MissedTickBehavior;
 
 const TICK: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
-/// The majority counts as lost after this time without a leader, which is longer than an election.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A reachable majority counts as lost after this time without a leader. That is longer than an
+/// election with flushes of a second.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(15);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Entries between two compactions.
 const SNAPSHOT_ENTRIES: u64 = if cfg!(test) { 30 } else { 2000 };

@@ -13,6 +13,8 @@ const PAUSE_MS: u64 = 500;
 const RECOVERY_MS: u64 = Lease::CLAIMS_MS - Lease::CURRENT_MS;
 /// The time for closing the connections whose claims are lost.
 const CLOSING_MS: u64 = 500;
+/// How much longer requests and the holders of claims wait for an election that outlasts the leases.
+const SLOW_ELECTION_MS: u64 = 15_000;
 
 /// The time from a pause or a slow renewal until the node is current again. Its claims may have run out, but they end
 /// only if another node has needed them. So their holders stay connected, and are not served yet.
@@ -136,7 +138,7 @@ impl ShardCurrency {
     }
 
     fn is_only_slow(&self) -> bool {
-        self.deadlines.slowness_ms > 0 && !self.deadlines.is_in_doubt
+        self.peak_slowness_ms > 0 && !self.deadlines.is_in_doubt
     }
 
     fn begin_recovery(&mut self, since_ms: u64, time_scale: u64) {
@@ -296,6 +298,9 @@ impl Context {
         deadlines.has_never_joined =
             mode == Mode::Log && is_new && deadlines.current_until_ms <= self.now.mono_ms();
         deadlines.slowness_ms = self.log.slowness_ms();
+        if self.has_majority_lapsed() {
+            deadlines.slowness_ms = deadlines.slowness_ms.max(SLOW_ELECTION_MS);
+        }
         if let Some(node) = self.catalog.state().node(self.log.holder().node) {
             deadlines.lease_end_revision = node.lease_end_revision;
         }
@@ -305,6 +310,23 @@ impl Context {
                 .send_to_others(|| ClusterMail::Currency(mode, deadlines).into());
             self.set_currency(mode, deadlines);
         }
+    }
+
+    /// Returns whether this node belongs to a majority that is connected, but not current. An idle
+    /// cluster learns only in this way, during an election, that its disks are slow.
+    fn has_majority_lapsed(&self) -> bool {
+        if self.is_current() || !self.log.status().has_majority {
+            return false;
+        }
+
+        let others = &self.members.others;
+        let lapsed = 1 + others.values().filter(|member| member.has_lapsed).count();
+        lapsed * 2 > others.len() + 1
+    }
+
+    /// Returns whether the cluster's disks or links are slow, so that requests wait longer.
+    pub fn is_cluster_slow(&self) -> bool {
+        self.currency.peak_slowness_ms > 0
     }
 
     /// Replaces this shard's copy of the node's mode and deadlines.

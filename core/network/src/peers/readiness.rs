@@ -242,5 +242,5 @@ fn is_only_slow(cx: &Context) -> bool {
 
     // In a slow cluster, an election outlasts a lease.
     let has_majority = cx.log.status().has_majority && !cx.is_in_doubt();
-    has_majority || cx.log.slowness_ms() > 0
+    has_majority || cx.is_cluster_slow()
 }

@@ -4,6 +4,7 @@ use crate::common::Broker;
 use crate::three_nodes::{
     A, B, C, Link, NAMES, Site, admin, await_ready, command_as, is_ready, run_as,
 };
+use packhorse_client::{ConnectOptions, Message};
 use packhorse_test_support::{pause, until};
 use std::fs::{self, DirEntry};
 use std::io::{self, Read, Write};
@@ -56,6 +57,20 @@ pub(crate) fn assert_ready_during_declarations(
     });
 }
 
+/// Returns the index of the leader that `node` knows.
+fn await_leader(node: &Broker) -> usize {
+    let mut leader = None;
+    until("a leader", || {
+        let status = run_as(node, "admin", "cluster status").stdout;
+        let status = String::from_utf8_lossy(&status);
+        leader = NAMES
+            .iter()
+            .position(|name| status.contains(&format!("leader: {name}\n")));
+        leader.is_some()
+    });
+    leader.unwrap()
+}
+
 fn await_change(node: &Broker) {
     until("a change", || {
         let output = run_as(node, "admin", "policy set p --match # ttl=1h");
@@ -92,17 +107,7 @@ fn a_leader_is_elected_although_each_flush_takes_400_ms() {
     site.delay_flushes(Duration::from_millis(400));
 
     let mut nodes = Vec::from(site.start_all());
-    let mut leader = None;
-    until("a leader", || {
-        let status = run_as(&nodes[A], "admin", "cluster status").stdout;
-        let status = String::from_utf8_lossy(&status);
-        leader = NAMES
-            .iter()
-            .position(|name| status.contains(&format!("leader: {name}\n")));
-        leader.is_some()
-    });
-
-    nodes.remove(leader.unwrap()).kill();
+    nodes.remove(await_leader(&nodes[A])).kill();
     await_change(&nodes[0]);
 }
 
@@ -132,6 +137,30 @@ fn nodes_stay_ready_while_queues_are_declared_on_disks_that_have_become_slow() {
     assert_ready_during_declarations(&nodes, |node, queue| {
         admin(node, &format!("queue create {queue}"));
     });
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn a_client_keeps_its_id_through_an_election_on_disks_that_have_become_slow() {
+    let mut site = Site::new();
+    site.delay_flushes(Duration::ZERO);
+    let mut nodes = Vec::from(site.form());
+    let leader = nodes.remove(await_leader(&nodes[A]));
+
+    let url = format!("amqp://admin:secret@{}", nodes[0].amqp());
+    let options = ConnectOptions::new(url).unwrap().client_id("worker");
+    let connection = options.reconnect(false).connect().await.unwrap();
+    let session = connection.session().await.unwrap();
+    let consumer = session.consumer("orders").await.unwrap();
+
+    site.delay_flushes(Duration::from_secs(1));
+    leader.kill();
+    let early = consumer.receive_timeout(Duration::from_secs(15)).await;
+    assert!(early.unwrap().is_none());
+
+    let producer = session.producer("orders").await.unwrap();
+    producer.send(Message::new("text")).await.unwrap();
+    assert_eq!(consumer.receive().await.unwrap().text().unwrap(), "text");
 }
 
 #[test]
