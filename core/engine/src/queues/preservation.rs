@@ -4,8 +4,9 @@
 //! Each gets a persistent copy at the end of its queue. Only the store learns of the copies, so they
 //! count against no limit now. The originals end with the process.
 //!
-//! A queue that drops its oldest must not drop a persistent message in favor of a copy. It stores only
-//! the messages that follow its last persistent one, and none that another node may have too.
+//! A queue that drops its oldest must not drop a persistent message in favor of a copy. Where that is a
+//! risk, it stores only the messages that follow its last persistent one, and none that another node
+//! may have too.
 
 use super::QueueSet;
 use super::relocation::promotion::persistent;
@@ -17,7 +18,7 @@ use packhorse_model::{
     Content, EntryKey, Head, HeadFlags, OnFull, Overlay, QueueId, Sequence, SortedMap,
 };
 use packhorse_queue::entry::State;
-use packhorse_queue::{EntryView, Queue};
+use packhorse_queue::{EntryView, Gate, Queue};
 use packhorse_store::{Loaded, Op, Stored, Ticket};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -60,7 +61,7 @@ impl Remaining {
         let mut survey = None;
         if queue.on_full() == OnFull::DropOldest && queue.settings().limits.any() {
             survey = Some(Survey {
-                after_last_persistent: range.start,
+                start: range.start,
                 ..Survey::default()
             });
         }
@@ -75,11 +76,15 @@ impl Remaining {
         }
     }
 
-    fn end_pass(&mut self) -> PreservationStep {
+    fn end_pass(&mut self, queue: &Queue) -> PreservationStep {
         match &mut self.survey {
             Some(survey) if !survey.is_complete => {
                 survey.is_complete = true;
-                self.next = survey.after_last_persistent;
+                survey.stores_all = !survey.may_displace(queue);
+                self.next = match survey.last_persistent {
+                    Some(last) if !survey.stores_all => last + 1,
+                    _ => survey.start,
+                };
                 PreservationStep::Continue
             }
             _ => PreservationStep::Done,
@@ -116,18 +121,36 @@ impl Remaining {
 #[derive(Debug, Default)]
 struct Survey {
     is_complete: bool,
-    after_last_persistent: Sequence,
+    start: Sequence,
+    last_persistent: Option<Sequence>,
     non_persistent: u64,
+    /// The result: no copy is likely to displace a persistent message.
+    stores_all: bool,
 }
 
 impl Survey {
     fn note(&mut self, queue: &Queue, entry: &EntryView<'_>) {
         if entry.head.persistent() {
-            self.after_last_persistent = entry.sequence + 1;
+            self.last_persistent = Some(entry.sequence);
         } else if PersistentCopy::of(queue, entry).is_some() {
             self.non_persistent += 1;
         }
     }
+
+    /// Returns whether copies that are duplicates or out of order could push a persistent message out.
+    fn may_displace(&self, queue: &Queue) -> bool {
+        // A home takes the copies even if it is full.
+        if Gate::wants_home(queue) {
+            return true;
+        }
+        self.last_persistent.is_some() && !is_half_empty(queue)
+    }
+}
+
+fn is_half_empty(queue: &Queue) -> bool {
+    let (held, held_bytes) = queue.occupancy();
+    let (free, free_bytes) = queue.free_capacity();
+    free.is_none_or(|free| free >= held) && free_bytes.is_none_or(|free| free >= held_bytes)
 }
 
 /// How far the entries of a queue have been looked at.
@@ -374,9 +397,10 @@ impl Preservation {
         let mut copies = Vec::new();
         let mut slice_end = None;
         for entry in entries.take(SLICE_ENTRIES) {
+            let may_be_elsewhere = matches!(entry.state, State::Acquired | State::Moving);
             match &mut remaining.survey {
                 Some(survey) if !survey.is_complete => survey.note(queue, &entry),
-                Some(_) if matches!(entry.state, State::Acquired | State::Moving) => {}
+                Some(survey) if may_be_elsewhere && !survey.stores_all => {}
                 _ if entry.state == State::Staged && !entry.head.persistent() => {
                     let covered = self.covered.entry(remaining.id).or_default();
                     if covered.staged.last() < Some(&entry.sequence) {
@@ -406,7 +430,7 @@ impl Preservation {
         }
 
         let Some(first) = paged else {
-            return remaining.end_pass();
+            return remaining.end_pass(queue);
         };
         queues.change(cx, remaining.id, |queue, _, _| {
             queue.unpin(PIN);

@@ -337,7 +337,7 @@ fn drop_oldest(mesh: &mut Mesh, max_messages: u64) {
 }
 
 #[test]
-fn a_queue_that_drops_its_oldest_stores_nothing_out_of_order() {
+fn a_full_queue_that_drops_its_oldest_stores_nothing_out_of_order() {
     clusters(|mesh| {
         drop_oldest(mesh, 10);
         let is_persistent = |number| (3..6).contains(&number);
@@ -353,15 +353,32 @@ fn a_queue_that_drops_its_oldest_stores_nothing_out_of_order() {
 }
 
 #[test]
-fn a_queue_that_drops_its_oldest_stores_no_possible_duplicate() {
+fn a_full_queue_that_drops_its_oldest_stores_no_duplicate_behind_a_persistent_message() {
     clusters(|mesh| {
-        drop_oldest(mesh, 5);
+        drop_oldest(mesh, 6);
+        send(mesh, A, "q", [Msg::new(9).durable(true)]);
         send(mesh, A, "q", non_persistent(0..5));
         mesh.pass(1_000);
 
         stop_and_freeze_the_hand_over(mesh, 5);
         assert!(mesh[A].logged("5 non-persistent messages are not stored"));
     });
+}
+
+#[test]
+fn a_queue_that_drops_its_oldest_stores_all_if_no_persistent_message_is_at_risk() {
+    for (max_messages, persistent) in [(5, 0), (100, 1)] {
+        clusters(|mesh| {
+            drop_oldest(mesh, max_messages);
+            send(mesh, A, "q", non_persistent(0..5));
+            let later = (0..persistent).map(|number| Msg::new(5 + number).durable(true));
+            send(mesh, A, "q", later);
+            mesh.pass(1_000);
+
+            stop_and_freeze_the_hand_over(mesh, 5);
+            assert!(mesh[A].logged("storing 5 non-persistent messages"));
+        });
+    }
 }
 
 #[test]
