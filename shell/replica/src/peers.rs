@@ -9,10 +9,12 @@ use crate::transport::handshake::Failure;
 use crate::transport::message::{Standing, Status};
 use crate::transport::window::Window;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member whose last answer is older is not chosen for anything.
@@ -125,6 +127,14 @@ impl Peers {
         matches!(contact, Some(Contact::Answered(_)))
     }
 
+    /// Returns whether the members that answer make up a majority with this one.
+    pub(crate) fn has_majority(&self) -> bool {
+        let peers = lock(&self.by_name);
+        let answers = |peer: &&Peer| matches!(peer.contact, Contact::Answered(_));
+        let present = 1 + peers.values().filter(answers).count();
+        present * 2 > peers.len() + 1
+    }
+
     pub(crate) fn contacts(&self) -> Vec<(String, Contact)> {
         let peers = lock(&self.by_name);
         let contacts = peers.iter();
@@ -210,7 +220,16 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
     let mut failures = 0u64;
     loop {
         let asked_at = Instant::now();
-        let contact = match ask(&local, &name, connection.take()).await {
+        let mut asking = pin!(ask(&local, &name, connection.take()));
+        let answer = match timeout(local.timing.relay_silence(), &mut asking).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                local.relays.set_silent(&name, true);
+                asking.await
+            }
+        };
+
+        let contact = match answer {
             Ok(caller) => {
                 let status = caller.status.clone();
                 connection = Some(caller);
@@ -221,15 +240,17 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
             Err(failure) => Contact::Refused(failure.to_string()),
         };
 
-        // A single failure may be due to a pause of this member, or to an old connection.
+        // A single failure may be due to an old connection.
         let has_answered = matches!(contact, Contact::Answered(_));
         failures = if has_answered { 0 } else { failures + 1 };
-        local.relays.set_silent(&name, failures > 1);
+        if failures != 1 {
+            local.relays.set_silent(&name, !has_answered);
+        }
 
         if local.peers.set_contact(&name, contact, asked_at) {
             local.changed.notify_one();
         }
-        let _ = tokio::time::timeout(POLL_INTERVAL, wake.notified()).await;
+        let _ = timeout(POLL_INTERVAL, wake.notified()).await;
     }
 }
 

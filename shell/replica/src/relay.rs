@@ -27,7 +27,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const BUFFER_BYTES: usize = 32 << 10;
 /// The pause before the leader is tried again, and after a failed accept.
@@ -333,8 +333,23 @@ pub(crate) async fn open(
         }
     };
 
-    let opened = timeout(local.timing.client_wait(), attempts).await;
-    opened.unwrap_or_else(|_| Err(io::Error::new(ErrorKind::TimedOut, "no member leads")))
+    tokio::select! {
+        opened = attempts => opened,
+        () = wait_for_election(local, scheme) => {
+            Err(io::Error::new(ErrorKind::TimedOut, "no member leads"))
+        }
+    }
+}
+
+/// Returns when a client has waited long enough for a leader. Some clients pause for long after a
+/// close during their handshake, so they are kept while a majority is present to elect one.
+async fn wait_for_election(local: &Local, scheme: &str) {
+    let deadline = Instant::now() + local.timing.election_wait();
+    sleep(local.timing.client_wait()).await;
+
+    while scheme != HTTP && local.peers.has_majority() && Instant::now() < deadline {
+        sleep(RETRY).await;
+    }
 }
 
 fn report_refusal(local: &Local, target: &Target, scheme: &str, refusal: u8) -> io::Error {

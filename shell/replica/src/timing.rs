@@ -35,6 +35,17 @@ impl Timing {
         self.millis(3_000)
     }
 
+    /// How long a follower may be silent before the leader ends its relays. That is less than its
+    /// clients take to return through another member, which would then overtake their own deliveries.
+    pub(crate) fn relay_silence(self) -> Duration {
+        self.millis(ELECTION_MAX_MS)
+    }
+
+    /// How long a follower keeps a new client waiting while a majority is electing a leader.
+    pub(crate) fn election_wait(self) -> Duration {
+        self.millis(20_000)
+    }
+
     /// How long another member may take to flush entries, or to receive a large message.
     pub(crate) fn transfer(self) -> Duration {
         self.millis(30_000)
