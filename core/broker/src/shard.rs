@@ -302,7 +302,9 @@ impl<S: Store> Shard<S> {
                 let text = match &how {
                     Lost::Eof => "the peer closed its socket",
                     Lost::Error(text) => text,
-                    Lost::Suspended => "the broker is suspended",
+                    Lost::Suspended => {
+                        "the broker is suspended, or has lost the member that relays the client"
+                    }
                 };
                 if let Some(frontend) = connections.by_id(connection) {
                     if how == Lost::Suspended {

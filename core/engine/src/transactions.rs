@@ -128,7 +128,9 @@ impl Transactions {
         // homes must learn that it is lost.
         let is_loss = matches!(
             input,
-            Input::ConnectionLost { .. } | Input::ControlLost { .. }
+            Input::ConnectionLost { .. }
+                | Input::ControlLost { .. }
+                | Input::ConnectionInterrupted { .. }
         );
         if is_loss && cx.shard() != REGISTRY {
             self.mail_home(cx, REGISTRY, input.clone());
@@ -266,6 +268,19 @@ impl Transactions {
                 committed: false,
                 by,
             });
+        }
+    }
+
+    /// Keeps the rollback of a closing connection's ended and suspended branches from using delivery
+    /// attempts.
+    pub fn interrupt_branches(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        connection: ConnectionId,
+    ) {
+        if self.involved.contains(&connection) {
+            self.submit(cx, queues, Input::ConnectionInterrupted { connection });
         }
     }
 

@@ -373,6 +373,11 @@ impl Session {
     pub fn interrupt_transactions(&self, broker: &mut Broker<'_>) {
         self.txns
             .mark_txn(broker, TxnMark::AllFailed(Cause::Disconnected));
+        broker.transactions.interrupt_branches(
+            broker.cx,
+            broker.queues,
+            self.peer.origin.connection,
+        );
     }
 
     /// Recognizes the client's process, if its library has generated `id`. Call it after the login.

@@ -281,6 +281,7 @@ impl<P> Home<P> {
                 self.on_lost(Lost::Connection(connection), turn, out);
                 self.plant_loss(out);
             }
+            Input::ConnectionInterrupted { connection } => self.interrupt_branches(connection),
             Input::Operate {
                 to,
                 xid,
@@ -584,6 +585,17 @@ impl<P> Home<P> {
         for Association { control, .. } in txn.controls.drain(..) {
             if self.active.get(&control) == Some(&id) {
                 self.active.remove(&control);
+            }
+        }
+    }
+
+    /// Gives the ended and suspended branches of a connection a cause for their coming rollback.
+    fn interrupt_branches(&mut self, connection: ConnectionId) {
+        let ids: Vec<TxnId> = of_connection(&self.owners, connection).collect();
+        for id in ids {
+            let is_inactive = |txn: &Txn<P>| matches!(txn.state, State::Idle | State::Suspended);
+            if self.txns.get(&id).is_some_and(is_inactive) {
+                self.record_failure(id, Cause::Disconnected);
             }
         }
     }

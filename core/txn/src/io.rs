@@ -337,6 +337,12 @@ pub enum Input<P> {
         /// The connection that ended.
         connection: ConnectionId,
     },
+    /// A connection is about to end through no fault of its messages. Its ended and suspended branches
+    /// can no longer commit, and their rollback uses no delivery attempt.
+    ConnectionInterrupted {
+        /// The connection that will end.
+        connection: ConnectionId,
+    },
     /// An operator's decision. The reply is [`Reply::Code`]: `XA_OK` once the decision is durable,
     /// or an error code. A blank name or reason gives `XAER_INVAL`.
     Operate {

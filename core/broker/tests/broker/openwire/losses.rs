@@ -330,3 +330,25 @@ fn a_suspension_of_the_broker_charges_no_message_that_was_seen() {
         });
     }
 }
+
+#[test]
+fn a_suspension_of_the_broker_charges_no_message_of_an_ended_branch() {
+    each(|world| {
+        declare(world, "q", "max_deliveries=1");
+        Jms::connect(world, "p").fill(world, "q", [1]);
+        let mut jms = Jms::connect(world, "c");
+        jms.ok(world, consume("q", 9));
+
+        jms.tell(world, txn(Begin, branch("x")));
+        let in_branch = MessageAck {
+            transaction_id: branch("x"),
+            ..ack(AckKind::Standard, 1, 1)
+        };
+        jms.tell(world, in_branch);
+        jms.ok(world, txn(End, branch("x")));
+
+        world.cut_pipe(jms.pipe, packhorse_broker::Lost::Suspended);
+        world.run();
+        assert_eq!(peek(world, "q"), "1*");
+    });
+}
