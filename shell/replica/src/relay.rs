@@ -29,6 +29,9 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+/// The relays that a follower opens at once. With more, those of four followers could exceed the
+/// leader's limit on handshakes, and evict each other and Raft's connections.
+const MAX_OPENINGS: usize = server::MAX_HANDSHAKES / 5;
 const BUFFER_BYTES: usize = 32 << 10;
 /// The pause before the leader is tried again, and after a failed accept.
 const RETRY: Duration = Duration::from_millis(50);
@@ -101,6 +104,7 @@ pub(crate) struct Relays {
     /// Dropping it ends the thread and all relays.
     stop: Mutex<Option<oneshot::Sender<()>>>,
     slots: Arc<Semaphore>,
+    openings: Semaphore,
     target: watch::Sender<Option<Target>>,
     /// This member's listeners, by scheme, once it serves.
     listeners: Mutex<Vec<(&'static str, SocketAddr)>>,
@@ -137,6 +141,7 @@ impl Relays {
             runtime: handle,
             stop: Mutex::new(Some(stop)),
             slots: Arc::new(Semaphore::new(max_relays)),
+            openings: Semaphore::new(MAX_OPENINGS),
             target: watch::Sender::default(),
             listeners: Mutex::default(),
             announced: Mutex::default(),
@@ -376,6 +381,7 @@ async fn try_open(
     scheme: &str,
     origin: Origin,
 ) -> io::Result<(u8, Box<dyn Stream>)> {
+    let _opening = local.relays.openings.acquire().await;
     let dialed = local.credentials.dial(&target.member, Purpose::Relay).await;
     let mut stream = dialed.map_err(io::Error::other)?;
 

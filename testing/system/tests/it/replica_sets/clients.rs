@@ -102,6 +102,27 @@ fn a_relayed_connection_is_listed_with_the_address_of_its_client() {
     assert_eq!(connection["peer"], client.local_addr().unwrap().to_string());
 }
 
+#[test]
+fn a_follower_relays_a_burst_of_connections() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=replication.always_tls=true");
+    let leader = set.start_all();
+    let address = set.ports[set.others(leader)[0]].stomp.address();
+
+    let connect = |_| {
+        let mut client = TcpStream::connect(address).unwrap();
+        client.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        client
+            .write_all(b"CONNECT\naccept-version:1.2\n\n\0")
+            .unwrap();
+        client
+    };
+    for client in Vec::from_iter((0..400).map(connect)) {
+        let answer = BufReader::new(client).lines().next();
+        assert_eq!(answer.unwrap().unwrap(), "CONNECTED");
+    }
+}
+
 /// Subscribes to `orders` over STOMP, and returns the connection once a message has arrived.
 fn hold_an_order(set: &ReplicaSet, via: Name) -> TcpStream {
     let mut client = TcpStream::connect(set.ports[via].stomp.address()).unwrap();
