@@ -29,6 +29,9 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// A reachable majority counts as lost after this time without a leader. That is longer than an
 /// election with flushes of a second.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for two voters. Their leases do not run out, so only this tells them that they may lack
+/// a change.
+const PAIR_LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Entries between two compactions.
 const SNAPSHOT_ENTRIES: u64 = if cfg!(test) { 30 } else { 2000 };
@@ -469,7 +472,12 @@ impl<'a> Replica<'a> {
         // A leader without a majority keeps sending heartbeats, so those alone prove nothing.
         let is_reachable = |broker: &BrokerId| *broker == own || self.local.peers.contains(broker);
         let reachable = voters.iter().copied().filter(is_reachable).count();
-        let leaderless_timeout = LEADERLESS_TIMEOUT * self.local.host.time_scale;
+        let unscaled_timeout = if membership.voter_ids().count() > 2 {
+            LEADERLESS_TIMEOUT
+        } else {
+            PAIR_LEADERLESS_TIMEOUT
+        };
+        let leaderless_timeout = unscaled_timeout * self.local.host.time_scale;
         let has_majority = reachable * 2 > membership.voter_ids().count()
             && self
                 .led_at
