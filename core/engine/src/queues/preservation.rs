@@ -140,7 +140,7 @@ impl Survey {
     /// Returns whether copies that are duplicates or out of order could push a persistent message out.
     fn may_displace(&self, queue: &Queue) -> bool {
         // A home takes the copies even if it is full.
-        if Gate::wants_home(queue) {
+        if Gate::wants_home(queue) || Gate::of(queue).is_some() {
             return true;
         }
         self.last_persistent.is_some() && !is_half_empty(queue)

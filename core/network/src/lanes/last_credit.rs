@@ -17,7 +17,7 @@ struct NodeCredit {
     count: u64,
     /// Since when the count may be out of date.
     doubted_since_ms: Option<u64>,
-    /// The node has reported some credit. A mere assumption defers no expiry, or a delay queue would
+    /// The node has reported credit or consumers. A mere assumption defers no expiry, or a delay queue would
     /// stall whenever a node is down.
     is_reported: bool,
 }
@@ -80,6 +80,13 @@ impl LastCredit {
     /// Notes that a node's consumers may be waiting for any number of messages.
     pub(super) fn set_unknown(&mut self, node: BrokerId) {
         self.by_node.entry(node).or_default().count = UNKNOWN;
+    }
+
+    /// Notes that a node of unknown credit has consumers, such as one that may become the active one.
+    pub(super) fn note_consumers(&mut self, node: BrokerId) {
+        if let Some(credit) = self.by_node.get_mut(&node) {
+            credit.is_reported = true;
+        }
     }
 
     /// Notes that each report is in doubt from now on, unless [`LastCredit::set`] renews it.

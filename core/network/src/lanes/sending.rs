@@ -176,7 +176,11 @@ impl QueueLanes {
         for pairing in &mut self.pairings {
             if pairing.is_node() {
                 pairing.has_known_credit = false;
-                self.last_credit.set_unknown(pairing.session.peer());
+                let node = pairing.session.peer();
+                self.last_credit.set_unknown(node);
+                if pairing.has_demand() {
+                    self.last_credit.note_consumers(node);
+                }
             }
         }
     }
@@ -216,7 +220,9 @@ impl QueueLanes {
                 if is_matched || (credit > 0 && is_ready_only) {
                     self.last_credit.set(node, UNKNOWN);
                 } else {
-                    self.last_credit.set(node, credit);
+                    // The messages in transit have used credit, and come back if the session ends.
+                    let moving = self.moving_to(node).unwrap_or(0);
+                    self.last_credit.set(node, credit.saturating_add(moving));
                 }
                 self.pairings[at].has_known_credit = true;
             }

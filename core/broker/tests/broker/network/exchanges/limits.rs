@@ -419,3 +419,42 @@ fn messages_that_are_sent_during_a_pause_of_their_consumers_node_do_not_expire()
         });
     }
 }
+
+#[test]
+fn messages_in_transit_do_not_expire_although_they_have_used_most_of_the_credit() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-message-ttl=1000", "");
+        let mut worker = consumer(mesh, B, 10);
+        publish(mesh, 1, 100);
+        assert_eq!(worker.acknowledge_all(mesh), 1);
+
+        mesh.pause(B);
+        publish(mesh, 8, 100);
+        mesh.pass(15_000);
+        mesh.cut_unnoticed(B);
+        mesh.resume();
+
+        mesh.pass(15_000);
+        assert_eq!(worker.count(mesh), 8);
+    });
+}
+
+#[test]
+fn messages_do_not_expire_while_a_standby_on_another_node_becomes_active() {
+    clusters(|mesh| {
+        let arguments = "x-message-ttl=1000 x-single-active-consumer=true";
+        run(mesh, A, &format!("queue q {arguments}"), "");
+        let active = consumer(mesh, C, 100);
+        let mut standby = consumer(mesh, B, 100);
+        mesh.pass(2_000);
+
+        mesh.muted = vec![B];
+        active.hang_up(mesh);
+        publish(mesh, 10, 100);
+        mesh.pass(2_000);
+        mesh.muted.clear();
+
+        mesh.pass(5_000);
+        assert_eq!(standby.count(mesh), 10);
+    });
+}
