@@ -299,7 +299,8 @@ impl Context {
             mode == Mode::Log && is_new && deadlines.current_until_ms <= self.now.mono_ms();
         deadlines.slowness_ms = self.log.slowness_ms();
         if self.has_majority_lapsed() {
-            deadlines.slowness_ms = deadlines.slowness_ms.max(SLOW_ELECTION_MS);
+            let election_ms = SLOW_ELECTION_MS * self.time_scale();
+            deadlines.slowness_ms = deadlines.slowness_ms.max(election_ms);
         }
         if let Some(node) = self.catalog.state().node(self.log.holder().node) {
             deadlines.lease_end_revision = node.lease_end_revision;
@@ -324,9 +325,10 @@ impl Context {
         lapsed * 2 > others.len() + 1
     }
 
-    /// Returns whether the cluster's disks or links are slow, so that requests wait longer.
-    pub fn is_cluster_slow(&self) -> bool {
-        self.currency.peak_slowness_ms > 0
+    /// Returns whether the node has a majority, and disks or links have proved slow since it was last
+    /// current.
+    pub fn is_only_slow(&self) -> bool {
+        self.currency.is_only_slow()
     }
 
     /// Replaces this shard's copy of the node's mode and deadlines.

@@ -208,7 +208,7 @@ impl Peers {
             ),
             None => {
                 self.check_joined(cx)?;
-                if cx.is_current() || is_only_slow(cx) {
+                if cx.is_current() || is_briefly_behind(cx) {
                     return Ok(());
                 }
                 (
@@ -232,15 +232,11 @@ impl Peers {
 
 /// Returns whether a node has stopped being current just now, and probably because of slow disks or
 /// links. Requests wait until it has caught up, and its clients would gain nothing by moving.
-fn is_only_slow(cx: &Context) -> bool {
+fn is_briefly_behind(cx: &Context) -> bool {
     let lapsed_ms = cx.currency.current_until_ms();
     let tolerated_ms = TOLERATED_LAPSE_MS * cx.time_scale();
     let has_just_lapsed = lapsed_ms > 0 && cx.now.mono_ms() - lapsed_ms < tolerated_ms;
-    if !has_just_lapsed || !cx.log.has_entered() || cx.log.is_superseded() {
-        return false;
-    }
 
-    // In a slow cluster, an election outlasts a lease.
-    let has_majority = cx.log.status().has_majority && !cx.is_in_doubt();
-    has_majority || cx.is_cluster_slow()
+    let is_in_log = cx.log.has_entered() && !cx.log.is_superseded();
+    has_just_lapsed && is_in_log && cx.is_only_slow()
 }

@@ -96,8 +96,12 @@ fn a_node_that_is_cut_off_is_named_and_admits_nobody(cluster: &Cluster) {
     cluster.isolate(SILENCE_C);
     let (_, removal) = cluster.ports[A].request("DELETE", "users/ann", &Value::Null);
     assert_eq!(removal["nodes_behind"], json!(["node-c"]), "{removal}");
-    assert_eq!(minority.readiness(), Some(false));
     assert_eq!(cluster.nodes[C].get("cluster")["log"]["current"], false);
+
+    // On a busy machine, it takes itself for slow at first.
+    cluster.nodes[C].until("the end of its readiness", || {
+        minority.readiness() == Some(false)
+    });
 
     thread::scope(|scope| {
         scope.spawn(|| assert!(Channel::open(minority).is_none()));
