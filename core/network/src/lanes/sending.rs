@@ -150,12 +150,12 @@ impl QueueLanes {
     fn update_last_credit(&mut self, env: &mut Env<'_>) {
         self.last_credit.doubt_all(env.now_ms());
         if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
-            return self.doubt_credit_of_nodes();
+            return self.doubt_credit_of_nodes(env);
         }
 
         self.last_credit.follow_members(&env.cx.members);
         if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
-            self.doubt_credit_of_nodes();
+            self.doubt_credit_of_nodes(env);
         } else {
             self.follow_credit_of_nodes(env);
         }
@@ -172,15 +172,20 @@ impl QueueLanes {
     }
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
-    fn doubt_credit_of_nodes(&mut self) {
-        for pairing in &mut self.pairings {
-            if pairing.is_node() {
-                pairing.has_known_credit = false;
-                let node = pairing.session.peer();
-                self.last_credit.set_unknown(node);
-                if pairing.has_demand() {
-                    self.last_credit.note_consumers(node);
-                }
+    fn doubt_credit_of_nodes(&mut self, env: &Env<'_>) {
+        for pairing in self.pairings.iter_mut().filter(|pairing| pairing.is_node()) {
+            let node = pairing.session.peer();
+            pairing.has_known_credit = false;
+
+            // A home takes all messages, and only it knows who waits for them.
+            if pairing.has_reported(|report| report.is_home) && !is_silent(env, pairing) {
+                self.last_credit.set(node, UNKNOWN);
+                continue;
+            }
+
+            self.last_credit.set_unknown(node);
+            if pairing.has_demand() {
+                self.last_credit.note_consumers(node);
             }
         }
     }

@@ -458,3 +458,25 @@ fn messages_do_not_expire_while_a_standby_on_another_node_becomes_active() {
         assert_eq!(standby.count(mesh), 10);
     });
 }
+
+#[test]
+fn messages_do_not_expire_on_their_way_to_a_home_that_is_paused() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", "ttl_ms=1000 home=c"));
+        mesh.pass(3_000);
+        let mut worker = consumer(mesh, B, 100);
+        publish(mesh, 1, 100);
+        mesh.pass(90_000);
+
+        mesh.pause(C);
+        for _ in 0..15 {
+            publish(mesh, 1, 100);
+            mesh.pass(1_000);
+        }
+        mesh.cut_unnoticed(C);
+        mesh.resume();
+
+        mesh.pass(15_000);
+        assert_eq!(worker.count(mesh), 16);
+    });
+}
