@@ -82,11 +82,12 @@ impl LastCredit {
         self.by_node.entry(node).or_default().count = UNKNOWN;
     }
 
-    /// Notes that a node of unknown credit has consumers, such as one that may become the active one.
+    /// Like [`LastCredit::set_unknown`], for a node that has consumers. One of them may be about to
+    /// become the active one.
     pub(super) fn note_consumers(&mut self, node: BrokerId) {
-        if let Some(credit) = self.by_node.get_mut(&node) {
-            credit.is_reported = true;
-        }
+        let credit = self.by_node.entry(node).or_default();
+        credit.count = UNKNOWN;
+        credit.is_reported = true;
     }
 
     /// Notes that each report is in doubt from now on, unless [`LastCredit::set`] renews it.

@@ -173,19 +173,22 @@ impl QueueLanes {
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
     fn doubt_credit_of_nodes(&mut self, env: &Env<'_>) {
+        let drops_oldest = env.queue().is_some_and(Queue::drops_oldest);
         for pairing in self.pairings.iter_mut().filter(|pairing| pairing.is_node()) {
             let node = pairing.session.peer();
-            pairing.has_known_credit = false;
 
             // A home takes all messages, and only it knows who waits for them.
-            if pairing.has_reported(|report| report.is_home) && !is_silent(env, pairing) {
+            let is_home = pairing.has_reported(|report| report.is_home);
+            pairing.has_known_credit = is_home;
+            if is_home && !is_silent(env, pairing) {
                 self.last_credit.set(node, UNKNOWN);
                 continue;
             }
 
-            self.last_credit.set_unknown(node);
             if pairing.has_demand() {
                 self.last_credit.note_consumers(node);
+            } else if drops_oldest {
+                self.last_credit.set_unknown(node);
             }
         }
     }
