@@ -32,7 +32,7 @@ const MAX_OVERLAP_REST_MS: usize = 500;
 /// A copy is interrupted up to this long after it has begun.
 const MAX_COPY_MS: usize = 20;
 /// These messages take more than twice the space of the small log.
-const CONFIRMS_DURING_LONG_PAUSE: u64 = 8_000;
+const CONFIRMS_DURING_LONG_PAUSE: u64 = 32_000;
 
 /// An outage that has begun.
 struct Active {
@@ -267,6 +267,7 @@ impl Run<'_> {
             let member = &mut self.set.members[target];
             let cuts = member.layer.as_mut().expect(missing).cut(&mut self.random);
             member.kill();
+            member.has_lost_power = true;
             self.figures.count("disks that lost writes", cuts.lossy);
         }
     }

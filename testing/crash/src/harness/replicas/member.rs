@@ -27,6 +27,8 @@ pub(super) struct Member {
     pub(super) client: StatusClient,
     /// Whether the run has flipped a byte in its files, which explains errors in its log.
     pub(super) was_damaged: bool,
+    /// After a power cut, torn pages look damaged until their entries are applied again.
+    pub(super) has_lost_power: bool,
     _listeners: [ReservedPort; 4],
 }
 
@@ -61,6 +63,7 @@ impl Member {
             replication: ReservedPort::any(),
             client: StatusClient::new(http),
             was_damaged: false,
+            has_lost_power: false,
             _listeners: listeners,
         })
     }

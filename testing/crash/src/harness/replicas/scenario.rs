@@ -45,10 +45,11 @@ impl Scenario {
         plan.burst_interval_ms = burst_interval_ms(campaign);
         adapt_settings(&mut plan.settings, &faults);
 
-        // With the small log, a member that was away catches up by copying files.
+        // With the small log, a member that was away catches up by copying files. The load would
+        // overrun a smaller one during each round of copying.
         let prefers_small_log = !campaign.is_slow && random.below(2) == 0;
         if prefers_small_log || has_kind(&faults, Kind::LongPause) {
-            plan.settings.push("replication.log_bytes=4MiB".into());
+            plan.settings.push("replication.log_bytes=16MiB".into());
         } else {
             plan.settings.push("replication.log_bytes=64MiB".into());
         }

@@ -12,6 +12,7 @@ use packhorse_test_support::read_log;
 use std::path::Path;
 
 const MAX_VIOLATIONS_SHOWN: usize = 5;
+const REPAIR: &str = "is repaired from another member";
 
 /// The names of the counters that show what the load has covered.
 const BRANCHES: &str = "branches decided";
@@ -92,12 +93,13 @@ pub(super) fn check_log(member: &Member, figures: &mut Figures) {
     let log = read_log(&member.setup.log());
 
     figures.count("rounds of copying", member.count_copies() as u64);
-    let repairs = log.matches("is repaired from another member").count();
+    let repairs = log.matches(REPAIR).count();
     figures.count("repairs", repairs as u64);
 
     let is_unexpected = |line: &&str| {
         let is_bug = line.contains("assertion failed") || line.contains("panicked");
-        is_bug || (line.contains(" ERROR ") && !member.was_damaged)
+        let is_explained = member.was_damaged || (member.has_lost_power && line.contains(REPAIR));
+        is_bug || (line.contains(" ERROR ") && !is_explained)
     };
     if let Some(line) = log.lines().find(is_unexpected) {
         let name = member.name;
