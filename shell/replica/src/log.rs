@@ -64,7 +64,7 @@ struct Inner {
     used_files: usize,
     /// The highest index in the oldest file.
     oldest_file_end: Option<u64>,
-    /// The highest index in the files that the next purge frees. That is at least the oldest file.
+    /// The highest index in the files that the next purge may free. That is at least the oldest file.
     purge_end: Option<u64>,
     /// A flushed entry could not be read back.
     is_damaged: bool,
@@ -331,14 +331,15 @@ impl Log {
     }
 
     /// Returns the index up to which the log should be purged, once it is three quarters full.
-    pub(crate) fn due_purge(&self) -> Option<u64> {
+    /// Beyond the oldest file, the entries after `replicated` stay, because a follower still needs them.
+    pub(crate) fn due_purge(&self, replicated: Option<u64>) -> Option<u64> {
         let inner = lock(&self.0.inner);
         let is_due = inner.used_files >= self.0.layout.purge_threshold()
             || inner.entries.len() > MAX_ENTRIES;
         if !is_due || inner.used_files < 2 {
             return None;
         }
-        inner.purge_end
+        inner.purge_end.min(replicated).max(inner.oldest_file_end)
     }
 
     /// Returns whether a follower that has the entries up to `stored` keeps the log from being
@@ -346,7 +347,7 @@ impl Log {
     pub(crate) fn is_held_back_by(&self, stored: Option<u64>) -> bool {
         let inner = lock(&self.0.inner);
         let is_nearly_full = inner.used_files * 8 >= self.0.layout.files * 7;
-        is_nearly_full && stored < inner.purge_end
+        is_nearly_full && stored < inner.oldest_file_end
     }
 
     /// Returns whether further entries must wait until the mirror, which has come to `applied`, has

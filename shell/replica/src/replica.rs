@@ -265,7 +265,7 @@ impl Replica {
     async fn maintain_log(&mut self, metrics: &Metrics) -> Result<(), End> {
         let storage = self.local.storage();
         let checkpointed = metrics.snapshot.map(|entry| entry.index);
-        let purge = storage.log.due_purge();
+        let purge = storage.log.due_purge(replicated_everywhere(metrics));
         let backlog = storage.mirror.backlog();
         let elapsed = self.checkpoint_at.elapsed();
 
@@ -290,4 +290,13 @@ impl Replica {
         }
         Ok(())
     }
+}
+
+/// Returns the last index that all followers are known to have. Only a leader has followers.
+fn replicated_everywhere(metrics: &Metrics) -> Option<u64> {
+    let Some(followers) = &metrics.replication else {
+        return metrics.last_log_index;
+    };
+    let indexes = followers.values().map(|last| last.map(|entry| entry.index));
+    indexes.min().flatten()
 }
