@@ -61,10 +61,8 @@ async fn dead_letters_behind_an_exchange_are_counted_readable_and_retriable() {
     rig.wait_for("parked", "ready", 1);
     let rig = rig.crash();
 
-    assert_eq!(
-        rig.call("GET", "/dead-letters", "").1["queues"],
-        json!(["parked"])
-    );
+    // The crash may have left the original in the queue in which it waits for its exchange.
+    wait_until(|| rig.call("GET", "/dead-letters", "").1["queues"] == json!(["parked"]));
     has(&rig.page("/console/dead-letters"), "rejected");
     has(
         &rig.page("/metrics"),
