@@ -124,7 +124,7 @@ struct Survey {
     start: Sequence,
     last_persistent: Option<Sequence>,
     non_persistent: u64,
-    /// The result: no copy is likely to displace a persistent message.
+    /// The result: no copy can displace a persistent message.
     stores_all: bool,
 }
 
@@ -140,17 +140,9 @@ impl Survey {
     /// Returns whether copies that are duplicates or out of order could push a persistent message out.
     fn may_displace(&self, queue: &Queue) -> bool {
         // A home takes the copies even if it is full.
-        if Gate::wants_home(queue) || Gate::of(queue).is_some() {
-            return true;
-        }
-        self.last_persistent.is_some() && !is_half_empty(queue)
+        let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
+        has_home || self.last_persistent.is_some()
     }
-}
-
-fn is_half_empty(queue: &Queue) -> bool {
-    let (held, held_bytes) = queue.occupancy();
-    let (free, free_bytes) = queue.free_capacity();
-    free.is_none_or(|free| free >= held) && free_bytes.is_none_or(|free| free >= held_bytes)
 }
 
 /// How far the entries of a queue have been looked at.
