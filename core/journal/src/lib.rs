@@ -78,4 +78,4 @@ pub use recover::{Recovery, Report, Safeguards, recover, recover_after, recover_
 pub use scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 pub use segment::VERSION as FORMAT;
 pub use snapshot::{Snapshot, SnapshotFile};
-pub use space::{Space, check_segment_bytes};
+pub use space::{Space, check_segment_bytes, watermark_bytes};

@@ -43,12 +43,16 @@ pub fn check_segment_bytes(bytes: u64) -> Result<(), String> {
     Err(format!("must be a multiple of {UNIT} from {min} to {max}"))
 }
 
+fn max_segment_bytes(volume: Volume) -> u64 {
+    let share = (volume.total_bytes / SEGMENTS_PER_VOLUME).max(MIN_SCALED_SEGMENT_BYTES);
+    // Round down to a power of two.
+    1 << share.ilog2()
+}
+
 /// Returns the options with segment size, reserve and checkpoint interval fitted to the volume.
 pub(crate) fn fit_to_volume(options: &Options, volume: Volume) -> Options {
     let mut fitted = options.clone();
-    let share = (volume.total_bytes / SEGMENTS_PER_VOLUME).max(MIN_SCALED_SEGMENT_BYTES);
-    // Round down to a power of two.
-    let largest = 1 << share.ilog2();
+    let largest = max_segment_bytes(volume);
     fitted.segment_bytes = options.segment_bytes.min(largest);
 
     if options.spare_segments > 0 {
@@ -60,6 +64,13 @@ pub(crate) fn fit_to_volume(options: &Options, volume: Volume) -> Options {
         fitted.checkpoints.every_bytes = options.checkpoints.every_bytes.min(4 * largest);
     }
     fitted
+}
+
+/// Returns the free space below which producers stop, given the configured size of a segment.
+pub fn watermark_bytes(segment_bytes: u64, volume: Volume, min_free_bytes: Option<u64>) -> u64 {
+    let default = (volume.total_bytes / 10).min(MAX_DEFAULT_WATERMARK);
+    let segment_bytes = segment_bytes.min(max_segment_bytes(volume));
+    min_free_bytes.unwrap_or(default).max(3 * segment_bytes)
 }
 
 /// Disk space as the journal accounts for it.
@@ -99,8 +110,6 @@ impl SpaceMonitor {
         min_free_bytes: Option<u64>,
     ) -> SpaceMonitor {
         let segment_bytes = options.segment_bytes;
-        let watermark =
-            min_free_bytes.unwrap_or((volume.total_bytes / 10).min(MAX_DEFAULT_WATERMARK));
         SpaceMonitor {
             segment_bytes,
             // If another process takes all free space, what is unflushed must leave two spare
@@ -110,7 +119,7 @@ impl SpaceMonitor {
             } else {
                 segment_bytes / 2
             },
-            watermark: watermark.max(3 * segment_bytes),
+            watermark: watermark_bytes(segment_bytes, volume, min_free_bytes),
             available: volume.free_bytes,
             consumed: 0,
             measure_at_us: Some(0),

@@ -27,7 +27,7 @@ pub struct ReplicaSetStatus {
     pub leader: Option<String>,
     /// Increases with each election.
     pub term: u64,
-    /// How many more members may fail while a majority remains.
+    /// How many more members may fail while a majority with enough disk space remains.
     pub tolerated_failures: u64,
     /// Ordered by name.
     pub members: Vec<ReplicaMember>,
@@ -49,6 +49,8 @@ pub struct ReplicaMember {
     pub lag_entries: Option<u64>,
     /// Size of those changes; null if unknown.
     pub lag_bytes: Option<u64>,
+    /// Free space of its disk; null if unknown.
+    pub free_bytes: Option<u64>,
     /// Why it is unreachable.
     pub problem: Option<String>,
 }

@@ -233,6 +233,7 @@ impl Local {
         let sighting = storage.sighting();
         let applied = storage.mirror.applied();
         let capacity_bytes = storage.mirror.capacity_bytes();
+        let volume = storage.mirror.disk().volume();
         let has_users = storage.mirror.value(Key::Users).is_some();
         Stage::Joined(self.with(|state| Standing {
             set_id: storage.identity.set_id,
@@ -241,6 +242,7 @@ impl Local {
             serving_term: state.serves(),
             avoids_leading: state.suspicion.is_some() || state.resignation.is_some(),
             capacity_bytes,
+            free_bytes: volume.map(|volume| volume.free_bytes),
             broker_ms: state.broker_ms(),
             has_users,
         }))

@@ -43,6 +43,10 @@ pub struct Options {
     pub time_scale: u32,
     /// The size of the log. A small volume gets a smaller one.
     pub log_bytes: u64,
+    /// The configured size of the journal's segments.
+    pub segment_bytes: u64,
+    /// The free space below which the journal stops producers, unless that has its default.
+    pub min_free_bytes: Option<u64>,
     /// Whether the log may bypass the page cache.
     pub may_write_directly: bool,
     /// The rate at which files are copied from another member.

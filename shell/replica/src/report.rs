@@ -40,8 +40,16 @@ pub struct MemberReport {
     /// The size of those changes. Once this member's log no longer has them all, that of the files that
     /// they have changed.
     pub lag_bytes: Option<u64>,
+    /// The free space of its disk.
+    pub free_bytes: Option<u64>,
     /// Why it is unreachable.
     pub problem: Option<String>,
+}
+
+impl MemberReport {
+    fn is_low_on_space(&self, watermark: u64) -> bool {
+        self.free_bytes.is_some_and(|free| free < watermark)
+    }
 }
 
 /// A condition that needs an operator's attention.
@@ -62,7 +70,7 @@ pub struct Report {
     pub leader: Option<String>,
     /// Raft's term.
     pub term: u64,
-    /// How many more members may fail while a majority remains.
+    /// How many more members may fail while a majority with enough disk space remains.
     pub tolerated_failures: usize,
     /// Ordered by name.
     pub members: Vec<MemberReport>,
@@ -108,25 +116,40 @@ pub(crate) fn report(local: &Local) -> Report {
     }
     add_lag(local, &mut members);
 
+    let watermark = watermark_bytes(local);
     let is_voting = |member: &&MemberReport| matches!(member.role, Role::Leader | Role::Follower);
-    let voting = members.iter().filter(is_voting).count();
+    let voting = members.iter().filter(is_voting);
     let majority = voters.len().max(Members::MIN) / 2 + 1;
+    let has_majority = voting.clone().count() >= majority;
+    let with_space = voting.filter(|member| !member.is_low_on_space(watermark));
 
     let mut report = Report {
         name: own.name,
         leader,
         term: metrics.map_or(0, |metrics| metrics.current_term),
-        tolerated_failures: voting.saturating_sub(majority),
+        tolerated_failures: with_space.count().saturating_sub(majority),
         members,
         alarms: Vec::new(),
     };
     report
         .alarms
-        .extend(availability_alarm(local, &report, voting >= majority));
+        .extend(availability_alarm(local, &report, has_majority));
+    report.alarms.extend(space_alarm(&report, watermark));
     report.alarms.extend(damage_alarm(local));
     report.alarms.extend(lag_alarm(local));
     report.alarms.extend(settings_alarm(local, &contacts));
     report
+}
+
+/// Returns the free space that this member, as the leader, requires of a majority, or 0 if unknown.
+fn watermark_bytes(local: &Local) -> u64 {
+    let storage = local.storage.get();
+    let Some(volume) = storage.and_then(|storage| storage.mirror.disk().volume()) else {
+        return 0;
+    };
+
+    let options = &local.options;
+    packhorse_journal::watermark_bytes(options.segment_bytes, volume, options.min_free_bytes)
 }
 
 /// Returns whether the log no longer has what a member lacks.
@@ -171,16 +194,14 @@ fn describe(
         Ok(_) => Role::CatchingUp,
     };
 
+    let joined = standing.clone().ok().flatten();
     MemberReport {
         member: member.clone(),
         role,
-        applied: standing
-            .clone()
-            .ok()
-            .flatten()
-            .and_then(|standing| standing.applied),
+        applied: joined.and_then(|standing| standing.applied),
         lag_entries: None,
         lag_bytes: None,
+        free_bytes: joined.and_then(|standing| standing.free_bytes),
         problem: standing.err(),
     }
 }
@@ -262,6 +283,30 @@ fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Opt
         text: format!(
             "{missing}; further failures that the set tolerates: {}",
             report.tolerated_failures
+        ),
+    })
+}
+
+fn space_alarm(report: &Report, watermark: u64) -> Option<Alarm> {
+    let mut low = Vec::new();
+    for member in &report.members {
+        if let Some(free_bytes) = member.free_bytes
+            && member.is_low_on_space(watermark)
+        {
+            let name = &member.member.name;
+            low.push(format!("member {name} has {} MiB free", free_bytes >> 20));
+        }
+    }
+    if low.is_empty() {
+        return None;
+    }
+
+    Some(Alarm {
+        code: "replica-disk-low",
+        text: format!(
+            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there",
+            low.join(", "),
+            watermark.div_ceil(1 << 20)
         ),
     })
 }

@@ -118,6 +118,7 @@ fn print_status(answer: Answer<ReplicaSetStatus>) {
         "APPLIED",
         "LAG",
         "LAG BYTES",
+        "FREE BYTES",
         "PROBLEM",
     ]);
     for member in &set.members {
@@ -128,6 +129,7 @@ fn print_status(answer: Answer<ReplicaSetStatus>) {
             member.applied,
             member.lag_entries,
             member.lag_bytes,
+            member.free_bytes,
             member.problem
         ]);
     }

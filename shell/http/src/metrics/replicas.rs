@@ -20,6 +20,7 @@ struct MemberSeries {
     is_up: bool,
     lag_entries: Option<u64>,
     lag_bytes: Option<u64>,
+    free_bytes: Option<u64>,
 }
 
 impl ReplicaSeries {
@@ -30,6 +31,7 @@ impl ReplicaSeries {
             is_up: member.role != ReplicaRole::Unreachable,
             lag_entries: member.lag_entries,
             lag_bytes: member.lag_bytes,
+            free_bytes: member.free_bytes,
         });
 
         ReplicaSeries {
@@ -47,7 +49,7 @@ impl ReplicaSeries {
         let help = "Election term of the replica set, which increases with each election";
         metric(out, "replica_term", help, self.term)?;
 
-        let help = "Members of the replica set that may still fail while a majority remains";
+        let help = "Members of the replica set that may still fail while a majority with enough disk space remains";
         metric(
             out,
             "replica_tolerated_failures",
@@ -68,6 +70,11 @@ impl ReplicaSeries {
         let help = "Size of the changes that a member is behind, in bytes; absent if unknown";
         self.encode_members(out, "replica_member_lag_bytes", help, |member| {
             member.lag_bytes
+        })?;
+
+        let help = "Free space of a member's disk, in bytes; absent if unknown";
+        self.encode_members(out, "replica_member_free_bytes", help, |member| {
+            member.free_bytes
         })
     }
 

@@ -125,6 +125,8 @@ pub(crate) struct Standing {
     pub(crate) avoids_leading: bool,
     /// See [`Mirror::capacity_bytes`](crate::mirror::Mirror::capacity_bytes).
     pub(crate) capacity_bytes: Option<u64>,
+    /// The free space of its disk.
+    pub(crate) free_bytes: Option<u64>,
     /// The broker's time, if it has followed that since a leader served.
     pub(crate) broker_ms: Option<u64>,
     pub(crate) has_users: bool,
@@ -136,6 +138,7 @@ struct_codec!(Standing {
     serving_term,
     avoids_leading,
     capacity_bytes,
+    free_bytes,
     broker_ms,
     has_users
 });

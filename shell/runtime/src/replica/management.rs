@@ -107,6 +107,7 @@ fn describe(report: MemberReport) -> ReplicaMember {
         applied: report.applied,
         lag_entries: report.lag_entries,
         lag_bytes: report.lag_bytes,
+        free_bytes: report.free_bytes,
         problem: report.problem,
     }
 }

@@ -135,6 +135,8 @@ pub(super) fn options(config: &ServeConfig) -> Result<Options, Mistake> {
         always_encrypts: settings.flag("replication.always_tls"),
         time_scale: settings.number("replication.time_scale") as u32,
         log_bytes: settings.number("replication.log_bytes"),
+        segment_bytes: config.segment_bytes,
+        min_free_bytes: crate::journal::safeguards(config).min_free_bytes,
         may_write_directly: settings.text("data.io") != "buffered",
         copy_bytes_per_second: settings.number("replication.copy_bytes_per_second"),
         verify_bytes_per_second: settings.number("data.scrub_bytes_per_second"),

@@ -9,6 +9,9 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 use tempfile::TempDir;
 
+/// The default follows the leader's volume, and exceeds all of a follower's [`SmallDisk`].
+const SMALL_WATERMARK_FLAG: &str = "--set=data.min_free_bytes=6MiB";
+
 /// A volume of its own for one member's data. The fields are dropped in this order.
 struct SmallDisk {
     volume: Volume,
@@ -98,6 +101,7 @@ fn the_leader_raises_an_alarm_while_the_disks_of_both_followers_are_stuck() {
 #[ignore = "needs root"]
 fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
     let mut set = ReplicaSet::new();
+    set.flags.push(SMALL_WATERMARK_FLAG);
     let disk = SmallDisk::mount(&set, "c");
     set.start_all();
     set.hand_over_to("a");
@@ -125,8 +129,36 @@ fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_follower_that_is_low_on_space_is_named_and_does_not_count() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=data.min_free_bytes=32MiB");
+    let disk = SmallDisk::mount(&set, "c");
+    set.start_all();
+    set.hand_over_to("a");
+
+    disk.volume.leave_free(16 << 20);
+    until("the alarm", || set.has_alarm("a", "replica-disk-low"));
+    let status = set.done("a", "replica status");
+    has(&status, "tolerated failures: 0");
+    has(&status, "member c has 1");
+    has(&status, "a majority have 32 MiB");
+    set.send("a", "served");
+
+    set.kill("b");
+    until("the stop of producers", || is_disk_full(&set, "a"));
+
+    disk.volume.remove_filler();
+    until("the end of the alarms", || {
+        !set.has_alarm("a", "replica-disk-low") && !is_disk_full(&set, "a")
+    });
+    set.assert_orders("a", &["served"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_follower_that_a_backlog_has_filled_catches_up_once_that_is_consumed() {
     let mut set = ReplicaSet::new();
+    set.flags.push(SMALL_WATERMARK_FLAG);
     let disk = SmallDisk::mount(&set, "c");
     set.start_all();
     set.hand_over_to("a");
@@ -164,6 +196,7 @@ fn a_set_whose_disks_are_nearly_full_serves_after_all_members_are_killed() {
 #[ignore = "needs root"]
 fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
     let mut set = ReplicaSet::new();
+    set.flags.push(SMALL_WATERMARK_FLAG);
     let disk = SmallDisk::mount(&set, "a");
     set.start_all();
     set.hand_over_to("a");
