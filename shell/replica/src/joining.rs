@@ -208,7 +208,7 @@ fn decide(own: &Own<'_>, contacts: &[(String, Contact)]) -> Decision {
 fn decide_on_set(own: &Own<'_>, name: &str, set_id: u64, sets: &[(&str, u64)]) -> Decision {
     if own.assets.has_journal {
         return Decision::GiveUp(End::Data(format!(
-            "the data directory has a journal of its own, but member {name} already belongs to a replica set; start this member with an empty directory, or the others if this journal is to be the set's"
+            "the data directory has a journal of its own, but member {name} already belongs to a replica set; if this journal is the current one, as after `packhorse replica dissolve` or `recover`, serve it without --replicas, or start the other members with empty directories; otherwise start this member with another, empty directory"
         )));
     }
 

@@ -71,6 +71,8 @@ pub(crate) struct State {
     pub(crate) stalled: BTreeSet<String>,
     /// The last known leader does not list this member.
     pub(crate) is_removed: bool,
+    /// The stored manifest names a successor.
+    pub(crate) is_dissolved: bool,
     /// The member must not lead again in this run.
     pub(crate) resignation: Option<Resignation>,
     pub(crate) clock: Option<BrokerTime>,
@@ -245,6 +247,7 @@ impl Local {
             free_bytes: volume.map(|volume| volume.free_bytes),
             broker_ms: state.broker_ms(),
             has_users,
+            is_dissolved: state.is_dissolved,
         }))
     }
 

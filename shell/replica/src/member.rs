@@ -343,7 +343,7 @@ impl Member {
     }
 
     /// Dissolves the set in favor of this member, whose journal must be closed. All members then end,
-    /// this one with [`End::Dissolved`].
+    /// this one last, with [`End::Dissolved`].
     ///
     /// # Errors
     /// The tenure has ended, and the set may or may not be dissolved.

@@ -1,9 +1,9 @@
 //! A member that belongs to a set: it runs Raft, and acts on Raft's state and on time.
 
+mod dissolution;
 mod leadership;
 
 use crate::Raft;
-use crate::change::Key;
 use crate::end::End;
 use crate::local::Local;
 use crate::machine::StateMachine;
@@ -11,6 +11,7 @@ use crate::peers::OtherMember;
 use crate::relay::Target;
 use crate::stalls::Stalls;
 use crate::transport::client::Network;
+use dissolution::Dissolution;
 use leadership::Leadership;
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::backoff::ElectionBackoff;
@@ -28,8 +29,6 @@ const TAKE_OVER_TICK: Duration = Duration::from_millis(5);
 const UNLINK_DELAY: Duration = Duration::from_secs(1);
 /// The longest that changes stay without a checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
-/// How long the leader of a dissolved set goes on, so that its heartbeats tell the others.
-const DISSOLUTION_DELAY: Duration = Duration::from_secs(1);
 
 struct Replica {
     local: Arc<Local>,
@@ -38,7 +37,7 @@ struct Replica {
     backoff: ElectionBackoff,
     stalls: Stalls,
     checkpoint_at: Instant,
-    dissolved_at: Option<Instant>,
+    dissolution: Dissolution,
     /// The mirror was complete at the last update.
     was_complete: bool,
 }
@@ -74,7 +73,7 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
         backoff: ElectionBackoff::default(),
         stalls: Stalls::default(),
         checkpoint_at: Instant::now(),
-        dissolved_at: None,
+        dissolution: Dissolution::default(),
     };
     replica.run().await
 }
@@ -119,7 +118,7 @@ impl Replica {
         local.peers.follow_members(&local);
         let others = local.peers.in_set(local.storage().identity.set_id);
 
-        self.check_dissolution(&metrics)?;
+        self.dissolution.update(&local, &others)?;
         self.pace_elections(&metrics);
         self.find_stalled(&metrics, &others);
         self.leadership.update(&metrics, &others).await?;
@@ -168,26 +167,6 @@ impl Replica {
             tracing::info!("caught up: this member's copy is complete");
         }
         self.was_complete = is_complete;
-    }
-
-    fn check_dissolution(&mut self, metrics: &Metrics) -> Result<(), End> {
-        let Some(successor) = self.local.storage().mirror.value(Key::Successor) else {
-            return Ok(());
-        };
-
-        let dissolved_at = self.dissolved_at.get_or_insert_with(Instant::now);
-        if metrics.state.is_leader() && dissolved_at.elapsed() < DISSOLUTION_DELAY {
-            return Ok(());
-        }
-
-        self.local.storage().mirror.checkpoint()?;
-        if successor == self.local.options.name {
-            return Err(End::Dissolved);
-        }
-        Err(End::Data(format!(
-            "the replica set is dissolved, and member {} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one",
-            String::from_utf8_lossy(&successor)
-        )))
     }
 
     fn pace_elections(&mut self, metrics: &Metrics) {

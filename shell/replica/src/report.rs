@@ -1,5 +1,6 @@
 //! The state of a set as one member sees it, for operators.
 
+use crate::change::Key;
 use crate::local::Local;
 use crate::members::{MemberAddress, Members};
 use crate::peers::Contact;
@@ -242,6 +243,16 @@ fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Opt
         return Some(Alarm {
             code: "replica-set-not-founded",
             text: format!("this member belongs to no replica set yet: {reason}"),
+        });
+    }
+
+    if let Some(successor) = local.storage().mirror.value(Key::Successor) {
+        let successor = String::from_utf8_lossy(&successor);
+        return Some(Alarm {
+            code: "replica-dissolved",
+            text: format!(
+                "the replica set is dissolved in favor of member {successor}; if that member has crashed, start it as before; if it runs as a single broker, stop this one; if its disk is lost, see `packhorse replica recover --help`"
+            ),
         });
     }
 

@@ -130,6 +130,8 @@ pub(crate) struct Standing {
     /// The broker's time, if it has followed that since a leader served.
     pub(crate) broker_ms: Option<u64>,
     pub(crate) has_users: bool,
+    /// It has durably stored that the set is dissolved.
+    pub(crate) is_dissolved: bool,
 }
 struct_codec!(Standing {
     set_id,
@@ -140,7 +142,8 @@ struct_codec!(Standing {
     capacity_bytes,
     free_bytes,
     broker_ms,
-    has_users
+    has_users,
+    is_dissolved
 });
 
 impl Status {

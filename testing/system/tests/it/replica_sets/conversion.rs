@@ -4,9 +4,10 @@ use super::fixture::{ADMIN_PASSWORD_FLAG, ReplicaSet, stop};
 use crate::cluster_view::has;
 use crate::common::{packhorse, refused, serve};
 use crate::users::online;
-use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log};
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, SlowFlush, until};
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 #[test]
 fn a_single_broker_converts_in_place_and_back() {
@@ -38,6 +39,57 @@ fn a_single_broker_converts_in_place_and_back() {
     assert!(!single.run(&["receive", "orders"]).status.success());
     let received = online(&single, "ann", "receive orders").unwrap();
     assert_eq!(received, "single\nreplicated\n");
+}
+
+#[test]
+#[ignore = "needs a C compiler"]
+fn a_successor_that_crashes_during_the_dissolution_finishes_it_at_its_next_start() {
+    let mut set = ReplicaSet::new();
+    let slow_flush = SlowFlush::build(&set.home("a")).unwrap();
+    let mut command = set.serve("a");
+    command.envs([slow_flush.variable()]);
+    set.spawn("a", &mut command);
+    set.start("b");
+    set.start("c");
+    set.hand_over_to("a");
+    set.send("a", "kept");
+
+    // The followers then know the decision long before the successor has stored it.
+    slow_flush.set_delay(Duration::from_millis(700));
+    set.done("a", "replica dissolve --force");
+    until("the decision", || set.has_alarm("b", "replica-dissolved"));
+    set.kill("a");
+
+    set.start("a");
+    assert_eq!(set.await_exit("a"), Some(0));
+    assert_eq!(set.await_exit("b"), Some(65));
+    assert_eq!(set.await_exit("c"), Some(65));
+
+    let single = set.start_single("a", &[]);
+    assert_eq!(single.done(&["receive", "orders"]), "kept\n");
+}
+
+#[test]
+fn a_successor_that_is_started_as_a_member_again_is_told_to_serve_its_journal() {
+    let mut set = ReplicaSet::new();
+    let successor = set.start_all();
+    let followers = set.others(successor);
+    set.done(successor, "replica dissolve --force");
+    assert_eq!(set.await_exit(successor), Some(0));
+    for &name in &followers {
+        assert_eq!(set.await_exit(name), Some(65));
+    }
+
+    // A service manager restarts all members with their old flags.
+    set.start(followers[0]);
+    until("the alarm", || {
+        set.has_alarm(followers[0], "replica-dissolved")
+    });
+    set.start(successor);
+
+    assert_eq!(set.await_exit(successor), Some(65));
+    has(&set.log(successor), "serve it without --replicas");
+    assert_eq!(set.await_exit(followers[0]), Some(65));
 }
 
 #[test]
