@@ -76,6 +76,7 @@ pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Res
         return Err(unexpected());
     }
 
+    let must_be_intact = local.storage().is_mirror_consistent();
     let read = with_mirror(local, move |mirror| {
         let chunk = mirror.read_chunk(request.number, request.offset, request.length)?;
         let Some(chunk) = chunk else {
@@ -108,7 +109,9 @@ pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Res
     });
 
     Ok(read.await.unwrap_or_else(|error| {
-        local.suspect(error.to_string());
+        if must_be_intact {
+            local.suspect(error.to_string());
+        }
         ChunkResponse {
             changed: None,
             content: ChunkContent::Unreadable,

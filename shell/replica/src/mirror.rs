@@ -593,6 +593,15 @@ impl Mirror {
         Ok(true)
     }
 
+    /// Like [`Files::restore_length`], with the length that the manifest has now.
+    pub(crate) fn restore_length(&self, number: u64) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        match self.file_by_number(number) {
+            Some(file) => self.files.restore_length(number, file.length),
+            None => Ok(()),
+        }
+    }
+
     fn sync_repaired(&self, number: u64) -> io::Result<()> {
         // No checkpoint deletes the file meanwhile.
         let _saved = lock(&self.saved);

@@ -18,6 +18,8 @@ pub(crate) struct Storage {
     pub(crate) identity: Identity,
     /// The log as this run has found it.
     pub(crate) start: Sighting,
+    /// The index of the last entry that an earlier run may have applied.
+    last_at_start: Option<u64>,
 }
 
 /// Returns the identity of a copy that has promised nothing yet.
@@ -67,6 +69,10 @@ pub(crate) fn open_parts(
         mirror.mark_incomplete()?;
     }
     Ok((log, mirror))
+}
+
+fn last_index(log: &Log) -> Option<u64> {
+    log.with(|state| state.last).map(|entry| entry.index)
 }
 
 fn remove_log(disk: &dyn Disk) -> io::Result<()> {
@@ -121,11 +127,20 @@ impl Storage {
         log.write(records).await?;
 
         Ok(Storage {
+            last_at_start: last_index(&log),
             log,
             mirror: Arc::new(mirror),
             identity,
             start,
         })
+    }
+
+    /// Returns whether the files must match the manifest and their checksums. They need not while a
+    /// copy is unfinished, nor before the entries that a crash may have interrupted are applied again.
+    pub(crate) fn is_mirror_consistent(&self) -> bool {
+        // A leader may have removed entries that were never committed.
+        let last_to_replay = self.last_at_start.min(last_index(&self.log));
+        self.mirror.is_complete() && self.mirror.applied() >= last_to_replay
     }
 
     /// Returns how far the log is durable now.

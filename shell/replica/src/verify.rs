@@ -50,7 +50,7 @@ pub(crate) async fn run(local: Arc<Local>) {
         }
 
         pause = options.verify_interval;
-        if !local.storage().mirror.is_complete() {
+        if !local.storage().is_mirror_consistent() {
             pause = pause.min(FIRST_PASS_AFTER);
         }
         if is_suspect(&local) {
@@ -96,7 +96,7 @@ impl Pass<'_> {
         while let Some(file) = mirror.file_from(next) {
             next = file.number + 1;
             // Files that are ahead of the manifest would look damaged.
-            if !mirror.is_complete() {
+            if !self.local.storage().is_mirror_consistent() {
                 self.is_conclusive = false;
                 return;
             }
@@ -117,6 +117,7 @@ impl Pass<'_> {
             let length = (file.length - offset).min(CHUNK_BYTES.into()) as u32;
             let mut own = self.read(file, offset, length).await;
             if is_damaged(&own) {
+                with_mirror(self.local, move |mirror| mirror.restore_length(file.number)).await?;
                 restore(self.local, file.number, offset..offset + u64::from(length)).await;
                 own = self.read(file, offset, length).await;
             }

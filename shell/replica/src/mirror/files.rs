@@ -231,6 +231,20 @@ impl Files {
         Ok(repaired)
     }
 
+    /// Extends a file that has lost its end with zeros, which pass their checksums only where the file
+    /// had zeros. If the checksums are lost too, all zeros would pass, so the file stays too short.
+    pub(crate) fn restore_length(&self, number: u64, length: u64) -> io::Result<()> {
+        let Some(last_byte) = checksums_length(length).checked_sub(1) else {
+            return Ok(());
+        };
+
+        let end = self.0.read(Name::Checksums(number), last_byte, 1);
+        if end.is_ok_and(|end| !end.is_empty()) {
+            self.0.allocate(Name::File(number), length)?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn sync(&self, number: u64) -> io::Result<()> {
         self.0.sync(Name::File(number))?;
         match self.0.sync(Name::Checksums(number)) {
@@ -325,6 +339,24 @@ mod tests {
 
         files.restore(0, 0, &[7; PAGE]).unwrap();
         assert!(is_intact());
+    }
+
+    #[test]
+    fn a_lost_end_returns_only_while_checksums_tell_its_zeros_from_lost_content() {
+        let (disk, files) = file_of_sevens(1);
+        let length = 2 * PAGE_BYTES;
+        files.allocate(0, length).unwrap();
+        let read = |page| files.read(0, page * PAGE_BYTES, PAGE as u32).unwrap();
+
+        disk.remove(Name::File(0)).unwrap();
+        files.restore_length(0, length).unwrap();
+        assert!(!read(0).is_intact);
+        assert!(read(1).is_intact);
+        assert_eq!(read(1).bytes.len(), PAGE);
+
+        files.set_length(0, 0).unwrap();
+        files.restore_length(0, length).unwrap();
+        assert!(read(0).bytes.is_empty());
     }
 
     #[test]

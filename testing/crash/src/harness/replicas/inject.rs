@@ -267,7 +267,6 @@ impl Run<'_> {
             let member = &mut self.set.members[target];
             let cuts = member.layer.as_mut().expect(missing).cut(&mut self.random);
             member.kill();
-            member.has_lost_power = true;
             self.figures.count("disks that lost writes", cuts.lossy);
         }
     }

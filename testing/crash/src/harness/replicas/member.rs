@@ -27,8 +27,6 @@ pub(super) struct Member {
     pub(super) client: StatusClient,
     /// Whether the run has flipped a byte in its files, which explains errors in its log.
     pub(super) was_damaged: bool,
-    /// After a power cut, torn pages look damaged until their entries are applied again.
-    pub(super) has_lost_power: bool,
     _listeners: [ReservedPort; 4],
 }
 
@@ -63,7 +61,6 @@ impl Member {
             replication: ReservedPort::any(),
             client: StatusClient::new(http),
             was_damaged: false,
-            has_lost_power: false,
             _listeners: listeners,
         })
     }

@@ -98,8 +98,7 @@ pub(super) fn check_log(member: &Member, figures: &mut Figures) {
 
     let is_unexpected = |line: &&str| {
         let is_bug = line.contains("assertion failed") || line.contains("panicked");
-        let is_explained = member.was_damaged || (member.has_lost_power && line.contains(REPAIR));
-        is_bug || (line.contains(" ERROR ") && !is_explained)
+        is_bug || (line.contains(" ERROR ") && !member.was_damaged)
     };
     if let Some(line) = log.lines().find(is_unexpected) {
         let name = member.name;

@@ -1,11 +1,13 @@
 //! A lagging, wiped, rolled-back, damaged or new member gets a complete copy.
 
 use super::fixture::{Name, ReplicaSet, SPARE, read_tree};
-use packhorse_test_support::{Signal, until};
+use crate::cluster_view::has;
+use packhorse_test_support::{Signal, pause, until};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Sends the message `last`, which only the votes of both present followers can confirm.
 #[track_caller]
@@ -43,6 +45,11 @@ fn damage(set: &ReplicaSet, member: Name, body: &[u8]) {
         }
     }
     panic!("member {member} has not stored the body");
+}
+
+fn read_manifests(set: &ReplicaSet, member: Name) -> [Option<Vec<u8>>; 2] {
+    let dir = set.data(member).join("replica");
+    ["manifest.0", "manifest.1"].map(|name| fs::read(dir.join(name)).ok())
 }
 
 #[test]
@@ -134,6 +141,41 @@ fn a_damaged_body_on_a_follower_is_repaired() {
 
     set.hand_over_to(damaged);
     set.assert_orders(damaged, &["first", "<saddle>", "last"]);
+}
+
+#[test]
+fn a_write_that_a_crash_has_interrupted_is_not_reported_as_damage() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=data.scrub_interval_ms=1000");
+
+    // Only an entry after the last checkpoint can be unfinished.
+    let mut attempt = 0;
+    let body = loop {
+        attempt += 1;
+        set.start_all();
+        let before = read_manifests(&set, "a");
+        let body = format!("interrupted-{attempt}");
+        set.send("a", &body);
+        set.await_identical_copies();
+        set.kill_all();
+
+        if read_manifests(&set, "a") == before {
+            break body;
+        }
+    };
+    damage(&set, "a", body.as_bytes());
+
+    // Without a majority, the member applies nothing while its first checks are due.
+    set.start("a");
+    until("the start", || set.has_alarm("a", "replica-no-majority"));
+    pause(Duration::from_secs(2));
+    assert!(!set.has_alarm("a", "replica-damage"));
+
+    set.start("b");
+    set.start("c");
+    set.hand_over_to("a");
+    has(&set.done("a", "receive orders"), &body);
+    assert!(!set.log("a").contains("damaged"));
 }
 
 #[test]
