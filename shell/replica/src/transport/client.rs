@@ -3,7 +3,7 @@
 use super::connection::{self, Reader, Writer, unexpected};
 use super::handshake::{Failure, Purpose};
 use super::message::{Append, Install, Request, Response, Status};
-use super::window::Window;
+use super::window::{InFlightBytes, Window};
 use crate::local::Local;
 use crate::lock;
 use crate::members::MemberAddress;
@@ -230,7 +230,7 @@ impl RaftNetworkV2<Types> for Client {
                 link,
                 input: Some(input.boxed()),
                 in_flight: VecDeque::new(),
-                in_flight_bytes: 0,
+                bytes: InFlightBytes::default(),
             };
 
             let results = stream::unfold(Some(pipeline), async |pipeline| pipeline?.step().await);
@@ -288,6 +288,8 @@ impl RaftNetworkV2<Types> for Client {
 /// A request that awaits its response.
 struct InFlight {
     bytes: usize,
+    /// The follower has it, and has yet to flush it.
+    is_received: bool,
     sent: Instant,
     /// The index of the entry that precedes those of the request.
     previous: Option<u64>,
@@ -300,7 +302,7 @@ struct Pipeline<'a> {
     /// `None` after its end.
     input: Option<BoxStream<'static, AppendEntriesRequest<Types>>>,
     in_flight: VecDeque<InFlight>,
-    in_flight_bytes: usize,
+    bytes: InFlightBytes,
 }
 
 type Outcome = Result<AppendResult<Types>, RPCError<Types>>;
@@ -321,7 +323,7 @@ impl<'a> Pipeline<'a> {
 
     async fn next_result(&mut self) -> io::Result<Option<AppendResult<Types>>> {
         while self.input.is_some() || !self.in_flight.is_empty() {
-            let has_room = lock(&self.client.window).admits(self.in_flight_bytes);
+            let has_room = lock(&self.client.window).admits(self.bytes);
             let next_request = async {
                 match &mut self.input {
                     Some(input) if has_room => input.next().await,
@@ -331,9 +333,10 @@ impl<'a> Pipeline<'a> {
 
             tokio::select! {
                 biased;
-                response = self.link.caller.reader.receive() => {
-                    return self.on_response(response?).map(Some);
-                }
+                response = self.link.caller.reader.receive() => match response? {
+                    Response::Received(count) => self.on_receipt(count as usize),
+                    response => return self.on_response(response).map(Some),
+                },
                 request = next_request => match request {
                     Some(request) => self.send(request).await?,
                     None => self.input = None,
@@ -347,6 +350,7 @@ impl<'a> Pipeline<'a> {
     async fn send(&mut self, request: AppendEntriesRequest<Types>) -> io::Result<()> {
         self.in_flight.push_back(InFlight {
             bytes: 0,
+            is_received: false,
             sent: Instant::now(),
             previous: request.prev_log_id.map(|entry| entry.index),
         });
@@ -361,13 +365,24 @@ impl<'a> Pipeline<'a> {
             error = watch(self.client, self.in_flight.front()) => return Err(error),
         };
         self.in_flight.back_mut().expect("it was just added").bytes = bytes;
-        self.in_flight_bytes += bytes;
+        self.bytes.unanswered += bytes;
+        self.bytes.on_link += bytes;
         Ok(())
     }
 
+    fn on_receipt(&mut self, count: usize) {
+        for request in self.in_flight.iter_mut().take(count) {
+            if !request.is_received {
+                request.is_received = true;
+                self.bytes.on_link -= request.bytes;
+            }
+        }
+    }
+
     fn on_response(&mut self, response: Response) -> io::Result<AppendResult<Types>> {
+        self.on_receipt(1);
         let request = self.in_flight.pop_front().ok_or_else(unexpected)?;
-        self.in_flight_bytes -= request.bytes;
+        self.bytes.unanswered -= request.bytes;
 
         let log = &self.client.local.storage().log;
         if self.client.is_for_heartbeats {

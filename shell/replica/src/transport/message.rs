@@ -43,6 +43,8 @@ pub(crate) enum Response {
     Voted(VoteResponse<Types>),
     Transferred,
     Chunk(ChunkResponse),
+    /// This many unanswered appends have arrived, and wait for a flush.
+    Received(u32),
 }
 enum_codec!(Response {
     1 => Greeting(greeting),
@@ -53,6 +55,7 @@ enum_codec!(Response {
     6 => Voted(response),
     7 => Transferred,
     8 => Chunk(response),
+    9 => Received(count),
 });
 
 pub(crate) struct Greeting {

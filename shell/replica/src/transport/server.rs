@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Beyond this number of unfinished handshakes, the oldest one is dropped.
@@ -24,6 +25,8 @@ pub(crate) const MAX_HANDSHAKES: usize = 128;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const WORKING_INTERVAL: Duration = Duration::from_millis(500);
 const FULL_LOG_RETRY: Duration = Duration::from_millis(5);
+/// An append that is not answered within this time gets a receipt, so that the leader sends more.
+const RECEIPT_DELAY: Duration = Duration::from_millis(10);
 
 /// Completes when its handshake must give way to a later one.
 pub(crate) type Eviction = oneshot::Receiver<()>;
@@ -217,8 +220,29 @@ async fn serve_appends(
         }
     });
 
+    let (counter, mut received) = watch::channel(0);
+    let requests = requests.inspect(move |_| counter.send_modify(|count| *count += 1));
+
     let mut results = Box::pin(raft.stream_append(requests));
-    while let Some(result) = results.next().await {
+    // The numbers of requests that have their response, and that have that or a receipt.
+    let mut answered = 0;
+    let mut reported = 0;
+    loop {
+        let result = tokio::select! {
+            biased;
+            result = results.next() => result,
+            count = await_slow_flush(&mut received, reported) => {
+                reported = count;
+                writer.send(&Response::Received((count - answered) as u32)).await?;
+                continue;
+            }
+        };
+        let Some(result) = result else {
+            return Ok(());
+        };
+        answered += 1;
+        reported = reported.max(answered);
+
         let response = match result.map_err(io::Error::other)? {
             Ok(last) => Response::Appended(Appended {
                 watermark: local.storage().log.watermark(),
@@ -229,5 +253,15 @@ async fn serve_appends(
         };
         writer.send(&response).await?;
     }
-    Ok(())
+}
+
+/// Returns the number of received requests, a moment after that has exceeded `reported`.
+async fn await_slow_flush(received: &mut watch::Receiver<u64>, reported: u64) -> u64 {
+    let has_ended = received.wait_for(|count| *count > reported).await.is_err();
+    if has_ended {
+        return std::future::pending().await;
+    }
+
+    sleep(RECEIPT_DELAY).await;
+    *received.borrow()
 }

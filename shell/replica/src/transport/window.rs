@@ -1,7 +1,8 @@
 //! How many bytes of entries may be on their way to one follower.
 //!
 //! Heartbeats have their own connection, but share the buffers of the link. So the window shrinks
-//! while they take longer than usual.
+//! while they take longer than usual. Entries that wait for the follower's disk have left the link,
+//! and do not count: a slow disk would otherwise get one small window per flush.
 
 use std::time::Duration;
 
@@ -12,6 +13,14 @@ const MAX_BYTES: usize = 8 << 20;
 const TOLERATED_DELAY: Duration = Duration::from_millis(50);
 /// The fastest round trip is raised by this much per heartbeat, so that it follows a new route.
 const DRIFT: Duration = Duration::from_micros(200);
+
+/// The size of the requests that await their responses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct InFlightBytes {
+    pub(crate) unanswered: usize,
+    /// The part that is not known to have arrived.
+    pub(crate) on_link: usize,
+}
 
 #[derive(Debug)]
 pub(crate) struct Window {
@@ -33,10 +42,10 @@ impl Default for Window {
 
 impl Window {
     /// Returns whether another message may be sent.
-    pub(crate) fn admits(&mut self, in_flight_bytes: usize) -> bool {
-        let has_room = in_flight_bytes < self.bytes;
+    pub(crate) fn admits(&mut self, in_flight: InFlightBytes) -> bool {
+        let has_room = in_flight.on_link < self.bytes;
         self.was_limiting |= !has_room;
-        has_room
+        has_room && in_flight.unanswered < MAX_BYTES
     }
 
     pub(crate) fn on_heartbeat(&mut self, round_trip: Duration) {
@@ -65,12 +74,27 @@ mod tests {
 
         let mut longest_ms = 0;
         for _ in 0..200 {
-            assert!(!window.admits(MAX_BYTES));
+            assert!(!window.admits(InFlightBytes {
+                unanswered: MAX_BYTES,
+                on_link: MAX_BYTES,
+            }));
             let round_trip_ms = base_ms.max((window.bytes / bytes_per_ms) as u64);
             longest_ms = longest_ms.max(round_trip_ms);
             window.on_heartbeat(Duration::from_millis(round_trip_ms));
         }
         (longest_ms, window.bytes)
+    }
+
+    #[test]
+    fn entries_that_wait_for_a_flush_count_only_toward_the_maximum() {
+        let awaiting_flush = |unanswered| InFlightBytes {
+            unanswered,
+            on_link: 0,
+        };
+
+        let mut window = Window::default();
+        assert!(window.admits(awaiting_flush(MAX_BYTES - 1)));
+        assert!(!window.admits(awaiting_flush(MAX_BYTES)));
     }
 
     #[test]
