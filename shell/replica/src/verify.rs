@@ -91,15 +91,19 @@ enum Verdict {
 
 impl Pass<'_> {
     async fn run(&mut self) {
-        let mirror = &self.local.storage().mirror;
+        let storage = self.local.storage();
         let mut next = 0;
-        while let Some(file) = mirror.file_from(next) {
-            next = file.number + 1;
-            // Files that are ahead of the manifest would look damaged.
-            if !self.local.storage().is_mirror_consistent() {
+        loop {
+            // Files that are ahead of the manifest would look damaged, or be missing from it.
+            if !storage.is_mirror_consistent() {
                 self.is_conclusive = false;
                 return;
             }
+
+            let Some(file) = storage.mirror.file_from(next) else {
+                return;
+            };
+            next = file.number + 1;
 
             if let Err(error) = self.check_file(file).await {
                 tracing::error!("cannot repair replica/{}: {error}", Name::File(file.number));
