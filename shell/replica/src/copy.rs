@@ -23,13 +23,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 
 /// One chunk is on its way at a time, which leaves a slow link to the heartbeats in between.
 pub(crate) const CHUNK_BYTES: u32 = 256 << 10;
 /// A file is flushed after this many bytes, so that a slow disk slows the copy down, and not the log.
 const SYNC_BYTES: u64 = 16 << 20;
+/// Maximum files that are being flushed while the next one is copied. One after the other, many
+/// small files would take longer on a slow disk than the leader keeps its log.
+const MAX_SYNCS: usize = 8;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -251,10 +254,12 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
         copy,
         throttle: Throttle::new(),
         bytes_per_second,
+        syncs: JoinSet::new(),
     };
     for file in files {
         round.copy_file(file).await?;
     }
+    round.await_syncs(0).await?;
     round.change(|_| Ok(())).await?;
 
     local.change(|state| state.copy_rounds += 1);
@@ -268,6 +273,8 @@ struct Round<'a> {
     copy: Copying,
     throttle: Throttle,
     bytes_per_second: u64,
+    /// The flushes in progress.
+    syncs: JoinSet<io::Result<()>>,
 }
 
 impl Round<'_> {
@@ -299,10 +306,13 @@ impl Round<'_> {
                 break;
             }
             if offset > 0 && offset % SYNC_BYTES == 0 {
-                self.sync(number).await?;
+                self.start_sync(number);
+                self.await_syncs(0).await?;
             }
         }
-        self.sync(number).await
+
+        self.start_sync(number);
+        self.await_syncs(MAX_SYNCS).await
     }
 
     /// Returns false if the leader no longer has the file. A later entry then unlinks it.
@@ -379,7 +389,19 @@ impl Round<'_> {
         Ok(true)
     }
 
-    async fn sync(&mut self, number: u64) -> io::Result<()> {
-        with_mirror(self.local, move |mirror| mirror.files().sync(number)).await
+    fn start_sync(&mut self, number: u64) {
+        let mirror = Arc::clone(&self.local.storage().mirror);
+        self.syncs
+            .spawn_blocking(move || mirror.files().sync(number));
+    }
+
+    /// Waits until at most `remaining` flushes are in progress.
+    async fn await_syncs(&mut self, remaining: usize) -> io::Result<()> {
+        while self.syncs.len() > remaining
+            && let Some(result) = self.syncs.join_next().await
+        {
+            result??;
+        }
+        Ok(())
     }
 }
