@@ -227,7 +227,7 @@ fn dissolve(is_confirmed: bool, online: &Online) -> CommandResult {
         let leader = escape(&answer.body.name);
         outln!("the replica set is being dissolved, and all members stop");
         outln!(
-            "once member {leader} has exited with code 0, its data directory is that of a single broker; start it without --replicas"
+            "once member {leader} has exited and logged that the set is dissolved, its data directory is that of a single broker; start it without --replicas"
         );
     };
     request(online, Method::POST, DISSOLVE, "{}", show)

@@ -15,7 +15,7 @@ const MIN_LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Dissolution {
-    /// When this run has stored the decision in its manifest.
+    /// When this run of the successor has stored the decision in its manifest.
     stored_at: Option<Instant>,
 }
 
@@ -26,35 +26,56 @@ impl Dissolution {
         let Some(successor) = mirror.value(Key::Successor) else {
             return Ok(());
         };
-        let successor = String::from_utf8_lossy(&successor);
-        let is_successor = successor == local.options.name;
 
-        // A successor that has lost its disk must not continue from a partial copy.
-        if is_successor && !mirror.is_complete() {
-            return Ok(());
+        // No file changes after the decision, and no leader serves that could confirm this.
+        if local.copying.try_lock().is_ok()
+            && let Some(applied) = mirror.applied()
+        {
+            mirror.limit_content_to(applied);
         }
 
+        let successor = String::from_utf8_lossy(&successor);
+        if successor == local.options.name {
+            self.update_successor(local, others)
+        } else {
+            update_follower(local, &successor)
+        }
+    }
+
+    fn update_successor(&mut self, local: &Local, others: &[OtherMember]) -> Result<(), End> {
         let Some(stored_at) = self.stored_at else {
+            // The successor needs the others to complete or repair its copy.
+            let mirror = &local.storage().mirror;
+            let is_suspect = local.with(|state| state.suspicion.is_some());
+            if !mirror.is_complete() || is_suspect {
+                return Ok(());
+            }
+
             mirror.checkpoint()?;
             self.stored_at = Some(Instant::now());
             local.change(|state| state.is_dissolved = true);
-            tracing::info!("dissolving the replica set in favor of member {successor}");
+            tracing::info!("dissolving the replica set in favor of this member");
             return Ok(());
         };
 
-        if is_successor {
-            let elapsed = stored_at.elapsed();
-            let have_others_ended = others.is_empty() && elapsed >= MIN_LINGER;
-            if have_others_ended || elapsed >= local.timing.hand_over() {
-                return Err(End::Dissolved);
-            }
-        } else if has_stored_decision(local, &successor) {
-            return Err(End::Data(format!(
-                "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one"
-            )));
+        let elapsed = stored_at.elapsed();
+        let have_others_ended = others.is_empty() && elapsed >= MIN_LINGER;
+        if have_others_ended || elapsed >= local.timing.hand_over() {
+            return Err(End::Dissolved);
         }
         Ok(())
     }
+}
+
+fn update_follower(local: &Local, successor: &str) -> Result<(), End> {
+    if !has_stored_decision(local, successor) {
+        return Ok(());
+    }
+
+    local.storage().mirror.checkpoint()?;
+    Err(End::Data(format!(
+        "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one"
+    )))
 }
 
 /// Returns whether the successor can finish without the other members, or has finished.

@@ -41,9 +41,8 @@ fn a_single_broker_converts_in_place_and_back() {
     assert_eq!(received, "single\nreplicated\n");
 }
 
-#[test]
-#[ignore = "needs a C compiler"]
-fn a_successor_that_crashes_during_the_dissolution_finishes_it_at_its_next_start() {
+/// Returns a set with the message "kept", whose successor "a" has crashed before it stored the decision.
+fn crash_successor() -> ReplicaSet {
     let mut set = ReplicaSet::new();
     let slow_flush = SlowFlush::build(&set.home("a")).unwrap();
     let mut command = set.serve("a");
@@ -59,7 +58,10 @@ fn a_successor_that_crashes_during_the_dissolution_finishes_it_at_its_next_start
     set.done("a", "replica dissolve --force");
     until("the decision", || set.has_alarm("b", "replica-dissolved"));
     set.kill("a");
+    set
+}
 
+fn assert_successor_finishes(set: &mut ReplicaSet) {
     set.start("a");
     assert_eq!(set.await_exit("a"), Some(0));
     assert_eq!(set.await_exit("b"), Some(65));
@@ -67,6 +69,23 @@ fn a_successor_that_crashes_during_the_dissolution_finishes_it_at_its_next_start
 
     let single = set.start_single("a", &[]);
     assert_eq!(single.done(&["receive", "orders"]), "kept\n");
+}
+
+#[test]
+#[ignore = "needs a C compiler"]
+fn a_successor_that_crashes_during_the_dissolution_finishes_it_at_its_next_start() {
+    let mut set = crash_successor();
+
+    assert_successor_finishes(&mut set);
+}
+
+#[test]
+#[ignore = "needs a C compiler"]
+fn a_successor_that_loses_its_disk_during_the_dissolution_copies_the_journal_and_finishes() {
+    let mut set = crash_successor();
+    fs::remove_dir_all(set.data("a")).unwrap();
+
+    assert_successor_finishes(&mut set);
 }
 
 #[test]
