@@ -105,10 +105,10 @@ pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Res
         } else {
             ChunkContent::Data(chunk.bytes)
         };
-        Ok(ChunkResponse {
-            changed: chunk.changed,
-            content,
-        })
+
+        // Content that may be ahead of the manifest must not count in a comparison of the copies.
+        let changed = chunk.changed.filter(|_| must_be_intact);
+        Ok(ChunkResponse { changed, content })
     });
 
     Ok(read.await.unwrap_or_else(|error| {

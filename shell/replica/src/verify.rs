@@ -121,7 +121,16 @@ impl Pass<'_> {
             let length = (file.length - offset).min(CHUNK_BYTES.into()) as u32;
             let mut own = self.read(file, offset, length).await;
             if is_damaged(&own) {
-                with_mirror(self.local, move |mirror| mirror.restore_length(file.number)).await?;
+                // A copy that has begun meanwhile may have removed the file.
+                if !self.local.storage().is_mirror_consistent() {
+                    self.is_conclusive = false;
+                    return Ok(());
+                }
+
+                let extend = move |mirror: &Mirror| mirror.restore_length(file.number);
+                if let Err(error) = with_mirror(self.local, extend).await {
+                    tracing::error!("cannot extend replica/{}: {error}", Name::File(file.number));
+                }
                 restore(self.local, file.number, offset..offset + u64::from(length)).await;
                 own = self.read(file, offset, length).await;
             }
