@@ -339,7 +339,10 @@ impl Log {
         if !is_due || inner.used_files < 2 {
             return None;
         }
-        inner.purge_end.min(replicated).max(inner.oldest_file_end)
+
+        // `None` is less than any index.
+        let unneeded = inner.purge_end.min(replicated);
+        unneeded.max(inner.oldest_file_end)
     }
 
     /// Returns whether a follower that has the entries up to `stored` keeps the log from being

@@ -124,7 +124,7 @@ impl Replica {
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
         self.report_completion();
-        self.maintain_log(&metrics).await
+        self.maintain_log(&metrics, &others).await
     }
 
     fn find_stalled(&mut self, metrics: &Metrics, others: &[OtherMember]) {
@@ -241,10 +241,10 @@ impl Replica {
     }
 
     /// Asks for checkpoints and purges as the log fills.
-    async fn maintain_log(&mut self, metrics: &Metrics) -> Result<(), End> {
+    async fn maintain_log(&mut self, metrics: &Metrics, others: &[OtherMember]) -> Result<(), End> {
         let storage = self.local.storage();
         let checkpointed = metrics.snapshot.map(|entry| entry.index);
-        let purge = storage.log.due_purge(replicated_everywhere(metrics));
+        let purge = storage.log.due_purge(replicated_to(others, metrics));
         let backlog = storage.mirror.backlog();
         let elapsed = self.checkpoint_at.elapsed();
 
@@ -271,11 +271,18 @@ impl Replica {
     }
 }
 
-/// Returns the last index that all followers are known to have. Only a leader has followers.
-fn replicated_everywhere(metrics: &Metrics) -> Option<u64> {
+/// Returns the last index that the followers among `answering` are all known to have. Only a leader
+/// has followers.
+fn replicated_to(answering: &[OtherMember], metrics: &Metrics) -> Option<u64> {
+    let mut lowest = metrics.last_log_index;
     let Some(followers) = &metrics.replication else {
-        return metrics.last_log_index;
+        return lowest;
     };
-    let indexes = followers.values().map(|last| last.map(|entry| entry.index));
-    indexes.min().flatten()
+
+    for other in answering {
+        if let Some(last) = followers.get(&other.standing.replica()) {
+            lowest = lowest.min(last.map(|entry| entry.index));
+        }
+    }
+    lowest
 }
