@@ -118,17 +118,23 @@ pub(crate) fn report(local: &Local) -> Report {
     add_lag(local, &mut members);
 
     let watermark = watermark_bytes(local);
-    let is_voting = |member: &&MemberReport| matches!(member.role, Role::Leader | Role::Follower);
-    let voting = members.iter().filter(is_voting);
+    let mut voting: usize = 0;
+    let mut voting_with_space: usize = 0;
+    for member in &members {
+        if matches!(member.role, Role::Leader | Role::Follower) {
+            voting += 1;
+            voting_with_space += usize::from(!member.is_low_on_space(watermark));
+        }
+    }
+
     let majority = voters.len().max(Members::MIN) / 2 + 1;
-    let has_majority = voting.clone().count() >= majority;
-    let with_space = voting.filter(|member| !member.is_low_on_space(watermark));
+    let has_majority = voting >= majority;
 
     let mut report = Report {
         name: own.name,
         leader,
         term: metrics.map_or(0, |metrics| metrics.current_term),
-        tolerated_failures: with_space.count().saturating_sub(majority),
+        tolerated_failures: voting_with_space.saturating_sub(majority),
         members,
         alarms: Vec::new(),
     };
@@ -142,8 +148,13 @@ pub(crate) fn report(local: &Local) -> Report {
     report
 }
 
-/// Returns the free space that this member, as the leader, requires of a majority, or 0 if unknown.
+/// Returns the free space that the leader requires of a majority, or 0 if unknown. Its default
+/// depends on the leader's disk, so only the leader knows it.
 fn watermark_bytes(local: &Local) -> u64 {
+    if local.with(|state| state.serves()).is_none() {
+        return 0;
+    }
+
     let storage = local.storage.get();
     let Some(volume) = storage.and_then(|storage| storage.mirror.disk().volume()) else {
         return 0;

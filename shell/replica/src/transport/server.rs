@@ -220,12 +220,13 @@ async fn serve_appends(
         }
     });
 
-    let (counter, mut received) = watch::channel(0);
-    let requests = requests.inspect(move |_| counter.send_modify(|count| *count += 1));
+    let (received_sender, mut received) = watch::channel(0);
+    let requests = requests.inspect(move |_| received_sender.send_modify(|count| *count += 1));
 
     let mut results = Box::pin(raft.stream_append(requests));
-    // The numbers of requests that have their response, and that have that or a receipt.
+    // The number of requests that have their response.
     let mut answered = 0;
+    // The number of requests that have their response or a receipt.
     let mut reported = 0;
     loop {
         let result = tokio::select! {
