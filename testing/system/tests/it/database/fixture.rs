@@ -24,7 +24,7 @@ fn restore_dump(text: &str) -> Site {
 #[ignore = "needs PostgreSQL"]
 fn a_dump_with_retained_messages_and_running_jobs_opens_whole() {
     let site = restore_dump(RETAINED_14);
-    crate::incidents::upgrade::check_opens_whole(|| {
+    crate::retention::upgrade::check_opens_whole(|| {
         site.end_lease();
         site.start()
     });

@@ -227,7 +227,7 @@ fn backup_points_to_pg_dump() {
 fn the_three_incidents_are_solved_on_postgres() {
     let site = Site::new();
     let broker = site.start();
-    crate::incidents::solve_all(&broker, &broker);
+    crate::retention::solve_all(&broker, &broker);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn the_three_incidents_are_solved_on_postgres() {
 fn the_on_call_jobs_are_done_on_postgres() {
     let site = Site::new();
     let broker = site.start();
-    crate::incidents::on_call::do_all(&broker, &broker);
+    crate::retention::inspection::do_all(&broker, &broker);
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn the_on_call_jobs_are_done_on_postgres() {
 fn deadlines_hold_on_postgres() {
     let site = Site::new();
     let broker = site.start();
-    crate::incidents::deadlines::check_all(&broker, &broker);
+    crate::retention::deadlines::check_all(&broker, &broker);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn history_outlasts_a_start_without_its_configuration_file_on_postgres() {
     let site = Site::new();
     let has_started = std::cell::Cell::new(false);
 
-    crate::incidents::deadlines::check_a_start_without_configuration(|flags| {
+    crate::retention::deadlines::check_a_start_without_configuration(|flags| {
         if has_started.replace(true) {
             site.end_lease();
         }

@@ -1,8 +1,8 @@
 //! What the database has of a message's producer, and of an erased message.
 
 use super::Site;
-use crate::incidents::erasure::{SECRET, send_and_erase};
-use crate::incidents::producers::{trace_each_protocol, with_logins};
+use crate::retention::erasure::{SECRET, send_and_erase};
+use crate::retention::producers::{trace_each_protocol, with_logins};
 use packhorse_test_support::until;
 
 #[test]

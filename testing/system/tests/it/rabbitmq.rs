@@ -1,8 +1,13 @@
 //! RabbitMQ's definitions and HTTP API.
 
-use super::*;
-use crate::users::basic;
-use serde_json::json;
+mod messages;
+mod regex_permissions;
+mod tools;
+
+use crate::common::Broker;
+use crate::rig::Rig;
+use crate::users::{basic, call};
+use serde_json::{Value, json};
 
 fn definitions() -> Value {
     json!({
@@ -191,7 +196,7 @@ fn messages_can_be_published_and_fetched_over_http() {
 }
 
 /// Returns a connection of `user` that has declared the exclusive queue `private`.
-pub(super) fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
+fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
     use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Table};
     use std::io::{Read, Write};
 

@@ -1,7 +1,8 @@
 //! RabbitMQ's HTTP routes carry whole messages.
 
-use super::*;
-use serde_json::json;
+use crate::rig::Rig;
+use crate::users::{call, wait_until};
+use serde_json::{Value, json};
 
 fn request(rig: &Rig, method: &str, path: &str, body: &Value) -> Value {
     let path = format!("/api/{path}");

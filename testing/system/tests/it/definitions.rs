@@ -1,8 +1,10 @@
 //! Export and import of definitions.
 
 mod policies;
+mod translation;
 
-use super::*;
+use crate::rig::Rig;
+use crate::users::wait_until;
 use serde_json::json;
 
 #[test]

@@ -1,7 +1,8 @@
 //! Browsing, moving, retrying and deleting messages, and closing clients.
 
-use super::*;
-use serde_json::json;
+use crate::rig::Rig;
+use packhorse_client::{AckMode, Message};
+use serde_json::{Value, json};
 
 fn numbered(count: u32) -> impl Iterator<Item = Value> {
     (1..=count)

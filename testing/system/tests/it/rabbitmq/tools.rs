@@ -1,14 +1,16 @@
 //! What provisioning and monitoring tools call in RabbitMQ's HTTP API.
 
 mod imports;
+mod maintenance;
+mod provisioning;
 mod publishing;
-mod routines;
-mod sequences;
 
-use super::rabbitmq::declare_exclusive;
-use super::*;
-use crate::users::{basic, start_with_admin};
-use serde_json::json;
+use super::declare_exclusive;
+use crate::common::Broker;
+use crate::rig::Rig;
+use crate::users::{basic, call, start_with_admin, wait_until};
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 /// A broker with the user `admin` and the virtual host `shop`.
 struct Api {

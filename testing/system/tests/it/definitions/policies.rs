@@ -1,7 +1,8 @@
 //! Policies through the command line, definitions and RabbitMQ's HTTP API.
 
-use super::*;
-use serde_json::json;
+use crate::rig::Rig;
+use crate::users::call;
+use serde_json::{Value, json};
 
 /// Returns the value and the source that `address show` gives for a setting.
 fn origin(rig: &Rig, address: &str, setting: &str) -> String {
@@ -15,7 +16,7 @@ fn origin(rig: &Rig, address: &str, setting: &str) -> String {
 
 #[test]
 fn the_commands_of_the_guide_work() {
-    let page = include_str!("../../../../../../docs/guides/policies.md");
+    let page = include_str!("../../../../../docs/guides/policies.md");
     let (commands, output) = crate::manual::walk(page, "2");
     assert_eq!(commands, 8);
     assert!(output.contains("DLQ.orders.eu"), "{output}");

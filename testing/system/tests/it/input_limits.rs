@@ -1,6 +1,7 @@
 //! The limits on what commands read whole.
 
-use super::*;
+use crate::manual::words;
+use crate::rig::Rig;
 use packhorse_test_support::binary;
 use std::fs::File;
 

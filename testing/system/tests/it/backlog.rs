@@ -1,7 +1,9 @@
 //! What operators see of slow consumers, blocked producers and discarded messages.
 
-use super::*;
 use crate::common::get_text;
+use crate::rig::Rig;
+use packhorse_client::ConsumerOptions;
+use serde_json::Value;
 use std::io::Write;
 use std::net::TcpStream;
 
@@ -142,7 +144,7 @@ fn discarded_messages_are_counted_in_the_status_and_the_metrics_after_their_queu
         rig.page("/metrics")
             .contains("\npackhorse_messages_discarded_total{reason=\"queue-deleted\"} 3\n")
     );
-    let guarantees = include_str!("../../../../../docs/getting-started/guarantees.md");
+    let guarantees = include_str!("../../../../docs/getting-started/guarantees.md");
     assert!(
         discarded
             .as_object()

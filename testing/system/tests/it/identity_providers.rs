@@ -1,10 +1,8 @@
-//! Identity providers that misbehave, and crashes that no message has caused.
+//! Identity providers that misbehave.
 
-use super::*;
-use crate::users::{basic, start_with_flags};
+use crate::users::{basic, call, start_with_flags};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -138,33 +136,4 @@ fn cached_keys_stay_when_a_refresh_fails() {
     is_down.store(true, Ordering::SeqCst);
     assert_eq!(status("unknown"), 503);
     assert_eq!(status("known"), 401);
-}
-
-#[tokio::test]
-async fn aborts_outside_a_delivery_never_dead_letter_a_held_message() {
-    let mut rig = Rig::start();
-    rig.run("send q healthy");
-
-    for _ in 0..6 {
-        assert_eq!(rig.broker.queue("q")["depth"], 1);
-        let client = rig.worker().await;
-        let _held = tokio::time::timeout(Duration::from_secs(60), client.take("q"))
-            .await
-            .expect("it is still queued");
-
-        let pid = Pid::from_raw(rig.broker.facts["pid"].as_i64().unwrap() as i32);
-        prlimit(
-            pid,
-            Resource::Core,
-            Rlimit {
-                current: Some(0),
-                maximum: Some(0),
-            },
-        )
-        .unwrap();
-        rig.broker.signal(Signal::ABORT);
-        assert_eq!(rig.broker.wait(), None);
-        rig = Rig::start_in(rig.dir, &[]);
-    }
-    assert_eq!(rig.run("receive q --count 1"), "healthy\n");
 }

@@ -1,10 +1,10 @@
-//! What an engineer on call does with trace, replay and undo.
+//! Retained messages: trace, replay and undo.
 
 pub(crate) mod deadlines;
 pub(crate) mod erasure;
 mod full_disk;
+pub(crate) mod inspection;
 mod interruptions;
-pub(crate) mod on_call;
 mod partial_work;
 pub(crate) mod producers;
 #[cfg(target_os = "linux")]

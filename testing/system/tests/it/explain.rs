@@ -1,8 +1,10 @@
 //! `queue explain` and `message explain`, with one test for each cause.
 
-use super::*;
-use packhorse_client::Outcome;
+use crate::rig::Rig;
+use crate::users::wait_until;
+use packhorse_client::{AckMode, ConsumerOptions, Message, Outcome};
 use rustix::process::Signal;
+use serde_json::Value;
 use std::os::unix::fs::FileExt;
 
 impl Rig {

@@ -1,65 +1,10 @@
-//! Listing, publishing and requests, as an operator uses them every day.
+//! Publishing, requests and downloads through the command line and the API.
 
-use super::*;
 use crate::common::get_text;
-use crate::users::{basic, online, start_with_admin};
-use serde_json::json;
-use std::io::{BufRead, BufReader};
+use crate::rig::Rig;
+use crate::users::{basic, call, online, start_with_admin};
+use serde_json::{Value, json};
 use std::process::Stdio;
-
-#[test]
-fn queues_are_filtered_sorted_and_watched() {
-    let rig = Rig::start();
-    for (queue, count) in [
-        ("orders.eu", 2),
-        ("orders.eu.late", 1),
-        ("orders.us", 3),
-        ("Refunds", 4),
-    ] {
-        rig.run(&format!("send {queue} x --count {count}"));
-    }
-    for (flags, expected) in [
-        ("--filter orders.* --sort depth", "orders.us orders.eu"),
-        (
-            "--filter orders.# --sort Messages --reverse",
-            "orders.eu.late orders.eu orders.us",
-        ),
-        ("--filter o*s*e", "orders.eu.late"),
-        ("--filter REF", "Refunds"),
-        ("--filter * --sort ready --limit 2", "Refunds orders.us"),
-        ("--filter none", ""),
-    ] {
-        let table = rig.run(&format!("queue list {flags}"));
-        assert_eq!(
-            Vec::from_iter(
-                table
-                    .lines()
-                    .skip(1)
-                    .filter_map(|row| row.split(' ').next())
-            )
-            .join(" "),
-            expected
-        );
-    }
-    assert_eq!(
-        rig.json("queue list --sort depth")["queues"][1]["name"],
-        "orders.us"
-    );
-
-    let mut watch = rig
-        .broker
-        .command(&["queue", "list", "--watch", "100ms"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(watch.stdout.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    assert!(lines.next().unwrap().starts_with("QUEUE"));
-    rig.run("queue create later");
-    assert!(lines.take(10_000).any(|line| line.starts_with("later")));
-    assert!(watch.wait().unwrap().success());
-}
 
 #[test]
 fn a_file_is_sent_byte_for_byte_and_a_new_queue_is_pointed_out() {

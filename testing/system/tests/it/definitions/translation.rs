@@ -1,8 +1,8 @@
 //! An import makes no limit stricter and no right wider than the original broker had it.
 
-use super::*;
-use crate::users::{basic, online};
-use serde_json::json;
+use crate::rig::Rig;
+use crate::users::{basic, call, online};
+use serde_json::{Value, json};
 
 /// Imports an XML file, and starts a broker with the result.
 fn imported(xml: &str) -> Rig {

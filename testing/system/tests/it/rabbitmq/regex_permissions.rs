@@ -1,8 +1,8 @@
 //! Permissions by regular expression, and the import of RabbitMQ's users and single hosts.
 
-use super::*;
-use crate::users::{basic, online};
-use serde_json::json;
+use crate::rig::Rig;
+use crate::users::{basic, call, online};
+use serde_json::{Value, json};
 
 fn user(name: &str, tags: &str) -> Value {
     json!({ "name": name, "tags": tags, "password": "hunter2" })

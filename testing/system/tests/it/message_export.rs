@@ -1,7 +1,8 @@
-//! Export and import.
+//! Export and import of messages.
 
-use super::*;
+use crate::rig::Rig;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use packhorse_client::Message;
 use serde_json::json;
 
 #[tokio::test]

@@ -1,8 +1,10 @@
 //! The responses against the OpenAPI document, and the rights that repairs need.
 
-use super::*;
-use crate::users::{basic, online, start_with_admin};
-use serde_json::json;
+use crate::rig::Rig;
+use crate::users::{basic, call, online, start_with_admin};
+use packhorse_client::ConnectOptions;
+use serde_json::{Value, json};
+use std::time::Duration;
 
 /// Collects the properties of an object's schema, each with whether it is required.
 fn properties<'d>(document: &'d Value, schema: &'d Value) -> Vec<(&'d str, bool)> {

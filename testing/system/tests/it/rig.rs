@@ -1,21 +1,4 @@
-//! Inspecting and repairing queues on the real binary.
-
-mod api;
-mod backlog;
-mod definitions;
-mod everyday;
-mod explain;
-mod inputs;
-mod messages;
-mod providers;
-mod rabbitmq;
-mod rabbitmq_messages;
-mod rabbitmq_tools;
-mod regex_permissions;
-mod targets;
-mod transfer;
-mod translation;
-mod views;
+//! A broker with a working directory, for tests that write commands as lines and use the Rust client.
 
 use crate::common::Broker;
 use crate::manual::words;
@@ -29,35 +12,35 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A broker with two shards, and the directory in which its commands run.
-struct Rig {
-    broker: Broker,
-    dir: TempDir,
+pub(crate) struct Rig {
+    pub(crate) broker: Broker,
+    pub(crate) dir: TempDir,
 }
 
 /// A client that is served only while the test awaits something.
-struct Client {
-    connection: Connection,
-    session: Session,
+pub(crate) struct Client {
+    pub(crate) connection: Connection,
+    pub(crate) session: Session,
 }
 
 impl Rig {
-    fn start() -> Rig {
+    pub(crate) fn start() -> Rig {
         Rig::start_in(tempfile::tempdir().unwrap(), &[])
     }
 
-    fn start_in(dir: TempDir, flags: &[&str]) -> Rig {
+    pub(crate) fn start_in(dir: TempDir, flags: &[&str]) -> Rig {
         Rig {
             broker: Broker::start(dir.path(), &[&["--shards", "2"], flags].concat()),
             dir,
         }
     }
 
-    fn crash(self) -> Rig {
+    pub(crate) fn crash(self) -> Rig {
         self.broker.kill();
         Rig::start_in(self.dir, &[])
     }
 
-    fn output(&self, line: &str) -> Output {
+    pub(crate) fn output(&self, line: &str) -> Output {
         self.broker
             .command(&[])
             .args(words(line))
@@ -67,19 +50,19 @@ impl Rig {
     }
 
     #[track_caller]
-    fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let output = self.output(line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         self.run(&format!("{line} --json")).parse().unwrap()
     }
 
     #[track_caller]
-    fn assert_refused(&self, line: &str, expected: &str) {
+    pub(crate) fn assert_refused(&self, line: &str, expected: &str) {
         let output = self.output(line);
         assert!(
             output.status.code() == Some(1)
@@ -88,16 +71,16 @@ impl Rig {
         );
     }
 
-    fn call(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+    pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         call(&self.broker, &[], method, &format!("/api/v1{path}"), body)
     }
 
-    fn write(&self, file: &str, content: impl AsRef<[u8]>) {
+    pub(crate) fn write(&self, file: &str, content: impl AsRef<[u8]>) {
         std::fs::write(self.dir.path().join(file), content).unwrap();
     }
 
     #[track_caller]
-    fn import(&self, queue: &str, messages: impl IntoIterator<Item = Value>) {
+    pub(crate) fn import(&self, queue: &str, messages: impl IntoIterator<Item = Value>) {
         self.write(
             "input",
             messages
@@ -110,7 +93,7 @@ impl Rig {
 
     /// Returns the bodies that `queue browse` lists with these arguments, separated by spaces.
     #[track_caller]
-    fn bodies(&self, arguments: &str) -> String {
+    pub(crate) fn bodies(&self, arguments: &str) -> String {
         let (mut bodies, mut after) = (Vec::new(), Some("0".to_string()));
         while let Some(sequence) = after {
             let page = self.json(&format!("queue browse {arguments} --after {sequence}"));
@@ -126,11 +109,11 @@ impl Rig {
         bodies.join(" ")
     }
 
-    fn wait_for(&self, queue: &str, counter: &str, value: u64) {
+    pub(crate) fn wait_for(&self, queue: &str, counter: &str, value: u64) {
         wait_until(|| self.broker.queue(queue)[counter] == value);
     }
 
-    async fn client(&self, id: &str, mode: AckMode) -> Client {
+    pub(crate) async fn client(&self, id: &str, mode: AckMode) -> Client {
         let options = ConnectOptions::new(format!("amqp://{}", self.broker.amqp())).unwrap();
         let connection = options
             .client_id(id)
@@ -145,13 +128,13 @@ impl Rig {
         }
     }
 
-    async fn worker(&self) -> Client {
+    pub(crate) async fn worker(&self) -> Client {
         self.client("worker", AckMode::Individual).await
     }
 }
 
 impl Client {
-    async fn send(&self, queue: &str, message: Message) {
+    pub(crate) async fn send(&self, queue: &str, message: Message) {
         self.session
             .producer(queue)
             .await
@@ -162,7 +145,7 @@ impl Client {
     }
 
     /// Takes one message, and leaves the consumer without credit.
-    async fn take(&self, queue: &str) -> (Consumer, Delivery) {
+    pub(crate) async fn take(&self, queue: &str) -> (Consumer, Delivery) {
         let consumer = self
             .session
             .consumer_with(queue, ConsumerOptions::new().prefetch(0))
@@ -172,14 +155,14 @@ impl Client {
         (consumer, delivery)
     }
 
-    async fn reject(&self, queue: &str) {
+    pub(crate) async fn reject(&self, queue: &str) {
         let (consumer, delivery) = self.take(queue).await;
         delivery.reject("no such customer").unwrap();
         consumer.close().await.unwrap();
     }
 
     /// Waits until the broker has read everything that was sent so far.
-    async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         self.send("elsewhere", Message::new("")).await;
     }
 }

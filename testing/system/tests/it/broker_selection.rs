@@ -1,7 +1,7 @@
 //! Which broker a command acts on.
 
-use super::*;
 use crate::common::{packhorse, refused};
+use crate::rig::Rig;
 
 #[test]
 fn a_url_flag_outranks_the_variable_for_amqp() {
