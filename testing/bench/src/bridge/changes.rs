@@ -1,7 +1,7 @@
 //! Changes to the definitions of three nodes: their rate beside RabbitMQ's, their pause after the leader's kill, and the
 //! memory that they leave behind while a node is down. A *cycle* declares, binds and deletes one queue.
 
-use super::client::Client;
+use super::client::connect;
 use super::cluster::{Cluster, NAMES};
 use super::{Options, print_target, report};
 use crate::pause;
@@ -30,10 +30,13 @@ impl Cluster {
     ) -> Result<f64, String> {
         let begun = AtomicU64::new(0);
         let run_client = |address: &str| -> io::Result<u64> {
-            let mut client = Client::connect(address)?;
+            let mut client = connect(address)?;
             let mut cycles = 0;
             while goes_on(begun.fetch_add(1, Relaxed)) {
-                client.cycle(&format!("q{}", NEXT_QUEUE.fetch_add(1, Relaxed)))?;
+                let queue = format!("q{}", NEXT_QUEUE.fetch_add(1, Relaxed));
+                client.declare_durable(&queue)?;
+                client.bind(&queue, "amq.direct", &queue)?;
+                client.delete(&queue)?;
                 cycles += 1;
             }
             Ok(cycles)

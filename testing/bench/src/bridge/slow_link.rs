@@ -1,8 +1,9 @@
 //! Consumers on one of three nodes fetch a backlog from another over a slow link, beside RabbitMQ.
 
-use super::client::Client;
+use super::client::connect;
 use super::cluster::{Cluster, NAMES};
 use super::{Options, print_target, report};
+use packhorse_amqp091_client::Publish;
 use packhorse_test_support::Link;
 use std::io;
 use std::sync::mpsc::{Sender, channel};
@@ -51,9 +52,14 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 /// Stores the backlog on the node `source`, and returns the seconds in which the next node's
 /// consumers receive it. A client that is refused or closed is an error.
 fn measure(cluster: &Cluster, source: usize, link: &Link) -> io::Result<f64> {
-    let mut producer = Client::connect(&cluster.nodes[source].amqp)?;
-    producer.declare(QUEUE)?;
-    producer.publish(QUEUE, MESSAGES, &vec![0; MESSAGE_BYTES])?;
+    let mut producer = connect(&cluster.nodes[source].amqp)?;
+    producer.declare_durable(QUEUE)?;
+    producer.select_confirms()?;
+    let body = vec![0; MESSAGE_BYTES];
+    for _ in 0..MESSAGES {
+        producer.publish(&Publish::persistent("", QUEUE, &body));
+        producer.wait_for_confirms()?;
+    }
 
     link.set_rate(MEGABITS_PER_SECOND);
     let bytes_before = link.bytes();
@@ -83,7 +89,7 @@ fn measure(cluster: &Cluster, source: usize, link: &Link) -> io::Result<f64> {
 
 /// Reports each delivery, for as long as anybody listens.
 fn consume(address: &str, deliveries: &Sender<io::Result<()>>) -> io::Result<()> {
-    let mut client = Client::connect(address)?;
+    let mut client = connect(address)?;
     client.consume(QUEUE, PREFETCH)?;
     loop {
         client.receive()?;

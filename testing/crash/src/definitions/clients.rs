@@ -1,10 +1,9 @@
 //! Minimal blocking clients for HTTP, AMQP 0-9-1 and STOMP. `None` stands for any failure.
 
-use packhorse_amqp091::{FRAME_OVERHEAD, Frame, Method, PROTOCOL_HEADER, Properties, Table};
+use packhorse_amqp091_client::{Client, Error, Login, Publish};
 use packhorse_test_support::ReservedPort;
 use serde_json::Value;
-use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,8 +13,7 @@ pub(super) const PASSWORD: &str = "secret";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than a slow node lets two requests wait, one after the other.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(90);
-const CHANNEL: u16 = 1;
-const FRAME_BYTES: usize = 4096;
+const FRAME_BYTES: u32 = 4096;
 /// The reply code for another connection's exclusive queue.
 const RESOURCE_LOCKED: u16 = 405;
 
@@ -143,86 +141,35 @@ fn connect_with_timeout(address: SocketAddr, timeout: Duration) -> Option<BufRea
     Some(BufReader::new(socket))
 }
 
-/// An AMQP 0-9-1 connection with one channel, which has publisher confirms.
+/// An AMQP 0-9-1 client with publisher confirms, whose failures are recorded as refusals.
 pub(super) struct Channel {
-    socket: BufReader<TcpStream>,
+    client: Client,
     refusals: Refusals,
-    /// The sequence number of the latest publish.
-    published: u64,
 }
 
 impl Channel {
     pub(super) fn open(ports: &Ports) -> Option<Channel> {
-        let login = format!("\0{USER}\0{PASSWORD}");
-        let mut out = PROTOCOL_HEADER.to_vec();
-        for method in [
-            Method::StartOk {
-                properties: Table(&[]),
-                mechanism: "PLAIN",
-                response: login.as_bytes(),
-                locale: "",
-            },
-            Method::TuneOk {
-                channel_max: 0,
-                frame_max: FRAME_BYTES as u32,
-                heartbeat: 0,
-            },
-            Method::Open {
-                virtual_host: "/",
-                capabilities: "",
-                insist: false,
-            },
-        ] {
-            Frame::Method(method).encode(0, &mut out);
-        }
-        for method in [
-            Method::ChannelOpen,
-            Method::ConfirmSelect { no_wait: false },
-        ] {
-            Frame::Method(method).encode(CHANNEL, &mut out);
-        }
+        let socket = ports.connect(&ports.amqp)?.into_inner();
+        let login = Login {
+            frame_max: FRAME_BYTES,
+            ..Login::new(USER, PASSWORD)
+        };
 
         let mut channel = Channel {
-            socket: ports.connect(&ports.amqp)?,
+            client: Client::new(socket, &login),
             refusals: ports.refusals.clone(),
-            published: 0,
         };
-        channel.exchange(&out, |reply| matches!(reply, Method::ConfirmSelectOk))?;
+        channel.request(Client::select_confirms)?;
         Some(channel)
     }
 
     /// Declares an exclusive queue. Only its owner can do that again.
     pub(super) fn declare_exclusive(&mut self, queue: &str) -> Option<()> {
-        self.declare_queue(queue, true)
+        self.request(|client| client.declare_exclusive(queue))
     }
 
     pub(super) fn declare_durable(&mut self, queue: &str) -> Option<()> {
-        self.declare_queue(queue, false)
-    }
-
-    fn declare_queue(&mut self, queue: &str, exclusive: bool) -> Option<()> {
-        let declare = Method::QueueDeclare {
-            queue,
-            passive: false,
-            durable: !exclusive,
-            exclusive,
-            auto_delete: false,
-            no_wait: false,
-            arguments: Table(&[]),
-        };
-        self.call(declare, |reply| {
-            matches!(reply, Method::QueueDeclareOk { .. })
-        })
-    }
-
-    pub(super) fn call(
-        &mut self,
-        method: Method<'_>,
-        is_reply: fn(&Method<'_>) -> bool,
-    ) -> Option<()> {
-        let mut out = Vec::new();
-        Frame::Method(method).encode(CHANNEL, &mut out);
-        self.exchange(&out, is_reply)
+        self.request(|client| client.declare_durable(queue))
     }
 
     /// Publishes a persistent message, and waits for its confirm.
@@ -237,132 +184,41 @@ impl Channel {
         key: &str,
         bodies: impl IntoIterator<Item = String>,
     ) -> Option<()> {
-        let publish = Method::Publish {
-            exchange,
-            key,
-            mandatory: false,
-            immediate: false,
-        };
-        let properties = Properties {
-            delivery_mode: Some(2),
-            content_type: Some(b"text/plain"),
-            ..Properties::default()
-        };
-
-        let mut out = Vec::new();
-        let mut unconfirmed = BTreeSet::new();
         for body in bodies {
-            Frame::Method(publish).encode(CHANNEL, &mut out);
-            Frame::Header(body.len() as u64, properties).encode(CHANNEL, &mut out);
-            Frame::encode_body(body.as_bytes(), FRAME_BYTES, CHANNEL, &mut out);
-            self.published += 1;
-            unconfirmed.insert(self.published);
+            let mut message = Publish::persistent(exchange, key, body.as_bytes());
+            message.properties.content_type = Some(b"text/plain");
+            self.client.publish(&message);
         }
-
-        self.send(&out)?;
-        self.read_until(|frame| {
-            if let Frame::Method(Method::Ack { tag, multiple }) = frame {
-                unconfirmed.retain(|&number| number > tag || (number < tag && !multiple));
-            }
-            unconfirmed.is_empty()
-        })
+        self.request(Client::wait_for_confirms)
     }
 
     pub(super) fn consume(&mut self, queue: &str, prefetch_count: u16) -> Option<()> {
-        let qos = Method::Qos {
-            prefetch_size: 0,
-            prefetch_count,
-            global: false,
-        };
-        self.call(qos, |reply| matches!(reply, Method::QosOk))?;
-
-        let consume = Method::Consume {
-            queue,
-            consumer: "",
-            no_local: false,
-            no_ack: false,
-            exclusive: false,
-            no_wait: false,
-            arguments: Table(&[]),
-        };
-        self.call(consume, |reply| matches!(reply, Method::ConsumeOk { .. }))
+        self.request(|client| client.consume(queue, prefetch_count))
     }
 
     /// Waits for the next delivery, acknowledges it, and returns its body.
     pub(super) fn receive(&mut self) -> Option<String> {
-        let mut delivery_tag = 0;
-        let mut length = None;
-        let mut body = Vec::new();
-        self.read_until(|frame| {
-            match frame {
-                Frame::Method(Method::Deliver { tag, .. }) => delivery_tag = tag,
-                Frame::Header(bytes, _) => length = Some(bytes),
-                Frame::Body(part) => body.extend_from_slice(part),
-                _ => {}
-            }
-            length == Some(body.len() as u64)
-        })?;
-
-        let mut out = Vec::new();
-        Frame::Method(Method::Ack {
-            tag: delivery_tag,
-            multiple: false,
-        })
-        .encode(CHANNEL, &mut out);
-        self.send(&out)?;
+        let body = self.request(Client::receive)?;
         Some(String::from_utf8_lossy(&body).into())
     }
 
-    pub(super) fn exchange(
+    /// Returns the result of a request, or records its failure.
+    pub(super) fn request<T>(
         &mut self,
-        request: &[u8],
-        is_reply: fn(&Method<'_>) -> bool,
-    ) -> Option<()> {
-        self.send(request)?;
-        self.read_until(|frame| matches!(frame, Frame::Method(method) if is_reply(&method)))
-    }
-
-    fn send(&mut self, bytes: &[u8]) -> Option<()> {
-        let written = self.socket.get_mut().write_all(bytes);
-        self.refusals.check("AMQP", written)
-    }
-
-    fn read_until(&mut self, mut is_last: impl FnMut(Frame<'_>) -> bool) -> Option<()> {
-        loop {
-            let bytes = self.refusals.check("AMQP", read_frame(&mut self.socket))?;
-            let decoded = Frame::decode(&mut &bytes[..], FRAME_BYTES).map_err(io::Error::other);
-            let (_, frame) = self.refusals.check("AMQP", decoded)??;
-
-            match frame {
-                Frame::Method(Method::ChannelClose {
-                    code: RESOURCE_LOCKED,
-                    ..
-                }) => return None,
-                Frame::Method(
-                    method @ (Method::Close { .. }
-                    | Method::ChannelClose { .. }
-                    | Method::Nack { .. }
-                    | Method::Cancel { .. }),
-                ) => {
-                    self.refusals.add(format!("AMQP: {method:?}"));
-                    return None;
-                }
-                _ if is_last(frame) => return Some(()),
-                _ => {}
+        request: impl FnOnce(&mut Client) -> Result<T, Error>,
+    ) -> Option<T> {
+        match request(&mut self.client) {
+            Ok(value) => Some(value),
+            Err(Error::ChannelClosed {
+                code: RESOURCE_LOCKED,
+                ..
+            }) => None,
+            Err(error) => {
+                self.refusals.add(format!("AMQP: {error}"));
+                None
             }
         }
     }
-}
-
-fn read_frame(socket: &mut impl Read) -> io::Result<Vec<u8>> {
-    let mut start = [0; FRAME_OVERHEAD - 1];
-    socket.read_exact(&mut start)?;
-    let [_, _, _, length @ ..] = start;
-
-    let mut frame = start.to_vec();
-    frame.resize(FRAME_OVERHEAD + u32::from_be_bytes(length) as usize, 0);
-    socket.read_exact(&mut frame[start.len()..])?;
-    Ok(frame)
 }
 
 /// A STOMP connection with a client id, unless that is empty.

@@ -7,7 +7,9 @@ mod tools;
 use crate::common::Broker;
 use crate::rig::Rig;
 use crate::users::{basic, call};
+use packhorse_amqp091_client::{Client, Login};
 use serde_json::{Value, json};
+use std::net::TcpStream;
 
 fn definitions() -> Value {
     json!({
@@ -196,53 +198,11 @@ fn messages_can_be_published_and_fetched_over_http() {
 }
 
 /// Returns a connection of `user` that has declared the exclusive queue `private`.
-fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
-    use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Table};
-    use std::io::{Read, Write};
-
-    let response = format!("\0{user}\0hunter2");
-    let mut out = PROTOCOL_HEADER.to_vec();
-    for method in [
-        Method::StartOk {
-            properties: Table(&[]),
-            mechanism: "PLAIN",
-            response: response.as_bytes(),
-            locale: "",
-        },
-        Method::TuneOk {
-            channel_max: 0,
-            frame_max: 0,
-            heartbeat: 0,
-        },
-        Method::Open {
-            virtual_host: "/",
-            capabilities: "",
-            insist: false,
-        },
-    ] {
-        Frame::Method(method).encode(0, &mut out);
-    }
-    Frame::Method(Method::ChannelOpen).encode(1, &mut out);
-    let declaration = Method::QueueDeclare {
-        queue: "private",
-        passive: false,
-        durable: false,
-        exclusive: true,
-        auto_delete: false,
-        no_wait: false,
-        arguments: Table(&[]),
-    };
-    Frame::Method(declaration).encode(1, &mut out);
-
-    let mut socket = std::net::TcpStream::connect(broker.amqp()).unwrap();
-    socket.write_all(&out).unwrap();
-    let mut received = Vec::new();
-    while !received.ends_with(b"private") {
-        let mut byte = [0];
-        socket.read_exact(&mut byte).unwrap();
-        received.extend(byte);
-    }
-    socket
+fn declare_exclusive(broker: &Broker, user: &str) -> Client {
+    let socket = TcpStream::connect(broker.amqp()).unwrap();
+    let mut client = Client::new(socket, &Login::new(user, "hunter2"));
+    client.declare_exclusive("private").unwrap();
+    client
 }
 
 #[test]

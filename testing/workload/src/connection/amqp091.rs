@@ -4,7 +4,8 @@ use super::{Connection, Delivery, Event, Receiver, Transport, unknown_link};
 use crate::client::{Lost, Said};
 use crate::message::{DUPLICATE_ID, Outgoing};
 use crate::topics::TOPIC;
-use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Properties, Table};
+use packhorse_amqp091::{Frame, Method, Properties, Table};
+use packhorse_amqp091_client::{BodyAssembler, Login, Publish};
 use packhorse_client_core::transaction::Request;
 use packhorse_client_core::{Decision, Numbering, Verdict};
 use packhorse_history::FanOut;
@@ -60,90 +61,65 @@ pub struct Amqp091 {
     published: u64,
     /// What the open transaction has acknowledged.
     in_transaction: Vec<Delivery>,
-    /// The message that is arriving: its channel, all but its body, the body so far, and its length.
-    arriving: (u16, Delivery, Vec<u8>, usize),
+    arriving: Arriving,
+    assembler: BodyAssembler,
+}
+
+/// What the frames before its body have said about the message that is arriving.
+#[derive(Clone, Copy, Default)]
+struct Arriving {
+    channel: u16,
+    link: u64,
+    tag: u32,
+    delivery_count: u32,
 }
 
 impl Amqp091 {
     /// Starts the login.
     pub fn new(idle_ms: u32, now_ms: u64) -> Amqp091 {
-        let (
-            input,
-            is_open,
-            lacks_queue,
-            events,
-            channels,
-            senders,
-            consumers,
-            unconfirmed,
-            published,
-            in_transaction,
-        ) = Default::default();
-        let (transport, arriving) = (
-            Transport::new(idle_ms, now_ms),
-            (0, Delivery::with_body(0, 0, 0, &[]), Vec::new(), 0),
-        );
-        let mut new = Amqp091 {
-            transport,
-            input,
-            is_open,
-            lacks_queue,
-            events,
-            channels,
-            senders,
-            consumers,
-            unconfirmed,
-            published,
-            in_transaction,
-            arriving,
+        let login = Login {
+            frame_max: FRAME_BYTES as u32,
+            heartbeat_seconds: (idle_ms / 3000).max(1) as u16,
+            consumer_cancel_notify: true,
+            ..Login::guest()
         };
-        let capabilities = Table::encode([(
-            "consumer_cancel_notify",
-            packhorse_amqp091::Value::Bool(true),
-        )]);
-        let properties = Table::encode([(
-            "capabilities",
-            packhorse_amqp091::Value::Table(Table(&capabilities)),
-        )]);
-        new.transport.output.extend(PROTOCOL_HEADER);
-        new.write(
-            0,
-            Method::StartOk {
-                properties: Table(&properties),
-                mechanism: "PLAIN",
-                response: b"\0guest\0guest",
-                locale: "",
-            },
-        );
-        new.write(
-            0,
-            Method::TuneOk {
-                channel_max: 0,
-                frame_max: FRAME_BYTES as u32,
-                heartbeat: (idle_ms / 3000).max(1) as u16,
-            },
-        );
-        new.write(
-            0,
-            Method::Open {
-                virtual_host: "/",
-                capabilities: "",
-                insist: false,
-            },
-        );
-        new
+        let mut transport = Transport::new(idle_ms, now_ms);
+        login.encode(&mut transport.output);
+
+        Amqp091 {
+            transport,
+            input: Vec::new(),
+            is_open: false,
+            lacks_queue: false,
+            events: VecDeque::new(),
+            channels: BTreeMap::new(),
+            senders: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
+            published: 0,
+            in_transaction: Vec::new(),
+            arriving: Arriving::default(),
+            assembler: BodyAssembler::default(),
+        }
+    }
+
+    /// Opens a channel at its first use.
+    fn ensure_open(&mut self, channel: u16) {
+        if channel == 0 || self.channels.contains_key(&channel) {
+            return;
+        }
+
+        self.channels.insert(channel, VecDeque::new());
+        self.write(channel, Method::ChannelOpen);
+        match channel {
+            CONFIRMED => self.write(channel, Method::ConfirmSelect { no_wait: true }),
+            TRANSACTED => self.write(channel, Method::TxSelect),
+            _ => {}
+        }
     }
 
     fn write(&mut self, channel: u16, method: Method<'_>) {
-        if channel > 0 && !self.channels.contains_key(&channel) {
-            self.channels.insert(channel, VecDeque::new());
-            self.write(channel, Method::ChannelOpen);
-            match channel {
-                CONFIRMED => self.write(channel, Method::ConfirmSelect { no_wait: true }),
-                TRANSACTED => self.write(channel, Method::TxSelect),
-                _ => {}
-            }
-        }
+        self.ensure_open(channel);
         Frame::Method(method).encode(channel, &mut self.transport.output);
     }
 
@@ -164,34 +140,40 @@ impl Amqp091 {
     }
 
     fn on_frame(&mut self, channel: u16, frame: &Frame<'_>) -> Result<(), String> {
-        let (_, delivery, body, length) = &mut self.arriving;
-        match frame {
-            Frame::Method(method) => return self.on_method(channel, *method),
-            Frame::Heartbeat => return Ok(()),
-            Frame::Header(size, properties) => {
-                let count = properties
-                    .headers
-                    .and_then(|all| all.get("x-delivery-count")?.as_integer());
-                (*length, delivery.count) = (
-                    *size as usize,
-                    count.map_or(delivery.count, |count| count as u32),
-                );
-            }
-            Frame::Body(part) => body.extend_from_slice(part),
+        if let Frame::Method(method) = frame {
+            return self.on_method(channel, *method);
         }
-        if body.len() == *length {
-            let mut delivery =
-                Delivery::with_body(delivery.link, delivery.number, delivery.count, body);
-            let Some(consumer) = self.consumer(delivery.link, self.arriving.0) else {
-                return Ok(());
-            };
-            delivery.settled = consumer.presettled;
-            consumer
-                .unacknowledged
-                .extend((!delivery.settled).then(|| (delivery.number, delivery.clone())));
-            self.events.push_back(Event::Delivered(delivery));
+
+        if let Frame::Header(_, properties) = frame
+            && let Some(headers) = properties.headers
+            && let Some(value) = headers.get("x-delivery-count")
+            && let Some(count) = value.as_integer()
+        {
+            self.arriving.delivery_count = count as u32;
+        }
+        if let Some(body) = self.assembler.push(frame) {
+            self.on_message(&body);
         }
         Ok(())
+    }
+
+    fn on_message(&mut self, body: &[u8]) {
+        let Arriving {
+            channel,
+            link,
+            tag,
+            delivery_count,
+        } = self.arriving;
+        let Some(consumer) = self.consumer(link, channel) else {
+            return;
+        };
+
+        let mut delivery = Delivery::with_body(link, tag, delivery_count, body);
+        delivery.settled = consumer.presettled;
+        if !delivery.settled {
+            consumer.unacknowledged.insert(tag, delivery.clone());
+        }
+        self.events.push_back(Event::Delivered(delivery));
     }
 
     fn on_method(&mut self, channel: u16, method: Method<'_>) -> Result<(), String> {
@@ -232,12 +214,12 @@ impl Amqp091 {
                 let link = consumer
                     .parse()
                     .map_err(|_| format!("there is no consumer {consumer}"))?;
-                self.arriving = (
+                self.arriving = Arriving {
                     channel,
-                    Delivery::with_body(link, tag as u32, redelivered.into(), &[]),
-                    Vec::new(),
-                    0,
-                );
+                    link,
+                    tag: tag as u32,
+                    delivery_count: redelivered.into(),
+                };
             }
             Method::Ack { tag, multiple } | Method::Nack { tag, multiple, .. } => {
                 let decision = if let Method::Ack { .. } = method {
@@ -371,11 +353,9 @@ impl Connection for Amqp091 {
         } else {
             ("", &*address)
         };
-        let (channel, name, ttl) = (
-            message.tx.map_or(CONFIRMED, |_| TRANSACTED),
-            id.to_string(),
-            times.ttl_ms.to_string(),
-        );
+
+        let name = id.to_string();
+        let ttl = times.ttl_ms.to_string();
         let headers = Table::encode(
             message
                 .has_duplicate_id
@@ -388,21 +368,27 @@ impl Connection for Amqp091 {
             expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
             ..Properties::default()
         };
-        self.write(
-            channel,
-            Method::Publish {
-                exchange,
-                key,
-                mandatory: true,
-                immediate: false,
-            },
-        );
-        Frame::Header(body.len() as u64, properties).encode(channel, &mut self.transport.output);
-        Frame::encode_body(body, FRAME_BYTES, channel, &mut self.transport.output);
+        let publish = Publish {
+            exchange,
+            key,
+            mandatory: true,
+            properties,
+            body,
+        };
+
+        let channel = if message.tx.is_some() {
+            TRANSACTED
+        } else {
+            CONFIRMED
+        };
+        self.ensure_open(channel);
+        publish.encode(channel, FRAME_BYTES, &mut self.transport.output);
+
         if channel == CONFIRMED {
             self.published += 1;
-            self.unconfirmed
-                .extend((!shape.settled).then_some((self.published, (link, id.sequence))));
+            if !shape.settled {
+                self.unconfirmed.insert(self.published, (link, id.sequence));
+            }
         } else if !shape.settled {
             self.events.push_back(Event::Outcome {
                 link,
@@ -422,15 +408,14 @@ impl Connection for Amqp091 {
             transacted,
             ..
         } = *receiver;
-        let (channel, no_wait, arguments) = (
-            if transacted {
-                TRANSACTED
-            } else {
-                TRANSACTED + 1 + link as u16
-            },
-            true,
-            NO_ARGUMENTS,
-        );
+        let channel = if transacted {
+            TRANSACTED
+        } else {
+            TRANSACTED + 1 + link as u16
+        };
+        let no_wait = true;
+        let arguments = NO_ARGUMENTS;
+
         let queue = &receiver
             .subscription
             .map_or(receiver.address.into(), |name| format!("net.topics.{name}"));
@@ -536,34 +521,27 @@ impl Connection for Amqp091 {
             .unacknowledged
             .remove(&delivery)
             .ok_or("the delivery is already settled")?;
-        let (
-            Consumer {
-                channel, confirms, ..
-            },
-            tag,
-        ) = (&*consumer, delivery.into());
-        let (channel, then) = (
-            *channel,
-            if *confirms {
-                Then::Confirm { link, delivery }
-            } else {
-                Then::Nothing
-            },
-        );
-        self.write(
-            channel,
-            if verdict == Verdict::Accept {
-                Method::Ack {
-                    tag,
-                    multiple: false,
-                }
-            } else {
-                Method::Reject {
-                    tag,
-                    requeue: false,
-                }
-            },
-        );
+        let channel = consumer.channel;
+        let then = if consumer.confirms {
+            Then::Confirm { link, delivery }
+        } else {
+            Then::Nothing
+        };
+
+        let tag = delivery.into();
+        let method = if verdict == Verdict::Accept {
+            Method::Ack {
+                tag,
+                multiple: false,
+            }
+        } else {
+            Method::Reject {
+                tag,
+                requeue: false,
+            }
+        };
+        self.write(channel, method);
+
         match then {
             _ if tx.is_some() => self.in_transaction.push(copy),
             _ if channel == TRANSACTED => self.call(channel, Method::TxCommit, then),

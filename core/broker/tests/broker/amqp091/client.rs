@@ -1,10 +1,9 @@
-//! A client with one channel. Commands are separated by semicolons, and have words, `+flags` and
-//! `name=value` arguments. The word `-` is the empty name.
+//! Scripts for a connection with one channel. Commands are separated by semicolons, and have words,
+//! `+flags` and `name=value` arguments. The word `-` is the empty name.
 
 use crate::world::World;
-use packhorse_amqp091::{Array, Frame, Method, PROTOCOL_HEADER, Properties, Table, Value};
-
-const FRAME_BYTES: usize = 128 << 10;
+use packhorse_amqp091::{Array, Frame, Method, Properties, Table, Value};
+use packhorse_amqp091_client::{CHANNEL, Login, MAX_FRAME_BYTES, Publish};
 
 pub(crate) struct Rabbit {
     pub(crate) pipe: usize,
@@ -57,50 +56,35 @@ impl Rabbit {
         virtual_host: &str,
         frame_max: u32,
     ) -> Rabbit {
+        let login = Login {
+            virtual_host,
+            frame_max,
+            consumer_cancel_notify: true,
+            ..Login::new(user, password)
+        };
         let pipe = world.pipe(world.next_shard(), true);
-        let client = Rabbit {
+        login.encode(&mut world.pipes[pipe].to_broker);
+
+        Rabbit {
             pipe,
             headers: Vec::new(),
             properties: Vec::new(),
             reply_to: String::new(),
             exchange: String::new(),
             key: String::new(),
-        };
-
-        let out = &mut world.pipes[pipe].to_broker;
-        let response = format!("\0{user}\0{password}");
-        let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
-        let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
-
-        out.extend(PROTOCOL_HEADER);
-        for method in [
-            Method::StartOk {
-                properties: Table(&properties),
-                mechanism: "PLAIN",
-                response: response.as_bytes(),
-                locale: "",
-            },
-            Method::TuneOk {
-                channel_max: 0,
-                frame_max,
-                heartbeat: 0,
-            },
-            Method::Open {
-                virtual_host,
-                capabilities: "",
-                insist: false,
-            },
-        ] {
-            Frame::Method(method).encode(0, out);
         }
+    }
 
-        client
+    /// Writes a message that the command `send` cannot express.
+    pub(crate) fn publish(&self, world: &mut World, message: &Publish<'_>) {
+        let out = &mut world.pipes[self.pipe].to_broker;
+        message.encode(CHANNEL, MAX_FRAME_BYTES, out);
     }
 
     pub(crate) fn write(&self, world: &mut World, commands: &str) {
-        commands
-            .split_terminator(';')
-            .for_each(|command| encode(command, &mut world.pipes[self.pipe].to_broker));
+        for command in commands.split_terminator(';') {
+            encode(command, &mut world.pipes[self.pipe].to_broker);
+        }
     }
 
     /// Returns the bodies, confirms, counts and errors that arrive. A redelivery has a star, and a
@@ -114,7 +98,7 @@ impl Rabbit {
         let mut length = (0, 0);
         let mut input = &bytes[..];
 
-        while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
+        while let Some((_, frame)) = Frame::decode(&mut input, MAX_FRAME_BYTES).unwrap() {
             events += &match frame {
                 Frame::Method(
                     Method::Deliver {
@@ -339,26 +323,26 @@ fn encode(command: &str, out: &mut Vec<u8>) {
                 ..Properties::default()
             };
 
-            for body in bodies.iter().map(|text| {
-                text.parse()
-                    .map_or(text.to_string(), |length| "x".repeat(length))
-            }) {
-                Frame::Method(Method::Publish {
+            for text in bodies {
+                let body = match text.parse() {
+                    Ok(length) => "x".repeat(length),
+                    Err(_) => text.to_string(),
+                };
+                let message = Publish {
                     exchange,
                     key,
                     mandatory: has("mandatory"),
-                    immediate: false,
-                })
-                .encode(1, out);
-                Frame::Header(body.len() as u64, properties).encode(1, out);
-                Frame::encode_body(body.as_bytes(), FRAME_BYTES, 1, out);
+                    properties,
+                    body: body.as_bytes(),
+                };
+                message.encode(CHANNEL, MAX_FRAME_BYTES, out);
             }
             return;
         }
         _ => panic!("unknown command {command}"),
     };
 
-    Frame::Method(method).encode(1, out);
+    Frame::Method(method).encode(CHANNEL, out);
 }
 
 fn argument(text: &str) -> Value<'_> {

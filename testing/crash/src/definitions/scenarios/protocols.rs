@@ -10,17 +10,18 @@ use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
 impl Channel {
+    pub(super) fn call(
+        &mut self,
+        method: Method<'_>,
+        is_reply: fn(&Method<'_>) -> bool,
+    ) -> Option<()> {
+        self.request(|client| client.call(method, is_reply))
+    }
+
     /// Binds a queue to `amq.direct`, with its name as the key.
     #[track_caller]
     pub(super) fn bind(&mut self, queue: &str) {
-        let bind = Method::QueueBind {
-            queue,
-            exchange: "amq.direct",
-            key: queue,
-            no_wait: false,
-            arguments: Table(&[]),
-        };
-        self.call(bind, |reply| matches!(reply, Method::QueueBindOk))
+        self.request(|client| client.bind(queue, "amq.direct", queue))
             .expect("the queue is bound");
     }
 
@@ -67,7 +68,7 @@ impl Channel {
 
     #[track_caller]
     pub(super) fn await_delivery(&mut self) {
-        self.exchange(&[], |reply| matches!(reply, Method::Deliver { .. }))
+        self.request(|client| client.wait_for(|method| matches!(method, Method::Deliver { .. })))
             .expect("a message arrives");
     }
 

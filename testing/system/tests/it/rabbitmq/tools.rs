@@ -286,11 +286,10 @@ fn exported_definitions_recreate_a_host_and_an_import_keeps_its_limits() {
 
 #[test]
 fn channels_consumers_and_listeners_are_shown() {
-    use packhorse_amqp091::{Frame, Method, Table};
-    use std::io::Write;
+    use packhorse_amqp091::{Method, Table};
 
     let api = Api::start();
-    let mut socket = declare_exclusive(&api.broker, "admin");
+    let mut client = declare_exclusive(&api.broker, "admin");
     let consume = Method::Consume {
         queue: "private",
         consumer: "mine",
@@ -300,9 +299,8 @@ fn channels_consumers_and_listeners_are_shown() {
         no_wait: true,
         arguments: Table(&[]),
     };
-    let mut frame = Vec::new();
-    Frame::Method(consume).encode(1, &mut frame);
-    socket.write_all(&frame).unwrap();
+    client.send(consume);
+    client.flush().unwrap();
     wait_until(|| api.get("consumers")[0]["consumer_tag"] == "mine");
 
     let consumer = &api.get("consumers/%2F")[0];
@@ -317,7 +315,8 @@ fn channels_consumers_and_listeners_are_shown() {
     assert_eq!(api.get("consumers/shop"), json!([]));
     assert_eq!(api.get("definitions")["queues"], json!([]));
 
-    let port = socket.peer_addr().unwrap().port();
+    let address = api.broker.amqp();
+    let (_, port) = address.rsplit_once(':').unwrap();
     for (check, status) in [
         (format!("port-listener/{port}"), 200),
         ("port-listener/1".into(), 503),

@@ -3,7 +3,8 @@
 use crate::amqp091::client::Rabbit;
 use crate::permissions::users;
 use crate::world::{World, each, four_shards, in_one};
-use packhorse_amqp091::{Frame, Method, Properties, Table, Value};
+use packhorse_amqp091::{Frame, Method, Table, Value};
+use packhorse_amqp091_client::Publish;
 use packhorse_broker::{Command, Lost, MessageCommand};
 use packhorse_model::{PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE, REROUTING_QUEUE};
 
@@ -42,20 +43,9 @@ fn deaths(client: &Rabbit) -> Vec<(String, i64)> {
 
 /// Publishes the body `x` with the headers of the latest message.
 fn publish_again(world: &mut World, client: &Rabbit, key: &str) {
-    let properties = Properties {
-        headers: Some(Table(&client.headers)),
-        ..Properties::default()
-    };
-    let out = &mut world.pipes[client.pipe].to_broker;
-    Frame::Method(Method::Publish {
-        exchange: "",
-        key,
-        mandatory: false,
-        immediate: false,
-    })
-    .encode(1, out);
-    Frame::Header(1, properties).encode(1, out);
-    Frame::encode_body(b"x", 4096, 1, out);
+    let mut message = Publish::new("", key, b"x");
+    message.properties.headers = Some(Table(&client.headers));
+    client.publish(world, &message);
 }
 
 #[test]
@@ -294,18 +284,9 @@ fn a_routing_key_in_the_declaration_replaces_all_keys_of_the_message() {
         let mut keys = Vec::new();
         Value::from("other").put(&mut keys);
         c.headers = Table::encode([("CC", Value::Array(packhorse_amqp091::Array(&keys)))]);
-        let properties = Properties {
-            headers: Some(Table(&c.headers)),
-            ..Properties::default()
-        };
-        let publish = Method::Publish {
-            exchange: "amq.fanout",
-            key: "target",
-            mandatory: false,
-            immediate: false,
-        };
-        Frame::Method(publish).encode(1, &mut world.pipes[c.pipe].to_broker);
-        Frame::Header(0, properties).encode(1, &mut world.pipes[c.pipe].to_broker);
+        let mut message = Publish::new("amq.fanout", "target", b"");
+        message.properties.headers = Some(Table(&c.headers));
+        c.publish(world, &message);
         world.run();
         world.pass(100);
 

@@ -3,10 +3,8 @@
 use super::{DUPLICATE_ID, Decision, Message, Outcome, Producer, RequestId};
 use crate::amqp091::client::Rabbit;
 use crate::world::World;
-use packhorse_amqp091::{Frame, Method, Properties, Table, Value};
-
-const CHANNEL: u16 = 1;
-const FRAME_BYTES: usize = 128 << 10;
+use packhorse_amqp091::{Frame, Method, Table, Value};
+use packhorse_amqp091_client::{MAX_FRAME_BYTES, Publish};
 
 pub(super) struct Sender {
     client: Rabbit,
@@ -67,34 +65,23 @@ impl Producer for Sender {
         if let Some(delay_ms) = self.delay_ms {
             Value::I32(delay_ms).put_entry("x-delay", &mut headers);
         }
-        let properties = Properties {
-            headers: Some(Table(&headers)),
-            delivery_mode: Some(2),
-            ..Properties::default()
-        };
 
         let (exchange, key) = match address.strip_prefix("/exchanges/") {
             Some(path) => path.split_once('/').unwrap(),
             None => ("", address),
         };
-        let publish = Method::Publish {
-            exchange,
-            key,
-            mandatory: false,
-            immediate: false,
-        };
+        let body = message.body();
+        let mut publish = Publish::persistent(exchange, key, &body);
+        publish.properties.headers = Some(Table(&headers));
 
-        let out = &mut world.pipes[self.client.pipe].to_broker;
-        Frame::Method(publish).encode(CHANNEL, out);
-        Frame::Header(message.length as u64, properties).encode(CHANNEL, out);
-        Frame::encode_body(&message.body(), FRAME_BYTES, CHANNEL, out);
+        self.client.publish(world, &publish);
         self.next_request()
     }
 
     fn outcome(&mut self, world: &mut World, request: RequestId) -> Outcome {
         let bytes = std::mem::take(&mut world.pipes[self.client.pipe].from_broker);
         let mut input = &bytes[..];
-        while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
+        while let Some((_, frame)) = Frame::decode(&mut input, MAX_FRAME_BYTES).unwrap() {
             if let Frame::Method(method) = frame {
                 self.on_method(method);
             }

@@ -41,57 +41,19 @@ pub(super) fn stomp(broker: &Broker, queue: &str, id: &str) -> SocketAddr {
 }
 
 pub(super) fn amqp091(broker: &Broker, exchange: &str, key: &str, id: &str) -> SocketAddr {
-    use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER, Properties, Table};
+    use packhorse_amqp091::Method;
+    use packhorse_amqp091_client::{Client, Login, Publish};
 
-    let response = format!("\0amqp-0-9-1\0{PASSWORD}");
-    let mut out = PROTOCOL_HEADER.to_vec();
-    for method in [
-        Method::StartOk {
-            properties: Table(&[]),
-            mechanism: "PLAIN",
-            response: response.as_bytes(),
-            locale: "",
-        },
-        Method::TuneOk {
-            channel_max: 0,
-            frame_max: 0,
-            heartbeat: 0,
-        },
-        Method::Open {
-            virtual_host: "/",
-            capabilities: "",
-            insist: false,
-        },
-    ] {
-        Frame::Method(method).encode(0, &mut out);
-    }
+    let socket = TcpStream::connect(broker.amqp()).unwrap();
+    let address = socket.local_addr().unwrap();
+    let mut client = Client::new(socket, &Login::new("amqp-0-9-1", PASSWORD));
+    client.send(Method::ConfirmSelect { no_wait: true });
 
-    for method in [
-        Method::ChannelOpen,
-        Method::ConfirmSelect { no_wait: true },
-        Method::Publish {
-            exchange,
-            key,
-            mandatory: false,
-            immediate: false,
-        },
-    ] {
-        Frame::Method(method).encode(1, &mut out);
-    }
-    let properties = Properties {
-        delivery_mode: Some(2),
-        correlation_id: Some(id.as_bytes()),
-        ..Properties::default()
-    };
-    Frame::Header(id.len() as u64, properties).encode(1, &mut out);
-    Frame::encode_body(id.as_bytes(), 4096, 1, &mut out);
-
-    let mut socket = TcpStream::connect(broker.amqp()).unwrap();
-    socket.write_all(&out).unwrap();
-    // The class and method of `basic.ack`, and the delivery tag 1.
-    let ack = [0, 60, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1];
-    read_until(&socket, |received| received.ends_with(&ack));
-    socket.local_addr().unwrap()
+    let mut message = Publish::persistent(exchange, key, id.as_bytes());
+    message.properties.correlation_id = Some(id.as_bytes());
+    client.publish(&message);
+    client.wait_for_confirms().unwrap();
+    address
 }
 
 pub(super) fn openwire(broker: &Broker, queue: &str, id: &str) -> SocketAddr {
