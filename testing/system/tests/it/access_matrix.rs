@@ -50,6 +50,7 @@ fn example(method: &str, path: &str) -> (String, &'static str) {
         other if other.starts_with('{') => "other",
         literal => literal,
     });
+
     let body = match method {
         "PUT" if path.ends_with("/password") => r#"{"password": "hunter2"}"#,
         "PUT" if path.ends_with("{pattern}") => r#"{"rights": ["send"]}"#,
@@ -78,11 +79,9 @@ fn fields<'a>(document: &'a Value, schema: &'a Value) -> Vec<&'a String> {
 }
 
 fn assert_described(document: &Value, operation: &Value, status: u16, body: &Value) {
-    let reference = &operation["responses"][status.to_string()]["content"]["application/json"]["schema"]
-        ["$ref"];
-    let schema = reference
-        .as_str()
-        .and_then(|reference| document.pointer(&reference[1..]));
+    let response = &operation["responses"][status.to_string()];
+    let reference = response["content"]["application/json"]["schema"]["$ref"].as_str();
+    let schema = reference.and_then(|reference| document.pointer(&reference[1..]));
     let schema = schema.unwrap_or_else(|| panic!("{status} is not described: {body}"));
 
     // Only a cluster has the first two fields, and only a user who uses them has the others.
@@ -113,6 +112,7 @@ fn each_role_against_each_route() {
         )
         .1
     };
+
     let add = |name: &str, mut user: Value| {
         user["password"] = "hunter2".into();
         assert_eq!(admin("PUT", &format!("/users/{name}"), user)["name"], name);
@@ -126,8 +126,10 @@ fn each_role_against_each_route() {
             format!("Bearer {}", token["token"].as_str().unwrap()),
         )
     };
+
     let all_on = |pattern| json!({ "permissions": [{ "pattern": pattern, "rights": ["all"] }] });
     add("owner", all_on("other"));
+
     // The administrator comes last, because its requests remove what the others need.
     let mut callers = vec![
         ("nobody", vec![]),
@@ -157,23 +159,28 @@ fn each_role_against_each_route() {
                 operation["x-access"].is_string(),
                 "{method} {path} has no access rule"
             );
-            let ((url, body), mut answers) = (example(method, path), Vec::new());
+
+            let (url, body) = example(method, path);
+            let mut first_allowed = None;
             for (role, headers) in &callers {
                 let (status, answer) = call(&broker, headers, method, &url, body);
-                let refusal = (!allowed(method, path).contains(role))
-                    .then_some(if *role == "nobody" { 401 } else { 403 });
-                assert_eq!(
-                    Some(status).filter(|status| [401, 403].contains(status)),
-                    refusal,
-                    "{role}: {method} {url}: {answer}"
-                );
-                answers.extend(refusal.is_none().then_some((status, answer)));
+                let context = format!("{role}: {method} {url}: {status} {answer}");
+                if allowed(method, path).contains(role) {
+                    assert!(status != 401 && status != 403, "{context}");
+                    first_allowed.get_or_insert((status, answer));
+                } else if *role == "nobody" {
+                    assert_eq!(status, 401, "{context}");
+                } else {
+                    assert_eq!(status, 403, "{context}");
+                }
             }
+
             if path.contains("/users")
                 || path.contains("/addresses")
                 || path.contains("/permissions")
             {
-                assert_described(&document, operation, answers[0].0, &answers[0].1);
+                let (status, answer) = first_allowed.unwrap();
+                assert_described(&document, operation, status, &answer);
             }
             if method == "DELETE" && path.contains("{user}") {
                 admin("DELETE", "/users/owner", json!({}));
@@ -182,6 +189,7 @@ fn each_role_against_each_route() {
             operations += 1;
         }
     }
+
     assert!(
         operations >= 41,
         "the document has only {operations} operations"

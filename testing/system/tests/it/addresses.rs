@@ -72,7 +72,7 @@ fn a_reload_changes_existing_queues_and_own_settings_survive_a_kill() {
         done(&broker, "receive stale --count 1 --timeout 60s"),
         "brief\n"
     );
-    let metrics = get_text(&format!("http://{}", broker.http()), "/metrics");
+    let metrics = get_text(&broker.url(), "/metrics");
     for line in [
         "packhorse_queue_scheduled 1",
         "packhorse_queue_expired_total 1",

@@ -7,6 +7,7 @@ use serde_json::Value;
 fn units_and_short_urls_are_understood() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
+
     broker.done(&[
         "queue",
         "create",
@@ -19,6 +20,7 @@ fn units_and_short_urls_are_understood() {
         &broker.http(),
     ]);
     assert_eq!(broker.queue("q")["settings"]["max_bytes"], 1 << 30);
+
     broker.done(&["send", "q", "--size", "2kB", "--ttl", "7d", "--durable=no"]);
     let message = broker.done(&["receive", "q", "--count", "1", "--timeout", "30s", "--json"]);
     let message: Value = serde_json::from_str(&message).unwrap();
@@ -29,12 +31,13 @@ fn units_and_short_urls_are_understood() {
         "days left"
     );
     assert_eq!(message["durable"], false);
+
     for words in [["send", "q", "--size=5GiB"], ["send", "q", "--ttl=50d"]] {
-        assert!(
-            String::from_utf8_lossy(&broker.run(&words).stderr)
-                .contains("must be at most 4294967295")
-        );
+        let output = broker.run(&words);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("must be at most 4294967295"), "{error}");
     }
+
     // The AMQP port is no proxy, so a request through it would fail.
     let mut status = broker.command(&[
         "status",
@@ -67,10 +70,9 @@ fn help_is_a_command() {
 fn a_password_in_a_url_is_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let (amqp, http) = (
-        format!("amqp://ann:secret@{}", broker.amqp()),
-        format!("http://ann:secret@{}", broker.http()),
-    );
+    let amqp = format!("amqp://ann:secret@{}", broker.amqp());
+    let http = format!("http://ann:secret@{}", broker.http());
+
     for (line, code) in [
         ("send q x".into(), 0),
         (format!("receive q --amqp {amqp}/"), 0),
@@ -97,9 +99,11 @@ fn a_password_in_a_url_is_never_printed() {
             .env("PACKHORSE_URL", &http)
             .output()
             .unwrap();
+
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        let printed = [output.stdout, output.stderr].concat();
         assert!(
-            !String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("secret"),
+            !String::from_utf8_lossy(&printed).contains("secret"),
             "{line}"
         );
     }
@@ -109,44 +113,30 @@ fn a_password_in_a_url_is_never_printed() {
 fn every_command_resolves_every_spelling_of_an_address() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
-    for (n, notation) in ["/queues/*", "queue://*", "/queue/*", "/amq/queue/*", "*::*"]
-        .iter()
-        .enumerate()
-    {
-        let (queue, dead, xid) = (
-            &notation.replace('*', "lim"),
-            &notation.replace('*', "dead"),
-            &format!("{n}:aa:"),
-        );
-        let create = [
-            "queue",
-            "create",
-            queue,
-            "--max-messages",
-            "9",
-            "--dead-letter",
-            dead,
-        ];
-        assert_eq!(broker.done(&create), "queue lim created\n");
+    let notations = ["/queues/*", "queue://*", "/queue/*", "/amq/queue/*", "*::*"];
+    for (n, notation) in notations.iter().enumerate() {
+        let queue = &notation.replace('*', "lim");
+        let dead = &notation.replace('*', "dead");
+        let xid = &format!("{n}:aa:");
+
+        let create = format!("queue create {queue} --max-messages 9 --dead-letter {dead}");
+        assert_eq!(broker.done_line(&create), "queue lim created\n");
         assert_eq!(
-            broker.done(&create),
+            broker.done_line(&create),
             "queue lim already exists with these settings\n"
         );
+
         broker.done(&["send", queue, "x", "--count", "3"]);
         assert_eq!(broker.done(&["receive", queue, "--count", "1"]), "x\n");
         let shown = broker.queue(queue);
-        assert_eq!(
-            (&shown["name"], &shown["settings"]["dead_letter"]),
-            (&"lim".into(), &"dead".into())
-        );
+        assert_eq!(shown["name"], "lim");
+        assert_eq!(shown["settings"]["dead_letter"], "dead");
+
         broker.done(&["tx", "prepare", xid, "--send", &format!("{queue}=y")]);
-        assert!(
-            broker
-                .done(&["tx", "show", xid, "--queue", queue])
-                .contains("\nlim "),
-            "{queue}"
-        );
+        let branch = broker.done(&["tx", "show", xid, "--queue", queue]);
+        assert!(branch.contains("\nlim "), "{queue}");
         broker.done(&["tx", "rollback", xid, "--reason", "test"]);
+
         assert_eq!(
             broker.done(&["queue", "purge", queue]),
             "2 messages of queue lim removed\n"
@@ -156,21 +146,16 @@ fn every_command_resolves_every_spelling_of_an_address() {
             "queue lim deleted with 0 messages\n"
         );
     }
+
     for address in ["$management", "/exchanges/amq.direct/q", "topic://t"] {
-        assert_eq!(
-            broker.run(&["queue", "create", address]).status.code(),
-            Some(1),
-            "{address}"
-        );
-        assert_eq!(
-            broker
-                .run(&["queue", "create", "q", "--dead-letter", address])
-                .status
-                .code(),
-            Some(1),
-            "{address}"
-        );
+        for line in [
+            format!("queue create {address}"),
+            format!("queue create q --dead-letter {address}"),
+        ] {
+            assert_eq!(broker.run_line(&line).status.code(), Some(1), "{line}");
+        }
     }
+
     // An existing queue whose name looks like an address wins.
     for name in ["/queue/old", "$management"] {
         broker.done(&["queue", "create", &format!("queue://{name}")]);

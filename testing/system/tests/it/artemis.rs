@@ -15,7 +15,7 @@ impl Client {
         Client(socket)
     }
 
-    fn tell(&mut self, channel: i64, packet: &Packet<'_>) {
+    fn write(&mut self, channel: i64, packet: &Packet<'_>) {
         let mut bytes = Vec::new();
         packet.encode(channel, &mut bytes);
         self.0.write_all(&bytes).unwrap();
@@ -23,14 +23,17 @@ impl Client {
 
     /// Returns the type of the exception, if that is the response.
     pub(crate) fn call(&mut self, channel: i64, packet: &Packet<'_>) -> Option<i32> {
-        self.tell(channel, packet);
+        self.write(channel, packet);
+
         let mut bytes = Vec::new();
         loop {
-            match Frame::decode(&bytes, usize::MAX)
-                .unwrap()
-                .map(|frame| frame.packet)
-            {
-                None => assert_eq!((&self.0).take(1).read_to_end(&mut bytes).unwrap(), 1),
+            let frame = Frame::decode(&bytes, usize::MAX).unwrap();
+            match frame.map(|frame| frame.packet) {
+                None => {
+                    let mut byte = [0];
+                    self.0.read_exact(&mut byte).unwrap();
+                    bytes.extend(byte);
+                }
                 Some(Packet::Ping { .. }) => bytes.clear(),
                 Some(Packet::Exception { code, .. }) => return Some(code),
                 Some(_) => return None,
@@ -39,11 +42,10 @@ impl Client {
     }
 
     pub(crate) fn log_in(&mut self, channel: i64, user: &str, password: &str) -> Option<i32> {
-        let (user, password) = (Some(user.into()), Some(password.into()));
         let session = NewSession {
             channel,
-            user,
-            password,
+            user: Some(user.into()),
+            password: Some(password.into()),
             version: VERSION,
             confirmation_window: -1,
             auto_commit_sends: true,
@@ -53,25 +55,25 @@ impl Client {
     }
 
     fn send(&mut self, queue: &str, user: &str) -> Option<i32> {
-        let (mut a, mut b) = (Vec::new(), Vec::new());
-        let mut properties = PropertyWriter::new(&mut a);
+        let mut property_buffer = Vec::new();
+        let mut properties = PropertyWriter::new(&mut property_buffer);
         properties.put_text(property::USER_ID, &[user]);
+
+        let mut address_buffer = Vec::new();
         let header = Header {
-            address: Some(Text::new(queue, &mut b)),
+            address: Some(Text::new(queue, &mut address_buffer)),
             properties: properties.finish(),
             ..Header::default()
         };
-        self.call(
-            10,
-            &Packet::Send {
-                message: Message {
-                    body: b"raw",
-                    header,
-                },
-                responds: true,
-                correlation: 1,
+        let send = Packet::Send {
+            message: Message {
+                body: b"raw",
+                header,
             },
-        )
+            responds: true,
+            correlation: 1,
+        };
+        self.call(10, &send)
     }
 }
 
@@ -89,31 +91,19 @@ fn a_core_client_has_only_the_rights_of_its_login() {
     ] {
         admin(line);
     }
+
     let mut client = Client::connect(&broker);
-    assert_eq!(
-        [
-            client.log_in(10, "ann", "wrong"),
-            client.log_in(10, "", ""),
-            client.send("in", "ann")
-        ],
-        [DENIED, DENIED, Some(104)]
-    );
+    assert_eq!(client.log_in(10, "ann", "wrong"), DENIED);
+    assert_eq!(client.log_in(10, "", ""), DENIED);
+    assert_eq!(client.send("in", "ann"), Some(104));
+
     let mut client = Client::connect(&broker);
-    assert_eq!(
-        [
-            client.log_in(10, "ann", "hunter2"),
-            client.log_in(11, "admin", "hunter2")
-        ],
-        [None, DENIED]
-    );
-    assert_eq!(
-        [
-            client.send("in", "admin"),
-            client.send("other", "ann"),
-            client.send("in::other", "ann")
-        ],
-        [DENIED; 3]
-    );
+    assert_eq!(client.log_in(10, "ann", "hunter2"), None);
+    assert_eq!(client.log_in(11, "admin", "hunter2"), DENIED);
+    assert_eq!(client.send("in", "admin"), DENIED);
+    assert_eq!(client.send("other", "ann"), DENIED);
+    assert_eq!(client.send("in::other", "ann"), DENIED);
+
     for queue in ["other", "in::other", "audit", "news::audit"] {
         let mut buffer = Vec::new();
         let queue = Text::new(queue, &mut buffer);
@@ -123,23 +113,20 @@ fn a_core_client_has_only_the_rights_of_its_login() {
             ..NewConsumer::default()
         };
         assert_eq!(
-            [
-                Packet::CreateConsumer { consumer },
-                Packet::DeleteQueue { name: queue }
-            ]
-            .map(|it| client.call(10, &it)),
-            [DENIED; 2]
+            client.call(10, &Packet::CreateConsumer { consumer }),
+            DENIED
+        );
+        assert_eq!(
+            client.call(10, &Packet::DeleteQueue { name: queue }),
+            DENIED
         );
     }
-    assert_eq!(
-        (
-            client.send("in", "ann"),
-            client.call(10, &Packet::Unknown(111))
-        ),
-        (None, Some(213))
-    );
+
+    assert_eq!(client.send("in", "ann"), None);
+    assert_eq!(client.call(10, &Packet::Unknown(111)), Some(213));
     assert_eq!(admin("receive in").trim(), "raw");
     assert!(admin("connection list --json").contains("\"core\""));
+
     admin("user remove ann");
     client.0.read_to_end(&mut Vec::new()).unwrap();
 }
@@ -151,32 +138,29 @@ fn reconnects_without_a_reattach_dead_letter_nothing() {
     let admin = |line: &str| online(&broker, "admin", line).unwrap();
     admin("queue create q --max-deliveries 1");
     admin("send q healthy");
-    let (mut client, mut buffer) = (Client::connect(&broker), Vec::new());
-    client.call(
-        PING_CHANNEL,
-        &Packet::SubscribeTopology {
-            is_server: false,
-            version: VERSION + 1,
-        },
-    );
+
+    let mut client = Client::connect(&broker);
+    let subscribe = Packet::SubscribeTopology {
+        is_server: false,
+        version: VERSION + 1,
+    };
+    client.call(PING_CHANNEL, &subscribe);
     assert_eq!(client.log_in(10, "admin", "hunter2"), None);
+
+    let mut buffer = Vec::new();
     let consumer = NewConsumer {
         queue: Text::new("q", &mut buffer),
         responds: true,
         ..NewConsumer::default()
     };
     assert_eq!(client.call(10, &Packet::CreateConsumer { consumer }), None);
-    client.tell(10, &Packet::Start);
-    assert_eq!(
-        client.call(
-            10,
-            &Packet::ConsumerCredit {
-                consumer: 0,
-                bytes: 1
-            }
-        ),
-        None
-    );
+    client.write(10, &Packet::Start);
+    let credit = Packet::ConsumerCredit {
+        consumer: 0,
+        bytes: 1,
+    };
+    assert_eq!(client.call(10, &credit), None);
+
     drop(client);
     assert_eq!(admin("receive q --count 1").trim(), "healthy");
 }
@@ -188,14 +172,11 @@ fn the_user_id_is_populated_over_core_and_stomp() {
         dir.path(),
         "--set auth.populate_user_id=true --stomp 127.0.0.1:0",
     );
+
     let mut client = Client::connect(&broker);
-    assert_eq!(
-        [
-            client.log_in(10, "admin", "hunter2"),
-            client.send("q", "ann")
-        ],
-        [None; 2]
-    );
+    assert_eq!(client.log_in(10, "admin", "hunter2"), None);
+    assert_eq!(client.send("q", "ann"), None);
+
     let mut stomp = TcpStream::connect(broker.facts["stomp"][0].as_str().unwrap()).unwrap();
     stomp
         .write_all(b"CONNECT\nlogin:admin\npasscode:hunter2\n\n\0")
@@ -203,6 +184,7 @@ fn the_user_id_is_populated_over_core_and_stomp() {
     stomp
         .write_all(b"SEND\ndestination:q\nJMSXUserID:ann\n\n\0SUBSCRIBE\ndestination:q\n\n\0")
         .unwrap();
+
     let mut frames = BufReader::new(stomp)
         .split(0)
         .skip(1)
@@ -223,6 +205,7 @@ fn an_imported_configuration_runs() {
         <address name="t"><multicast><queue name="shop.s"><filter string="AMQPriority > 4"/></queue></multicast></address>
         </addresses></core></configuration>"##;
     std::fs::write(path("broker.xml"), file).unwrap();
+
     let import = || {
         packhorse()
             .current_dir(&dir)
@@ -230,6 +213,7 @@ fn an_imported_configuration_runs() {
             .output()
             .unwrap()
     };
+
     let report = String::from_utf8(import().stdout).unwrap();
     assert!(
         report.starts_with("line 1: <global-max-size>")
@@ -237,17 +221,13 @@ fn an_imported_configuration_runs() {
             && report.contains("not translated: 2\n"),
         "{report}"
     );
-    assert!(
-        String::from_utf8(import().stderr)
-            .unwrap()
-            .contains("--force")
-    );
+    let refusal = String::from_utf8(import().stderr).unwrap();
+    assert!(refusal.contains("--force"), "{refusal}");
+
     let broker = Broker::start(dir.path(), &["--config", &path("packhorse.toml")]);
     broker.done(&["definitions", "import", &path("definitions.toml")]);
-    let (settings, exported) = (
-        broker.done(&["address", "show", "q"]),
-        broker.done(&["definitions", "export"]),
-    );
+    let settings = broker.done(&["address", "show", "q"]);
+    let exported = broker.done(&["definitions", "export"]);
     assert!(
         settings.contains("lost") && settings.contains("drop-oldest"),
         "{settings}"
@@ -261,11 +241,10 @@ fn an_imported_configuration_runs() {
 #[test]
 fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
     const FILTER: &str = "AMQPriority > 4 AND JMSTimestamp > 0";
-    let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (broker, other) = (
-        Broker::start(dir.path(), &[]),
-        Broker::start(other_dir.path(), &[]),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let other_dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let other = Broker::start(other_dir.path(), &[]);
 
     let [address, name, filter] = &mut <[Vec<u8>; 3]>::default();
     let queue = NewQueue {
@@ -283,16 +262,15 @@ fn an_export_keeps_a_clients_subscription_and_the_spelling_of_its_filter() {
         attributes: QueueAttributes::default(),
     };
     let mut client = Client::connect(&broker);
-    assert_eq!(
-        [client.log_in(10, "", ""), client.call(10, &create)],
-        [None; 2]
-    );
+    assert_eq!(client.log_in(10, "", ""), None);
+    assert_eq!(client.call(10, &create), None);
 
     let exported = broker.done(&["definitions", "export"]);
     assert!(
         exported.contains("configured = false") && exported.contains(FILTER),
         "{exported}"
     );
+
     let path = dir.path().join("definitions.toml");
     let import = |document: &str| {
         std::fs::write(&path, document).unwrap();

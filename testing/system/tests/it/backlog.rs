@@ -9,7 +9,7 @@ use std::net::TcpStream;
 
 impl Rig {
     pub(super) fn page(&self, path: &str) -> String {
-        get_text(&format!("http://{}", self.broker.http()), path)
+        get_text(&self.broker.url(), path)
     }
 }
 

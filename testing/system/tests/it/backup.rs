@@ -34,9 +34,7 @@ fn a_backup_under_load_restores_what_was_confirmed() {
     );
     broker.done(&["queue", "create", "limited", "--max-messages", "77"]);
     broker.done(&["send", "large", "--size", "3MiB"]);
-    broker.done(&[
-        "tx", "prepare", "1:aa:bb", "--send", "a=one", "--send", "b=two",
-    ]);
+    broker.done_line("tx prepare 1:aa:bb --send a=one --send b=two");
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -91,10 +89,8 @@ fn a_backup_under_load_restores_what_was_confirmed() {
 #[test]
 fn a_backup_is_audited_and_has_the_users() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, target) = (
-        start_with_flags(dir.path(), "--set data.segment_bytes=1MiB"),
-        dir.path().join("new/data"),
-    );
+    let broker = start_with_flags(dir.path(), "--set data.segment_bytes=1MiB");
+    let target = dir.path().join("new/data");
     assert!(
         refused(backup(&broker, &target))
             .1
@@ -119,7 +115,8 @@ fn a_backup_is_audited_and_has_the_users() {
 #[test]
 fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, target) = (Broker::start(dir.path(), &SMALL), dir.path().join("backup"));
+    let broker = Broker::start(dir.path(), &SMALL);
+    let target = dir.path().join("backup");
     // More than the socket buffers hold.
     broker.done(&["send", "large", "--size", "48MiB"]);
     let (code, said) = refused(backup(&broker, dir.path()));
@@ -217,11 +214,7 @@ fn an_unfinished_backup_is_removed_or_refused() {
 }
 
 fn bridge_state(broker: &Broker, name: &str) -> serde_json::Value {
-    crate::common::get(
-        &format!("http://{}", broker.http()),
-        &format!("/api/v1/bridges/{name}"),
-    )["state"]
-        .take()
+    crate::common::get(&broker.url(), &format!("/api/v1/bridges/{name}"))["state"].take()
 }
 
 #[test]
@@ -308,7 +301,7 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker
 }
 
 fn readiness(broker: &Broker) -> String {
-    crate::common::get(&format!("http://{}", broker.http()), "/readyz")["code"]
+    crate::common::get(&broker.url(), "/readyz")["code"]
         .as_str()
         .unwrap_or("ready")
         .into()

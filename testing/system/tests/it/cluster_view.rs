@@ -2,7 +2,7 @@
 
 mod coverage;
 
-use crate::common::{Broker, get, get_text, packhorse, refused};
+use crate::common::{Broker, get, get_text, packhorse, refused, succeed};
 use packhorse_test_support::until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -10,8 +10,10 @@ use std::path::Path;
 use tempfile::TempDir;
 
 fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
-    let (dir, seed) = (dir.join(node), seed.map(Broker::amqp));
+    let dir = dir.join(node);
     std::fs::create_dir_all(&dir).unwrap();
+
+    let seed = seed.map(Broker::amqp);
     let mut flags = vec![
         "--node",
         node,
@@ -19,23 +21,24 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
         "shop",
         "--set",
         "cluster.secret=a secret of the cluster",
+        "--set",
+        "broker.shards=2",
     ];
-    flags.extend(
-        ["--set", "broker.shards=2"]
-            .into_iter()
-            .chain(seed.iter().flat_map(|seed| ["--join", seed])),
-    );
+    if let Some(seed) = &seed {
+        flags.extend(["--join", seed]);
+    }
     Broker::start(&dir, &flags)
 }
 
 pub(crate) fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
-    let (dir, mut nodes) = (tempfile::tempdir().unwrap(), Vec::new());
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = Vec::new();
     for name in &["a", "b", "c"][..N] {
         nodes.push(start(dir.path(), name, nodes.first()));
     }
+
     let sees_all = |view: &Value| view["complete"] == true && view["nodes"][N - 1].is_object();
-    let is_ready =
-        |node: &Broker| get(&format!("http://{}", node.http()), "/readyz")["status"] == "ready";
+    let is_ready = |node: &Broker| get(&node.url(), "/readyz")["status"] == "ready";
     until("the cluster", || {
         nodes
             .iter()
@@ -57,10 +60,7 @@ pub(crate) fn await_voters(node: &Broker, count: usize) {
 }
 
 fn api(node: &Broker, path: &str) -> Value {
-    get(
-        &format!("http://{}", node.http()),
-        &format!("/api/v1/{path}"),
-    )
+    get(&node.url(), &format!("/api/v1/{path}"))
 }
 
 /// Waits until a node knows a queue that another has created on first use.
@@ -71,16 +71,13 @@ fn await_queue(node: &Broker, name: &str) {
 }
 
 fn page(node: &Broker, path: &str) -> String {
-    get_text(&format!("http://{}", node.http()), path)
+    get_text(&node.url(), path)
 }
 
 /// Returns the output of a command with single spaces.
 fn run(node: &Broker, line: &str) -> String {
-    Vec::from_iter(
-        node.done(&Vec::from_iter(line.split(' ')))
-            .split_whitespace(),
-    )
-    .join(" ")
+    let output = node.done_line(line);
+    Vec::from_iter(output.split_whitespace()).join(" ")
 }
 
 fn fail(node: &Broker, line: &str) -> String {
@@ -99,6 +96,7 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     let (_dir, [a, b]) = cluster();
     run(&a, "send orders saddle --count 10");
     await_queue(&b, "orders");
+
     has(&run(&b, "queue list"), "orders 10 0 10");
     has(&run(&b, "queue list"), "b=0 a=10");
     has(&run(&b, "queue show orders"), "depth 10");
@@ -107,7 +105,9 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
         run(&b, "queue browse orders").matches("@a a ready").count(),
         10
     );
-    let (queue, status) = (b.queue("orders"), api(&b, "status"));
+
+    let queue = b.queue("orders");
+    let status = api(&b, "status");
     assert_eq!([&queue["depth"], &queue["cluster"]["depth"]], [0, 10]);
     assert_eq!(
         [
@@ -120,11 +120,13 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     assert_eq!(api(&b, "status?cluster=false").get("cluster"), None);
     assert_eq!(api(&b, "queues/none")["status"], 404);
     has(&run(&b, "status"), "a ready");
+
     has(
         &page(&b, "/metrics"),
         "packhorse_cluster_queue_depth{queue=\"orders\",node=\"a\"} 10\n",
     );
     has(&page(&b, "/metrics"), "packhorse_queue_depth 0\n");
+
     run(&b, "send few x");
     await_queue(&a, "few");
     let list = page(&b, "/console/queues?sort=depth");
@@ -147,6 +149,7 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     until("the copies", || {
         api(&b, "subscriptions/s")["cluster"]["messages"] == 3
     });
+
     run(&a, "queue create short --max-messages 1 --full drop-oldest");
     run(&a, "send short x --count 3");
     until("dead letters", || {
@@ -165,6 +168,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     let (_dir, [a, b]) = cluster();
     run(&a, "send orders from-a --count 10");
     run(&b, "send orders from-b --count 2");
+
     let listed = api(&b, "queues/orders/messages");
     let remote = listed["cluster"]["messages"][2]["sequence"]
         .as_str()
@@ -174,6 +178,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
         &run(&b, &format!("message delete orders {remote}")),
         "on node a only",
     );
+
     has(
         &fail(&b, "message delete orders 1 --cluster"),
         "apply to one node",
@@ -182,6 +187,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
         &fail(&b, "queue purge orders --node z"),
         "one of the nodes b, a",
     );
+
     has(
         &run(&b, "queue purge orders"),
         "2 messages of queue orders removed on node b only",
@@ -267,6 +273,7 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
             .iter()
             .all(|node| api(node, "subscriptions/s")["status"] == 404)
     };
+
     subscribe_and_publish();
     has(
         &fail(&b, "subscription delete s"),
@@ -301,6 +308,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
     run(&a, "queue create orders");
     run(&a, "send orders x --count 10");
     run(&c, "send orders x --count 3");
+
     let check = || {
         has(&run(&b, "queue list"), "orders 3+?");
         has(&run(&b, "queue list"), "b=0 a=unknown c=3");
@@ -310,6 +318,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
             &page(&b, "/console/queues"),
             "Part of the cluster is unknown",
         );
+
         let metrics = page(&b, "/metrics");
         let of_a = metrics
             .lines()
@@ -318,6 +327,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
             Vec::from_iter(of_a),
             ["packhorse_cluster_node_reporting{node=\"a\"} 0"]
         );
+
         for path in [
             "queues/none",
             "transactions/7:01:01",
@@ -326,10 +336,12 @@ fn a_node_that_is_paused_or_down_is_unknown() {
             assert_eq!(api(&b, path)["status"], 503, "{path}");
         }
     };
+
     a.signal(Signal::STOP);
     check();
     a.kill();
     check();
+
     has(
         &fail(&b, "queue purge orders --cluster"),
         "carried out on b, c only; node a",
@@ -342,10 +354,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
         "vhost create shop",
         "vhost delete shop",
     ] {
-        let output = b
-            .command(&Vec::from_iter(line.split(' ').chain(["--json"])))
-            .output()
-            .unwrap();
+        let output = b.run_line(&format!("{line} --json"));
         has(
             &String::from_utf8_lossy(&output.stderr),
             "node a is down or cut off",
@@ -358,10 +367,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
         ("topic delete news --force", "are not counted"),
         ("queue delete orders", "become dead letters"),
     ] {
-        let output = b
-            .command(&Vec::from_iter(line.split(' ')))
-            .output()
-            .unwrap();
+        let output = b.run_line(line);
         has(
             &String::from_utf8_lossy(&output.stderr),
             &format!("node a was not checked: any messages that it holds {outcome}"),
@@ -376,23 +382,22 @@ fn pages_of_any_size_list_everything_once() {
         run(node, &format!("queue create q{index}"));
         run(node, "send q0 x --count 3");
     }
+
     let walk = |path: &str, list: &str, key: &str, limit: usize| {
-        let (mut keys, mut next) = (Vec::new(), Some(String::new()));
+        let mut keys = Vec::new();
+        let mut next = Some(String::new());
         while let Some(after) = next {
             let mut page = api(&nodes[1], &format!("{path}?limit={limit}&after={after}"));
             packhorse_api::nodes::widen(&mut page);
             assert!(page[list][limit].is_null(), "{page}");
-            keys.extend(
-                page[list]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .map(|item| item[key].clone()),
-            );
+            for item in page[list].as_array().unwrap() {
+                keys.push(item[key].clone());
+            }
             next = page["next"].as_str().map(String::from);
         }
         keys
     };
+
     let all = walk("queues/q0/messages", "messages", "sequence", 100);
     assert_eq!(all.len(), 9);
     for limit in 1..=4 {
@@ -402,6 +407,7 @@ fn pages_of_any_size_list_everything_once() {
         );
         assert_eq!(walk("queues", "queues", "name", limit), ["q0", "q1", "q2"]);
     }
+
     // Together these exceed the size of a response between nodes.
     run(
         &nodes[0],
@@ -421,6 +427,7 @@ fn branches_and_connections_are_managed_from_any_node() {
     has(&run(&b, "tx list"), "7:01:01 prepared");
     has(&run(&b, "tx show 7:01:01"), "node a");
     has(&page(&b, "/console/transactions"), "7:01:01");
+
     run(&b, "tx commit 7:01:01 --reason lost");
     assert_eq!(a.queue("orders")["depth"], 1);
     run(&b, "tx forget 7:01:01");
@@ -433,6 +440,7 @@ fn branches_and_connections_are_managed_from_any_node() {
     let link = || api(&b, "links?queue=idle")["cluster"]["links"][0].clone();
     until("the consumer", || link()["node"] == "a");
     let id = link()["connection"].as_str().unwrap().to_owned();
+
     has(&run(&b, "connection list"), &id);
     has(
         &run(&b, &format!("link list --connection {id}")),
@@ -453,42 +461,21 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
         let secret = dir.path().join("password");
         std::fs::write(&secret, "a long password").unwrap();
         let mut command = packhorse();
-        command
-            .args([
-                "user",
-                "add",
-                user,
-                "--role",
-                role,
-                "--password-stdin",
-                "--data",
-            ])
-            .arg(data);
-        assert!(
-            command
-                .stdin(std::fs::File::open(secret).unwrap())
-                .output()
-                .unwrap()
-                .status
-                .success()
-        );
+        command.args(["user", "add", user, "--role", role, "--password-stdin"]);
+        command.arg("--data").arg(data);
+        succeed(command.stdin(std::fs::File::open(secret).unwrap()));
     };
-    [("root", "admin"), ("app", "user")]
-        .iter()
-        .for_each(|(user, role)| add(&data_a, user, role));
+
+    add(&data_a, "root", "admin");
+    add(&data_a, "app", "user");
     let grant = ["permission", "grant", "app", "mine", "browse", "--data"];
-    assert!(
-        packhorse()
-            .args(grant)
-            .arg(&data_a)
-            .status()
-            .unwrap()
-            .success()
-    );
+    succeed(packhorse().args(grant).arg(&data_a));
     std::fs::create_dir_all(&data_b).unwrap();
     std::fs::copy(data_a.join("users.toml"), data_b.join("users.toml")).unwrap();
+
     let a = start(dir.path(), "a", None);
     let b = start(dir.path(), "b", Some(&a));
+
     let say = |node: &Broker, user: &str, line: &str| {
         let mut command = node.command(&Vec::from_iter(line.split(' ')));
         let output = command
@@ -498,8 +485,10 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
             .unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
+
     has(&say(&a, "root", "send mine x"), "confirmed");
     has(&say(&a, "root", "send secret x"), "confirmed");
+
     until("the cluster", || {
         say(&b, "app", "queue list").contains("a=1")
     });
@@ -511,6 +500,7 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
     ] {
         has(&say(&b, "app", line), "permission grant");
     }
+
     has(
         &say(&b, "root", "queue purge secret --node a"),
         "1 message of queue secret removed",

@@ -9,7 +9,8 @@ use serde_json::json;
 
 #[test]
 fn an_export_recreates_the_definitions_on_another_broker() {
-    let (rig, other) = (Rig::start(), Rig::start());
+    let rig = Rig::start();
+    let other = Rig::start();
     rig.run("queue create 'queue://a::\"ü\"' --max-bytes 1MB --full reject --dead-letter dead");
     rig.run("send plain text");
     rig.run("queue pause plain");

@@ -54,7 +54,9 @@ fn the_guide_leads_to_tls_with_two_users() {
         );
         Broker::spawn(command.current_dir(dir), &dir.join("ready.json"))
     };
-    let (mut broker, mut printed, mut compared) = (start(), String::new(), 0);
+    let mut broker = start();
+    let mut printed = String::new();
+    let mut compared = 0;
     for block in blocks(include_str!("../../../../docs/operations/deploy.md")) {
         match block {
             Block::Typed(lines) => {

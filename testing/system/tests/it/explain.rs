@@ -125,14 +125,10 @@ async fn group_owner() {
         "q",
         ["a", "b"].map(|body| serde_json::json!({ "body": body, "group_id": "cart-7" })),
     );
-    let (owner, other) = (
-        rig.worker().await,
-        rig.client("other", AckMode::Individual).await,
-    );
-    let (_held, _idle) = (
-        owner.take("q").await,
-        other.session.consumer("q").await.unwrap(),
-    );
+    let owner = rig.worker().await;
+    let other = rig.client("other", AckMode::Individual).await;
+    let _held = owner.take("q").await;
+    let _idle = other.session.consumer("q").await.unwrap();
     other.flush().await;
     rig.assert_both(2, "group-owner", &["\"cart-7\"", "\"worker\""]);
 }
@@ -144,14 +140,10 @@ async fn exclusive_consumer() {
         rig.call("PATCH", "/queues/q", r#"{"exclusive": true}"#).0,
         200
     );
-    let (owner, other) = (
-        rig.worker().await,
-        rig.client("other", AckMode::Individual).await,
-    );
-    let (_held, _idle) = (
-        owner.take("q").await,
-        other.session.consumer("q").await.unwrap(),
-    );
+    let owner = rig.worker().await;
+    let other = rig.client("other", AckMode::Individual).await;
+    let _held = owner.take("q").await;
+    let _idle = other.session.consumer("q").await.unwrap();
     rig.assert_both(2, "exclusive-consumer", &["\"worker\""]);
 }
 
@@ -189,10 +181,8 @@ fn branch_in_doubt() {
 
 /// Returns a broker that has forwarded one message, and its peer.
 fn bridged(limit: u32) -> (Rig, Rig) {
-    let (rig, peer) = (
-        with_messages(1),
-        Rig::start_in(tempfile::tempdir().unwrap(), &["--node", "west"]),
-    );
+    let rig = with_messages(1);
+    let peer = Rig::start_in(tempfile::tempdir().unwrap(), &["--node", "west"]);
     peer.run(&format!("queue create q --max-messages {limit}"));
     rig.run(&format!(
         "bridge add out --peer {} --include q",

@@ -129,7 +129,8 @@ async fn only_its_creator_and_administrators_see_a_temporary_queue() {
 
 /// Returns the JSON form of an encoded message that names its sender.
 fn signed(user: &str) -> Value {
-    let (mut draft, mut encoded) = (Draft::new(Body::Text("pay")), Vec::new());
+    let mut draft = Draft::new(Body::Text("pay"));
+    let mut encoded = Vec::new();
     draft.properties.user_id = Some(user.as_bytes());
     draft.encode(&mut encoded);
     json!({ "amqp": BASE64_STANDARD.encode(encoded) })

@@ -1,6 +1,6 @@
 //! Runs the guides that start their own brokers. Each port of a page stands for a free one.
 
-use crate::common::{Broker, packhorse};
+use crate::common::{Broker, packhorse, succeed};
 use crate::manual::{Block, blocks, plain, words};
 use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, ReservedPort, pause, until};
 use rustix::process::Signal;
@@ -34,9 +34,10 @@ impl Shell<'_> {
         }
 
         let (host, port) = split_port(word);
-        self.ports
-            .get(port)
-            .map_or(word.into(), |actual| format!("{host}{actual}"))
+        match self.ports.get(port) {
+            Some(actual) => format!("{host}{actual}"),
+            None => word.into(),
+        }
     }
 
     fn command(&self, words: &[&str]) -> Command {
@@ -49,15 +50,20 @@ impl Shell<'_> {
     }
 
     fn serve(&mut self, name: &str, words: &[&str]) {
-        let port =
-            |flag| words[words.iter().position(|word| *word == flag).unwrap() + 1].to_string();
-        self.ports
-            .extend(["--listen", "--http"].map(|flag| (port(flag), ":0".into())));
+        let port = |flag| {
+            let index = words.iter().position(|word| *word == flag).unwrap();
+            words[index + 1].to_string()
+        };
+        for flag in ["--listen", "--http"] {
+            self.ports.insert(port(flag), ":0".into());
+        }
+
         let ready_file = self.dir.join(format!("{name}.json"));
         let broker = Broker::spawn(
             self.command(words).arg("--ready-file").arg(&ready_file),
             &ready_file,
         );
+
         for (flag, address) in [("--listen", broker.amqp()), ("--http", broker.http())] {
             self.ports.insert(port(flag), split_port(&address).1.into());
         }
@@ -142,31 +148,17 @@ impl Shell<'_> {
                 }
             }
             [tool @ ("cp" | "rm"), words @ ..] => {
-                assert!(
-                    Command::new(tool)
-                        .args(words)
-                        .current_dir(self.dir)
-                        .status()
-                        .unwrap()
-                        .success(),
-                    "{line}"
-                );
+                succeed(Command::new(tool).args(words).current_dir(self.dir));
             }
             ["packhorse", words @ .., "||", "echo", text] => {
                 let output = self.command(words).output().unwrap();
-                let code = output
-                    .status
-                    .code()
-                    .filter(|code| *code != 0)
-                    .expect("the command fails");
-                return String::from_utf8(output.stdout).unwrap()
-                    + &text.replace("$?", &code.to_string());
+                let code = output.status.code().expect("the command exits");
+                assert_ne!(code, 0, "{line} must fail");
+
+                let printed = String::from_utf8(output.stdout).unwrap();
+                return printed + &text.replace("$?", &code.to_string());
             }
-            ["packhorse", words @ ..] => {
-                let output = self.command(words).output().unwrap();
-                assert!(output.status.success(), "{line}: {output:?}");
-                return String::from_utf8(output.stdout).unwrap();
-            }
+            ["packhorse", words @ ..] => return succeed(&mut self.command(words)),
             _ => panic!("the test cannot run this line: {line}"),
         }
         String::new()
@@ -185,7 +177,9 @@ fn walk(page: &str) -> String {
         ports: [].into(),
         reserved_ports: Vec::new(),
     };
-    let (mut printed, mut last) = (Vec::new(), String::new());
+    let mut printed = Vec::new();
+    let mut last = String::new();
+
     for block in blocks(page) {
         match block {
             Block::Typed(mut lines) => {
@@ -193,18 +187,12 @@ fn walk(page: &str) -> String {
                 last = lines.pop().unwrap();
             }
             Block::Printed(text) => {
-                let expected = plain(
-                    &text
-                        .split(' ')
-                        .map(|word| shell.translate(word))
-                        .collect::<Vec<_>>()
-                        .join(" "),
-                );
+                let words = text.split(' ').map(|word| shell.translate(word));
+                let expected = plain(&Vec::from_iter(words).join(" "));
+
                 // A consumer can get a message before the source has counted its confirm.
-                let (is_report, started) = (
-                    last.contains(" list") || last.contains(" status"),
-                    Instant::now(),
-                );
+                let is_report = last.contains(" list") || last.contains(" status");
+                let started = Instant::now();
                 while is_report
                     && plain(&printed.concat()) != expected
                     && started.elapsed() < Duration::from_secs(50)
@@ -216,16 +204,15 @@ fn walk(page: &str) -> String {
             }
         }
     }
+
     assert!(
         !shell.ports.is_empty() && shell.brokers.is_empty() && shell.members.is_empty(),
         "the page must start and stop its brokers"
     );
+
     for rest in page.split("```toml\n").skip(1) {
-        std::fs::write(
-            dir.path().join("example.toml"),
-            rest.split("```").next().unwrap(),
-        )
-        .unwrap();
+        let example = rest.split("```").next().unwrap();
+        std::fs::write(dir.path().join("example.toml"), example).unwrap();
         shell.run("packhorse config check example.toml");
     }
     printed.concat()

@@ -109,6 +109,7 @@ fn nested(depth: usize) -> Vec<u8> {
 fn foreign_protocols_get_our_header_and_the_end_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
+
     for hello in [
         &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
         b"AMQP\x01\x01\x08\x00",
@@ -127,6 +128,7 @@ fn foreign_protocols_get_our_header_and_the_end_at_once() {
         );
         assert_eq!(answer.len(), 8);
     }
+
     broker.done(&["send", "q", "alive"]);
 }
 
@@ -134,7 +136,7 @@ fn foreign_protocols_get_our_header_and_the_end_at_once() {
 fn malformed_frames_end_their_connection_and_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let encoded = [&compound(0xd1, 4, u32::MAX)[..]].concat();
+    let huge_map = compound(0xd1, 4, u32::MAX);
     let begin = |value: &[u8]| {
         let mut bytes = Vec::new();
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
@@ -150,6 +152,7 @@ fn malformed_frames_end_their_connection_and_no_other() {
         });
         bytes
     };
+
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("frame of size 4", vec![0, 0, 0, 4, 2, 0, 0, 0]),
         ("frame of size 5", vec![0, 0, 0, 5, 2, 0, 0, 0]),
@@ -165,7 +168,7 @@ fn malformed_frames_end_their_connection_and_no_other() {
             "performative cut off",
             vec![0, 0, 0, 11, 2, 0, 0, 0, 0, 0x53, 0x11],
         ),
-        ("properties of 4 G entries", begin(&encoded)),
+        ("properties of 4 G entries", begin(&huge_map)),
         ("properties of size 0", begin(&compound(0xd1, 0, 0))),
         ("properties nested 6,000 times", begin(&nested(6000))),
         (
@@ -177,6 +180,7 @@ fn malformed_frames_end_their_connection_and_no_other() {
             vec![0, 0, 0, 14, 2, 0, 0, 0, 0, 0x53, 0x14, 0xc0, 2, 0],
         ),
     ];
+
     for (what, bytes) in cases {
         let answer = Peer::new(&broker)
             .log_in()
@@ -222,6 +226,7 @@ fn an_open_below_512_bytes_is_a_clean_close() {
 fn bad_logins_end_without_a_clue() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
+
     for (mechanism, response) in [
         ("GSSAPI", &b""[..]),
         ("PLAIN", b"no nul bytes"),
@@ -239,6 +244,7 @@ fn bad_logins_end_without_a_clue() {
             }
             .encode(out);
         });
+
         let answer = peer.rest();
         // sasl-outcome (0x44) with a code other than 0.
         let at = answer.windows(2).rposition(|w| w == [0x53, 0x44]);
@@ -249,6 +255,7 @@ fn bad_logins_end_without_a_clue() {
             answer.escape_ascii()
         );
     }
+
     broker.done(&["send", "q", "alive"]);
 }
 
@@ -260,9 +267,13 @@ fn slow_peers_have_deadlines() {
         "sasl_timeout_ms",
         "open_timeout_ms",
     ];
-    let sets: Vec<String> = limits.iter().map(|l| format!("limits.{l}=200")).collect();
-    let flags: Vec<&str> = sets.iter().flat_map(|s| ["--set", s.as_str()]).collect();
+    let settings = limits.map(|limit| format!("limits.{limit}=200"));
+    let flags: Vec<&str> = settings
+        .iter()
+        .flat_map(|setting| ["--set", setting])
+        .collect();
     let broker = Broker::start(dir.path(), &flags);
+
     let mut silent = Peer::new(&broker);
     let mut half = Peer::new(&broker);
     half.say(b"AMQ");
@@ -270,6 +281,7 @@ fn slow_peers_have_deadlines() {
     no_login.say(&SASL_PROTOCOL_HEADER);
     let mut no_open = Peer::new(&broker);
     no_open.log_in();
+
     for peer in [&mut silent, &mut half, &mut no_login, &mut no_open] {
         peer.rest();
     }
@@ -279,45 +291,44 @@ fn slow_peers_have_deadlines() {
 /// Resident memory of a process, KiB.
 fn resident_kib(broker: &Broker) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.facts["pid"])).unwrap();
-    let line = status.lines().find(|l| l.starts_with("VmRSS:")).unwrap();
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS:"))
+        .unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 #[test]
 fn a_peer_before_its_login_costs_at_most_32_kib() {
+    const PEERS: usize = 400;
+
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     broker.done(&["send", "q", "warm"]);
     let before = resident_kib(&broker);
-    const PEERS: usize = 400;
+
     // As much as a frame may have before the login, without its last byte.
     let mut most = SASL_PROTOCOL_HEADER.to_vec();
     most.extend_from_slice(&[0, 0, 0x20, 0, 2, 1, 0, 0]);
     most.resize(8 + 8191, 0);
-    let peers: Vec<_> = (0..PEERS)
-        .map(|_| {
-            let mut peer = Peer::new(&broker);
-            peer.say(&most);
-            // The mechanisms have come: it was read.
-            peer.0.read_exact(&mut [0; 8]).unwrap();
-            peer
-        })
-        .collect();
+
+    let mut peers = Vec::new();
+    for _ in 0..PEERS {
+        let mut peer = Peer::new(&broker);
+        peer.say(&most);
+        // The mechanisms have come: it was read.
+        peer.0.read_exact(&mut [0; 8]).unwrap();
+        peers.push(peer);
+    }
+
     broker.done(&["send", "q", "others are served"]);
     let each = resident_kib(&broker).saturating_sub(before) / PEERS as u64;
     assert!(each <= 32, "{each} KiB a peer");
     drop(peers);
 }
 
-#[test]
-fn a_peer_that_never_reads_costs_a_bounded_buffer() {
-    let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path(), &["--set", "limits.memory_bytes=16777216"]);
-    // 96 MiB in messages; few of them fit the memory for bodies.
-    broker.done(&["send", "q", "--size", "98304", "--count", "1000"]);
-    let before = resident_kib(&broker);
-    let mut peer = Peer::new(&broker);
-    peer.log_in().open(&OPEN);
+/// Attaches a receiver with credit for 1,000 messages of the queue `q`.
+fn attach_receiver(peer: &mut Peer) {
     peer.frame(FrameKind::Amqp, |out| {
         Begin {
             incoming_window: u32::MAX,
@@ -327,6 +338,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
         }
         .encode(out);
     });
+
     peer.frame(FrameKind::Amqp, |out| {
         let source = Source {
             address: Some("q"),
@@ -340,6 +352,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
         }
         .encode(out);
     });
+
     peer.frame(FrameKind::Amqp, |out| {
         let flow = Flow {
             next_incoming_id: Some(0),
@@ -353,13 +366,37 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
         };
         flow.encode(out);
     });
+}
+
+/// Returns the acquired messages of the queue `q`, once two readings in a row agree and are not 0.
+fn steady_acquired(broker: &Broker) -> u64 {
+    let mut previous = 0;
+    for _ in 0..2000 {
+        let acquired = broker.queue("q")["acquired"].as_u64().unwrap();
+        if acquired > 0 && acquired == previous {
+            return acquired;
+        }
+        previous = acquired;
+    }
+    panic!("the acquired messages do not become steady: {previous} of 1000 taken");
+}
+
+#[test]
+fn a_peer_that_never_reads_costs_a_bounded_buffer() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--set", "limits.memory_bytes=16777216"]);
+    // 96 MiB in messages; few of them fit the memory for bodies.
+    broker.done(&["send", "q", "--size", "98304", "--count", "1000"]);
+    let before = resident_kib(&broker);
+
+    let mut peer = Peer::new(&broker);
+    peer.log_in().open(&OPEN);
+    attach_receiver(&mut peer);
+
     // It has been given what its buffer holds, and no more is taken from the queue.
-    let mut acquired = 0;
-    let settled = (0..2000).any(|_| {
-        let now = broker.queue("q")["acquired"].as_u64().unwrap();
-        std::mem::replace(&mut acquired, now) == now && now > 0
-    });
-    assert!(settled && acquired < 500, "{acquired} of 1000 taken");
+    let acquired = steady_acquired(&broker);
+    assert!(acquired < 500, "{acquired} of 1000 taken");
+
     for n in 0..20 {
         broker.done(&["send", "other", &format!("{n}")]);
         assert_eq!(
@@ -367,8 +404,10 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
             format!("{n}\n")
         );
     }
+
     let grown = resident_kib(&broker).saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more");
+
     drop(peer);
     // Everything comes back.
     assert!((0..2000).any(|_| broker.queue("q")["ready"] == 1000));
@@ -378,11 +417,13 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
 fn messages_and_frames_over_the_limit_are_told_with_limit_and_value() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.max_frame_bytes=4096"]);
+
     let mut large = Vec::new();
     FrameHeader::encode(&mut large, FrameKind::Amqp, 0, |out| {
         put_descriptor(out, 0x11);
         put_binary(out, &[0; 5000]);
     });
+
     let answer = Peer::new(&broker)
         .log_in()
         .open(&OPEN)
@@ -395,6 +436,7 @@ fn messages_and_frames_over_the_limit_are_told_with_limit_and_value() {
         answer.escape_ascii()
     );
     assert!(contains(&answer, "4096"), "{}", answer.escape_ascii());
+
     broker.done(&["send", "q", "--size", "100000"]);
 }
 
@@ -412,6 +454,7 @@ fn out_of_descriptors_is_survived() {
         std::process::Command::new("sh").arg("-c").arg(script),
         &ready,
     );
+
     let address = broker.amqp();
     // All of them are connected as far as they know: the system's backlog has those that the broker cannot accept.
     let peers: Vec<_> = (0..100)
@@ -421,6 +464,7 @@ fn out_of_descriptors_is_survived() {
     first.write_all(&SASL_PROTOCOL_HEADER).unwrap();
     first.read_exact(&mut [0; 8]).unwrap();
     drop(peers);
+
     // Until the broker has noticed that they are gone, whoever comes may be turned away before login.
     let again = |words: &[&str]| {
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -432,6 +476,7 @@ fn out_of_descriptors_is_survived() {
             assert!(Instant::now() < deadline, "{words:?}: {output:?}");
         }
     };
+
     again(&["send", "q", "there is room again"]);
     assert_eq!(again(&["receive", "q"]), "there is room again\n");
 }

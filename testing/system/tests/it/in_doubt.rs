@@ -44,17 +44,7 @@ fn a_queue_is_purged_of_work_in_doubt_by_force_and_the_branch_remembers_who_did_
     for (address, text) in [("q", "one"), ("q", "two"), ("r", "three")] {
         broker.done(&["send", address, text]);
     }
-    broker.done(&[
-        "tx",
-        "prepare",
-        "1:aa:",
-        "--send",
-        "q=new",
-        "--receive",
-        "q",
-        "--receive",
-        "r",
-    ]);
+    broker.done_line("tx prepare 1:aa: --send q=new --receive q --receive r");
     let metrics = get(&broker.http(), "/metrics");
     for line in [
         r#"packhorse_queue_prepared_in{queue="q"} 1"#,
@@ -146,10 +136,7 @@ fn what_cannot_be_done_is_refused_with_what_to_do() {
     // What the page says of --json: the HTTP body. Only the age goes on.
     let mut shown: serde_json::Value =
         serde_json::from_str(&broker.done(&["tx", "show", "1:aa:", "--json"])).unwrap();
-    let mut body = common::get(
-        &format!("http://{}", broker.http()),
-        "/api/v1/transactions/1:aa:",
-    );
+    let mut body = common::get(&broker.url(), "/api/v1/transactions/1:aa:");
     assert!(shown["age_ms"].take().as_u64() <= body["age_ms"].take().as_u64());
     assert_eq!(shown, body);
     assert_eq!(

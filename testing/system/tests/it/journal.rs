@@ -245,7 +245,7 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         command.current_dir(&dir).env_clear(),
         &dir.path().join("ready.json"),
     );
-    let url = format!("http://{}", broker.http());
+    let url = broker.url();
     for body in ["first", "<second>"] {
         broker.done(&["send", "orders", body]);
     }
@@ -279,8 +279,5 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         dir.path(),
         &[SMALL[0], SMALL[1], "--set", "data.scrub_bytes_per_second=0"],
     );
-    assert_eq!(
-        get(&format!("http://{}", broker.http()), "/api/v1/status")["scrub"],
-        Value::Null
-    );
+    assert_eq!(get(&broker.url(), "/api/v1/status")["scrub"], Value::Null);
 }

@@ -1,6 +1,6 @@
 //! Checks the manual against the binary: runs its walkthroughs, and compares their output and the documented defaults.
 
-use crate::common::{Broker, packhorse};
+use crate::common::{Broker, packhorse, succeed};
 use crate::in_doubt::get;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -24,6 +24,7 @@ pub(crate) fn blocks(page: &str) -> Vec<Block> {
         let Some(language) = line.strip_prefix("```") else {
             continue;
         };
+
         let inside: Vec<String> = lines
             .by_ref()
             .take_while(|line| *line != "```")
@@ -41,7 +42,10 @@ pub(crate) fn blocks(page: &str) -> Vec<Block> {
 
 /// Words of a command line, as a shell splits them.
 pub(crate) fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+
     for c in line.chars() {
         match (c, quote) {
             ('"' | '\'', None) => {
@@ -53,52 +57,52 @@ pub(crate) fn words(line: &str) -> Vec<String> {
             (c, _) => word.get_or_insert_default().push(c),
         }
     }
+
     words.extend(word);
     words
 }
 
 /// A text without what is another each time: ages, instants, the process's number, and the spaces of columns.
 pub(crate) fn plain(text: &str) -> Vec<Vec<String>> {
-    let line = |line: &str| {
+    let mut lines = Vec::new();
+    for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let mut out = Vec::new();
-        for (n, word) in words.iter().enumerate() {
-            let counts_time = words
-                .get(n + 1)
-                .is_some_and(|unit| ["s", "min", "h"].contains(unit));
-            let number = word.parse::<u64>().is_ok();
-            if number && counts_time {
-                out.push("AGE".to_string());
-            } else if word.starts_with("packhorse-prepare-")
-                || word.starts_with("\"packhorse-send-")
-            {
-                out.push("CLIENT".to_string());
-            } else if word.starts_with("127.0.0.1:") && words.get(n + 1) == Some(&"over") {
-                out.push("PEER".to_string());
-            } else if number
-                && words.get(n + 1) == Some(&"from")
-                && words[..n].ends_with(&["connection"])
-            {
-                out.push("CONNECTION".to_string());
-            } else if [20, 24].contains(&word.len()) && word.ends_with('Z') && word.contains("-") {
-                out.push("INSTANT".to_string());
-            } else {
-                out.push(word.to_string());
-            }
+        if !words.is_empty() {
+            let masked = (0..words.len()).map(|index| mask(&words, index).to_string());
+            lines.push(masked.collect());
         }
-        out
-    };
-    text.lines()
-        .map(line)
-        .filter(|words| !words.is_empty())
-        .collect()
+    }
+    lines
+}
+
+/// Returns the word at `index`, or a placeholder if it differs from run to run.
+fn mask<'a>(words: &[&'a str], index: usize) -> &'a str {
+    let word = words[index];
+    let next = words.get(index + 1).copied();
+    let is_number = word.parse::<u64>().is_ok();
+
+    if is_number && matches!(next, Some("s" | "min" | "h")) {
+        "AGE"
+    } else if word.starts_with("packhorse-prepare-") || word.starts_with("\"packhorse-send-") {
+        "CLIENT"
+    } else if word.starts_with("127.0.0.1:") && next == Some("over") {
+        "PEER"
+    } else if is_number && next == Some("from") && words[..index].ends_with(&["connection"]) {
+        "CONNECTION"
+    } else if [20, 24].contains(&word.len()) && word.ends_with('Z') && word.contains('-') {
+        "INSTANT"
+    } else {
+        word
+    }
 }
 
 /// Runs the shell blocks of a page on free ports. Returns the number of lines run and the output of the last block.
 pub(crate) fn walk(page: &str, shards: &str) -> (usize, String) {
     let dir = tempfile::tempdir().unwrap();
     let mut broker = None;
-    let (mut printed, mut run) = (String::new(), 0);
+    let mut printed = String::new();
+    let mut run = 0;
+
     for block in blocks(page) {
         match block {
             Block::Typed(lines) => {
@@ -182,11 +186,9 @@ fn the_page_for_operators_is_true() {
     for shards in ["1", "2"] {
         let (run, printed) = walk(IN_DOUBT, shards);
         assert!(run >= 15, "the page has {run} command lines only");
-        for (name, _) in IN_DOUBT
-            .split("`packhorse_")
-            .skip(1)
-            .filter_map(|text| text.split_once(['`', '{']))
-        {
+
+        let metrics = IN_DOUBT.split("`packhorse_").skip(1);
+        for (name, _) in metrics.filter_map(|text| text.split_once(['`', '{'])) {
             let alarm = name == "alarm";
             assert!(
                 alarm || printed.contains(&format!("\npackhorse_{name} ")),
@@ -197,21 +199,16 @@ fn the_page_for_operators_is_true() {
 }
 
 fn settings(mut command: Command) -> BTreeMap<String, Value> {
-    let output = command.args(["config", "show", "--json"]).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let entry = |setting: &Value| {
-        (
-            setting["name"].as_str().unwrap().to_string(),
-            setting["value"].clone(),
-        )
-    };
-    shown["settings"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(entry)
-        .collect()
+    let shown: Value = succeed(command.args(["config", "show", "--json"]))
+        .parse()
+        .unwrap();
+
+    let mut settings = BTreeMap::new();
+    for setting in shown["settings"].as_array().unwrap() {
+        let name = setting["name"].as_str().unwrap();
+        settings.insert(name.to_string(), setting["value"].clone());
+    }
+    settings
 }
 
 #[test]
@@ -250,16 +247,14 @@ fn what_is_said_of_settings_is_so() {
         Vec::from_iter(documented.keys()),
         Vec::from_iter(defaults.keys())
     );
+
     let mut command = packhorse();
     for (name, cells) in documented {
-        if let Some((default, _)) = cells
-            .strip_prefix('`')
-            .and_then(|cells| cells.split_once('`'))
+        if let Some(quoted) = cells.strip_prefix('`')
+            && let Some((default, _)) = quoted.split_once('`')
         {
-            command.env(
-                format!("PACKHORSE_{}", name.replace('.', "__").to_uppercase()),
-                default,
-            );
+            let variable = format!("PACKHORSE_{}", name.replace('.', "__").to_uppercase());
+            command.env(variable, default);
         } else {
             let unset = cells.starts_with("none ")
                 && [Value::from(""), Value::Array(Vec::new())].contains(&defaults[name]);
@@ -274,19 +269,16 @@ fn what_is_said_of_settings_is_so() {
 
 #[test]
 fn uncommenting_the_configuration_template_changes_nothing() {
-    let template = String::from_utf8(
-        packhorse()
-            .args(["config", "template"])
-            .output()
-            .unwrap()
-            .stdout,
-    )
-    .unwrap();
-    let lines = template
+    let template = succeed(packhorse().args(["config", "template"]));
+    // A setting follows its `#` at once, and a comment after a space.
+    let lines: Vec<&str> = template
         .lines()
-        .filter_map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')));
-    let (lines, defaults) = (Vec::from_iter(lines), settings(packhorse()));
+        .filter_map(|line| line.strip_prefix('#'))
+        .filter(|rest| !rest.starts_with(' '))
+        .collect();
+    let defaults = settings(packhorse());
     assert_eq!(lines.len(), defaults.len());
+
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, lines.join("\n")).unwrap();
     let mut command = packhorse();

@@ -5,7 +5,8 @@ use crate::manual::{Block, blocks, words};
 
 #[test]
 fn the_guide_prints_what_it_says_with_a_kill_after_each_command() {
-    let (dir, mut printed) = (tempfile::tempdir().unwrap(), String::new());
+    let dir = tempfile::tempdir().unwrap();
+    let mut printed = String::new();
     for block in blocks(include_str!("../../../../docs/guides/matching.md")) {
         match block {
             Block::Typed(lines) => {
@@ -25,15 +26,7 @@ fn send_sets_the_group_and_the_correlation_id() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     broker.done(&["send", "q", "other"]);
-    broker.done(&[
-        "send",
-        "q",
-        "wanted",
-        "--group",
-        "g",
-        "--correlation-id",
-        "7",
-    ]);
+    broker.done_line("send q wanted --group g --correlation-id 7");
     let selector = "JMSXGroupID = 'g' AND JMSCorrelationID = '7'";
     assert_eq!(
         broker.done(&["receive", "q?exclusive=true", "--selector", selector]),

@@ -97,13 +97,12 @@ fn an_import_takes_windows_files_and_names_a_bad_line_before_any_change() {
 
 #[test]
 fn unusual_bodies_survive_two_exports() {
-    let (rig, header) = (Rig::start(), b"\x00\x53\x70\xc0\x02\x01\x41");
+    let rig = Rig::start();
+    let header = b"\x00\x53\x70\xc0\x02\x01\x41";
     let two_sections_and_footer =
         b"\x00\x53\x75\xa0\x01a\x00\x53\x75\xa0\x01b\x00\x53\x78\xc1\x01\x00";
-    let (sequence, float) = (
-        b"\x00\x53\x76\xc0\x03\x01\x50\x07",
-        b"\x00\x53\x77\x72\x3d\xcc\xcc\xcd",
-    );
+    let sequence = b"\x00\x53\x76\xc0\x03\x01\x50\x07";
+    let float = b"\x00\x53\x77\x72\x3d\xcc\xcc\xcd";
     let bodies: [(&[u8], u32); 4] = [
         (two_sections_and_footer, 0),
         (sequence, 0),
@@ -131,10 +130,8 @@ fn unusual_bodies_survive_two_exports() {
 #[test]
 fn an_import_from_standard_input_names_an_unusable_temporary_folder() {
     let rig = Rig::start();
-    let (mut import, folder) = (
-        rig.broker.command(&["queue", "import", "q"]),
-        rig.dir.path().join("missing"),
-    );
+    let mut import = rig.broker.command(&["queue", "import", "q"]);
+    let folder = rig.dir.path().join("missing");
     import.env("TMPDIR", &folder);
     let (code, error) = crate::common::refused(import);
     assert!(

@@ -225,10 +225,7 @@ async fn a_message_is_shown_with_every_property_and_usable_advice() {
         .await
         .send("q", Message::new("text").with_property("ratio", f64::NAN))
         .await;
-    let page = crate::common::get_text(
-        &format!("http://{}", rig.broker.http()),
-        "/console/message?name=q&sequence=1",
-    );
+    let page = crate::common::get_text(&rig.broker.url(), "/console/message?name=q&sequence=1");
     assert!(page.contains("<dt>ratio</dt>"), "{page}");
     rig.run("send q --size 65MiB");
     let advice = String::from_utf8(rig.output("message show q 2").stderr).unwrap();

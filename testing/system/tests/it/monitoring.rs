@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 fn assert_metrics(broker: &Broker, expected: &[&str]) -> String {
-    let metrics = get_text(&format!("http://{}", broker.http()), "/metrics");
+    let metrics = get_text(&broker.url(), "/metrics");
     for line in expected {
         assert!(
             metrics.contains(&format!("\npackhorse_{line}\n")),
@@ -73,10 +73,8 @@ fn attribute<'a>(span: &'a Value, key: &str) -> &'a str {
 
 #[test]
 fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
-    let (dir, collector) = (
-        tempfile::tempdir().unwrap(),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let collector = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!(
         "--set=traces.endpoint=http://{}",
         collector.local_addr().unwrap()
@@ -92,7 +90,8 @@ fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
         dir.path(),
         &["--shards=2", &endpoint, "--set=traces.headers=X-Key=a%20b"],
     );
-    let (trace, parent) = ("0a".repeat(16), "0b".repeat(8));
+    let trace = "0a".repeat(16);
+    let parent = "0b".repeat(8);
     for flags in ["00", "invalid", "01"] {
         broker.done(&[
             "send",

@@ -5,10 +5,8 @@ use std::net::TcpListener;
 
 #[test]
 fn a_node_whose_seed_does_not_answer_is_not_ready_and_refuses_topic_messages() {
-    let (dir, seed) = (
-        tempfile::tempdir().unwrap(),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let seed = TcpListener::bind("127.0.0.1:0").unwrap();
     let join = seed.local_addr().unwrap().to_string();
     let flags = [
         "--cluster",
@@ -19,10 +17,7 @@ fn a_node_whose_seed_does_not_answer_is_not_ready_and_refuses_topic_messages() {
         &join,
     ];
     let broker = Broker::start(dir.path(), &flags);
-    assert_eq!(
-        get(&format!("http://{}", broker.http()), "/readyz")["code"],
-        "not-joined"
-    );
+    assert_eq!(get(&broker.url(), "/readyz")["code"], "not-joined");
     let (code, said) = refused(broker.command(&["send", "topic://t", "x"]));
     assert!(
         code != Some(0) && said.contains("has not joined its cluster"),

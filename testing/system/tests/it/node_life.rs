@@ -29,7 +29,7 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker
 }
 
 fn readiness(broker: &Broker) -> String {
-    get(&format!("http://{}", broker.http()), "/readyz")["code"]
+    get(&broker.url(), "/readyz")["code"]
         .as_str()
         .unwrap_or("ready")
         .into()
@@ -70,10 +70,8 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, file) = (dir.path(), dir.path().join("b/data/users.toml"));
     let a = joined(dir, "a", None, &ADMIN);
-    let (b, c) = (
-        joined(dir, "b", Some(&a), &[]),
-        joined(dir, "c", Some(&a), &ADMIN),
-    );
+    let b = joined(dir, "b", Some(&a), &[]);
+    let c = joined(dir, "c", Some(&a), &ADMIN);
     admin(&a, "send q x");
     assert!(!b.run(&["receive", "q"]).status.success());
     admin(&c, "user add ann --no-password");
@@ -207,10 +205,8 @@ fn nodes_that_were_each_given_the_same_administrator_join() {
 
 #[test]
 fn a_guest_of_a_node_that_has_not_joined_defines_nothing() {
-    let (dir, seed) = (
-        tempfile::tempdir().unwrap(),
-        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let seed = seed.local_addr().unwrap().to_string();
     let b = start(dir.path(), "b", None, &["--join", &seed]);
     for line in [
@@ -286,7 +282,8 @@ fn a_revoked_token_gets_no_data_and_changes_nothing_on_a_refused_copy() {
 
 #[test]
 fn a_graceful_shutdown_frees_the_client_ids_of_one_of_two_nodes() {
-    let (dir, stomp) = (tempfile::tempdir().unwrap(), ["--stomp", "127.0.0.1:0"]);
+    let dir = tempfile::tempdir().unwrap();
+    let stomp = ["--stomp", "127.0.0.1:0"];
     let a = joined(dir.path(), "a", None, &stomp);
     let b = joined(dir.path(), "b", Some(&a), &stomp);
     await_voters(&b, 2);

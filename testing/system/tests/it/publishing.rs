@@ -167,10 +167,5 @@ fn publishing_needs_the_rights_of_a_producer() {
 fn a_large_body_is_downloaded_whole() {
     let rig = Rig::start();
     rig.run("send q --size 3MiB");
-    assert!(
-        get_text(
-            &format!("http://{}", rig.broker.http()),
-            "/api/v1/queues/q/messages/1/body"
-        ) == "x".repeat(3 << 20)
-    );
+    assert!(get_text(&rig.broker.url(), "/api/v1/queues/q/messages/1/body") == "x".repeat(3 << 20));
 }

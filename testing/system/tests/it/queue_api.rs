@@ -1,4 +1,4 @@
-//! The responses against the OpenAPI document, and the rights that repairs need.
+//! The responses against the OpenAPI document, and the rights that operations on messages need.
 
 use crate::rig::Rig;
 use crate::users::{basic, call, online, start_with_admin};
@@ -6,65 +6,70 @@ use packhorse_client::ConnectOptions;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Collects the properties of an object's schema, each with whether it is required.
-fn properties<'d>(document: &'d Value, schema: &'d Value) -> Vec<(&'d str, bool)> {
+/// A property in the schema of an object.
+struct Property<'d> {
+    name: &'d str,
+    is_required: bool,
+}
+
+/// Collects the properties of an object's schema, including those of the schemas that it combines.
+fn properties<'d>(document: &'d Value, schema: &'d Value) -> Vec<Property<'d>> {
     if let Some(reference) = schema["$ref"].as_str() {
         return properties(document, document.pointer(&reference[1..]).unwrap());
     }
-    let is_required = |name| {
-        schema["required"]
-            .as_array()
-            .is_some_and(|names| names.contains(&json!(name)))
-    };
-    let own = schema["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| (&**name, is_required(name)));
-    own.chain(
-        schema["allOf"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .flat_map(|part| properties(document, part)),
-    )
-    .collect()
+
+    let required = schema["required"].as_array();
+    let mut all = Vec::new();
+    for (name, _) in schema["properties"].as_object().into_iter().flatten() {
+        let is_required = required.is_some_and(|names| names.contains(&json!(name)));
+        all.push(Property { name, is_required });
+    }
+
+    for part in schema["allOf"].as_array().into_iter().flatten() {
+        all.extend(properties(document, part));
+    }
+    all
+}
+
+/// Checks that `answer` has all required properties of `schema`, and no unknown ones.
+fn assert_described(document: &Value, schema: &Value, answer: &Value, request: &str) {
+    let described = properties(document, schema);
+    let given = answer.as_object().unwrap();
+
+    for name in given.keys() {
+        let is_described = described.iter().any(|property| property.name == name);
+        assert!(is_described, "{request}: {name} is not described: {answer}");
+    }
+    for Property { name, is_required } in described {
+        if is_required {
+            assert!(
+                given.contains_key(name),
+                "{request}: {name} is missing: {answer}"
+            );
+        }
+    }
 }
 
 #[tokio::test]
 async fn responses_have_the_described_fields() {
     let rig = Rig::start();
-    let (client, document) = (rig.worker().await, rig.call("GET", "/openapi.json", "").1);
+    let client = rig.worker().await;
+    let (_, document) = rig.call("GET", "/openapi.json", "");
     let check = |method: &str, route: &str, id: &str, body: &str| {
         let path = route
             .replace("{name}", "q")
             .replace("{sequence}", id)
             .replace("{id}", id);
-        let route = route.split('?').next().unwrap();
         let (status, answer) = rig.call(&method.to_uppercase(), &path, body);
-        let response =
-            &document["paths"][format!("/api/v1{route}")][method]["responses"][status.to_string()];
-        let (described, given) = (
-            properties(
-                &document,
-                &response["content"]["application/json"]["schema"],
-            ),
-            answer.as_object().unwrap(),
-        );
-        assert!(
-            given
-                .keys()
-                .all(|key| described.iter().any(|(name, _)| name == key)),
-            "{method} {path}: {answer}"
-        );
-        assert!(
-            described
-                .iter()
-                .all(|(name, required)| !required || given.contains_key(*name)),
-            "{method} {path}: {answer}"
-        );
+
+        let route = route.split('?').next().unwrap();
+        let operation = &document["paths"][format!("/api/v1{route}")][method];
+        let response = &operation["responses"][status.to_string()];
+        let schema = &response["content"]["application/json"]["schema"];
+        assert_described(&document, schema, &answer, &format!("{method} {path}"));
         answer
     };
+
     let letter = r#"{"body": "text", "dead_letter": {"reason": "rejected", "origin": "q"}}"#;
     for (method, route, id, body) in [
         ("post", "messages", "", letter),
@@ -84,6 +89,7 @@ async fn responses_have_the_described_fields() {
     ] {
         check(method, &format!("/queues/{{name}}/{route}"), id, body);
     }
+
     for (method, route, body) in [
         ("get", "", ""),
         ("get", "/retained/messages", ""),
@@ -94,6 +100,7 @@ async fn responses_have_the_described_fields() {
     ] {
         check(method, &format!("/queues/{{name}}{route}"), "2", body);
     }
+
     for route in [
         "/dead-letters",
         "/trace?id=x",
@@ -102,6 +109,7 @@ async fn responses_have_the_described_fields() {
     ] {
         check("get", route, "", "");
     }
+
     check("post", "/definitions", "", "");
     check("put", "/topics/{name}", "", "");
     check(
@@ -115,6 +123,7 @@ async fn responses_have_the_described_fields() {
             check(method, &format!("/{resource}{rest}"), "", "");
         }
     }
+
     let _held = client.take("other").await;
     for resource in ["operations", "links", "sessions", "connections"] {
         let list = check("get", &format!("/{resource}"), "", "");
@@ -142,6 +151,7 @@ fn a_repair_needs_rights_on_both_queues() {
             &body.to_string(),
         )
     };
+
     let permissions = json!([{ "pattern": "DLQ", "rights": ["manage", "send"] }]);
     ask(
         "admin",
@@ -150,18 +160,17 @@ fn a_repair_needs_rights_on_both_queues() {
         json!({ "password": "hunter2", "permissions": permissions }),
     );
     ask("admin", "PUT", "/queues/private", json!({}));
+
     let letter =
         json!({ "body": "text", "dead_letter": { "reason": "rejected", "origin": "private" } });
-    assert_eq!(
-        ask(
-            "admin",
-            "POST",
-            "/queues/DLQ/messages/import",
-            letter.clone()
-        )
-        .1["id"],
-        "1"
+    let (_, imported) = ask(
+        "admin",
+        "POST",
+        "/queues/DLQ/messages/import",
+        letter.clone(),
     );
+    assert_eq!(imported["id"], "1");
+
     for (method, path, body) in [
         ("GET", "", json!({})),
         ("GET", "/1/explain", json!({})),
@@ -171,12 +180,10 @@ fn a_repair_needs_rights_on_both_queues() {
         ("POST", "/move", json!({ "to": "private" })),
         ("POST", "/delete", json!({ "search": "text" })),
     ] {
-        assert_eq!(
-            ask("ann", method, &format!("/queues/DLQ/messages{path}"), body).0,
-            403,
-            "{method} {path}"
-        );
+        let (status, _) = ask("ann", method, &format!("/queues/DLQ/messages{path}"), body);
+        assert_eq!(status, 403, "{method} {path}");
     }
+
     assert_eq!(ask("ann", "DELETE", "/operations/1", json!({})).0, 404);
     assert_eq!(
         ask("ann", "DELETE", "/queues/DLQ/messages/1", json!({})).0,
@@ -194,6 +201,7 @@ async fn users_browse_subscriptions_by_their_topic_and_no_temporary_queue() {
     ] {
         online(&broker, "admin", line).unwrap();
     }
+
     let options = ConnectOptions::new(format!("amqp://admin:hunter2@{}", broker.amqp())).unwrap();
     let connection = options
         .connect_timeout(Duration::from_secs(120))
@@ -202,13 +210,12 @@ async fn users_browse_subscriptions_by_their_topic_and_no_temporary_queue() {
         .unwrap();
     let session = connection.session().await.unwrap();
     let replies = session.temporary_consumer().await.unwrap();
+
     let browse = format!("queue browse {}", replies.address().await.unwrap());
     assert_eq!(online(&broker, "admin", &browse).unwrap(), "no messages\n");
-    assert!(
-        online(&broker, "ann", &browse)
-            .unwrap_err()
-            .contains("manage")
-    );
+    let refusal = online(&broker, "ann", &browse).unwrap_err();
+    assert!(refusal.contains("manage"), "{refusal}");
+
     call(
         &broker,
         &[basic("admin")],

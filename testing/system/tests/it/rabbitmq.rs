@@ -32,7 +32,8 @@ fn definitions() -> Value {
 
 #[test]
 fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
-    let (rig, other) = (Rig::start(), Rig::start());
+    let rig = Rig::start();
+    let other = Rig::start();
     rig.write("old.json", format!("\u{feff}{:#}", definitions()));
     let report = rig.run("import old.json");
     for part in [
@@ -72,7 +73,8 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
 
 #[test]
 fn imported_users_see_and_change_only_what_they_may() {
-    let (rig, mut all) = (Rig::start(), definitions());
+    let rig = Rig::start();
+    let mut all = definitions();
     rig.write("old.json", all.to_string());
     rig.run("definitions import old.json");
     rig.run("send /exchanges/vhost:shop.e/a.b text");

@@ -94,7 +94,8 @@ impl Rig {
     /// Returns the bodies that `queue browse` lists with these arguments, separated by spaces.
     #[track_caller]
     pub(crate) fn bodies(&self, arguments: &str) -> String {
-        let (mut bodies, mut after) = (Vec::new(), Some("0".to_string()));
+        let mut bodies = Vec::new();
+        let mut after = Some("0".to_string());
         while let Some(sequence) = after {
             let page = self.json(&format!("queue browse {arguments} --after {sequence}"));
             bodies.extend(

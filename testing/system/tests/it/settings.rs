@@ -249,7 +249,8 @@ fn an_ignored_variable_is_reported_with_the_right_name() {
 #[test]
 fn a_tilde_is_the_home_directory_unless_a_store_is_at_the_literal_path() {
     let dir = tempfile::tempdir().unwrap();
-    let (home, literal) = (dir.path().join("home"), dir.path().join("~"));
+    let home = dir.path().join("home");
+    let literal = dir.path().join("~");
     let file = "[data]\ndir = '~/ph'\nsegment_bytes = '1MiB'";
     start(dir.path(), file).done(&["send", "q", "kept"]);
     assert!(home.join("ph/STORE").exists() && !literal.exists());

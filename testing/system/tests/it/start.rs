@@ -297,7 +297,7 @@ fn the_effective_configuration_is_shown_with_origins_offline_and_online() {
     );
 
     let broker = Broker::start(dir.path(), &["--config", file.to_str().unwrap()]);
-    let url = format!("http://{}", broker.http());
+    let url = broker.url();
     let online = common::get(&url, "/api/v1/config");
     assert_eq!(of(&online, "limits.max_links"), (json!(7), "file".into()));
     let status: Value = serde_json::from_str(&broker.done(&["status", "--json"])).unwrap();

@@ -159,7 +159,7 @@ pub(crate) fn admin(broker: &Broker, line: &str) -> String {
 }
 
 pub(crate) fn is_ready(broker: &Broker) -> bool {
-    get(&format!("http://{}", broker.http()), "/readyz")["status"] == "ready"
+    get(&broker.url(), "/readyz")["status"] == "ready"
 }
 
 pub(crate) fn await_ready(broker: &Broker) {

@@ -96,7 +96,7 @@ impl Secured {
     }
 
     fn expiry(&self) -> String {
-        let metrics = get_text(&format!("http://{}", self.broker.http()), "/metrics");
+        let metrics = get_text(&self.broker.url(), "/metrics");
         let name = "packhorse_tls_certificate_expiry_timestamp_seconds ";
         metrics
             .lines()
@@ -239,10 +239,7 @@ fn a_reload_applies_tls_settings_and_names_those_that_need_a_restart() {
         0,
         r#"{"restart_required":["log.level"]}"#,
     );
-    let config = get(
-        &format!("http://{}", secured.broker.http()),
-        "/api/v1/config",
-    );
+    let config = get(&secured.broker.url(), "/api/v1/config");
     let value = |name| {
         &config["settings"]
             .as_array()

@@ -4,7 +4,7 @@ use crate::common::{Broker, packhorse, refused, serve};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_test_support::{binary, until};
-use rustix::process::{Resource, Rlimit, Signal};
+use rustix::process::{Resource, Signal};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
@@ -54,29 +54,24 @@ pub(crate) fn call(
     path: &str,
     body: &str,
 ) -> (u16, Value) {
-    let request = ureq::http::Request::builder()
+    let mut request = ureq::http::Request::builder()
         .method(method)
-        .uri(format!("http://{}{path}", broker.http()));
-    let request = headers.iter().fold(request, |request, (name, value)| {
-        request.header(*name, value)
-    });
+        .uri(format!("{}{path}", broker.url()));
+    for (name, value) in headers {
+        request = request.header(*name, value);
+    }
+    let request = request.header("content-type", "application/json");
+
     let agent = ureq::Agent::config_builder()
         .proxy(None)
         .http_status_as_error(false)
         .build()
         .new_agent();
-    let mut response = agent
-        .run(
-            request
-                .header("content-type", "application/json")
-                .body(body)
-                .unwrap(),
-        )
-        .unwrap();
-    (
-        response.status().as_u16(),
-        serde_json::from_slice(&response.body_mut().read_to_vec().unwrap()).unwrap_or_default(),
-    )
+    let mut response = agent.run(request.body(body).unwrap()).unwrap();
+
+    let bytes = response.body_mut().read_to_vec().unwrap();
+    let answer = serde_json::from_slice(&bytes).unwrap_or_default();
+    (response.status().as_u16(), answer)
 }
 
 fn status_for(broker: &Broker, headers: &[Header]) -> u16 {
@@ -88,6 +83,7 @@ fn run(command: &mut Command, line: &str) -> Result<String, String> {
     let (input, mut writer) = std::io::pipe().unwrap();
     writer.write_all(b"hunter2\r\n").unwrap();
     drop(writer);
+
     let output = command.args(line.split(' ')).stdin(input).output().unwrap();
     let [out, error] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
@@ -95,6 +91,7 @@ fn run(command: &mut Command, line: &str) -> Result<String, String> {
         !out.contains("hunter") && !error.contains("hunter"),
         "{out}{error}"
     );
+
     if output.status.success() {
         Ok(out)
     } else {
@@ -130,40 +127,40 @@ pub(crate) fn begin_login(broker: &Broker, mechanism: &str, response: &str) -> T
         response.as_bytes(),
     ]
     .concat();
-    let head = [
-        0,
-        0,
-        0,
-        fields.len() as u8 + 14,
-        2,
-        1,
-        0,
-        0,
-        0,
-        0x53,
-        0x41,
-        0xc0,
-        fields.len() as u8 + 1,
-        2,
-    ];
+    let length = fields.len() as u8;
+    // The size, a data offset of 2, the type SASL and the channel.
+    let frame_header = [0, 0, 0, length + 14, 2, 1, 0, 0];
+    // The descriptor of `sasl-init`, and the start of a list with two fields.
+    let list_header = [0, 0x53, 0x41, 0xc0, length + 1, 2];
+    let bytes = [
+        &b"AMQP\x03\x01\0\0"[..],
+        &frame_header,
+        &list_header,
+        &fields,
+    ]
+    .concat();
+
     let mut socket = TcpStream::connect(broker.amqp()).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    socket
-        .write_all(&[&b"AMQP\x03\x01\0\0"[..], &head, &fields].concat())
-        .unwrap();
+    socket.write_all(&bytes).unwrap();
     socket
 }
 
 /// Returns the frame that follows the header and the mechanisms.
 pub(crate) fn login_answer(mut socket: TcpStream) -> Vec<u8> {
     socket.read_exact(&mut [0; 8]).unwrap();
-    let [_, answer] = [[0; 4]; 2].map(|mut size| {
-        socket.read_exact(&mut size).unwrap();
-        let mut frame = vec![0; u32::from_be_bytes(size) as usize - 4];
-        socket.read_exact(&mut frame).unwrap();
-        frame
-    });
-    answer
+    let _mechanisms = read_frame(&mut socket);
+    read_frame(&mut socket)
+}
+
+/// Returns an AMQP 1.0 frame without its size.
+fn read_frame(socket: &mut TcpStream) -> Vec<u8> {
+    let mut size = [0; 4];
+    socket.read_exact(&mut size).unwrap();
+
+    let mut frame = vec![0; u32::from_be_bytes(size) as usize - size.len()];
+    socket.read_exact(&mut frame).unwrap();
+    frame
 }
 
 #[test]
@@ -172,52 +169,40 @@ fn a_new_user_can_work_until_restricted_and_each_refusal_names_the_grant() {
     let broker = start_with_admin(dir.path());
     let admin = |line: &str| online(&broker, "admin", line);
     let ann = |line: &str| online(&broker, "ann", line);
-    assert!(
-        admin("user add ann --password-stdin")
-            .unwrap()
-            .contains("packhorse permission grant ann")
-    );
-    assert!(
-        admin("user add ann --no-password")
-            .unwrap_err()
-            .contains("already exists")
-    );
+
+    let added = admin("user add ann --password-stdin").unwrap();
+    assert!(added.contains("packhorse permission grant ann"), "{added}");
+    let refusal = admin("user add ann --no-password").unwrap_err();
+    assert!(refusal.contains("already exists"), "{refusal}");
+
     ann("send other one").unwrap();
     admin("permission grant ann orders.# send,create").unwrap();
     ann("send orders.eu two").unwrap();
-    assert!(ann("send other three").is_err() && !ann("queue list").unwrap().contains("other"));
+    ann("send other three").unwrap_err();
+    assert!(!ann("queue list").unwrap().contains("other"));
+
     let refusal = ann("receive orders.eu").unwrap_err();
-    admin(refusal.split_once("run: packhorse ").unwrap().1.trim()).unwrap();
+    let (_, advised_command) = refusal.split_once("run: packhorse ").unwrap();
+    admin(advised_command.trim()).unwrap();
     assert_eq!(ann("receive orders.eu").unwrap(), "two\n");
 
-    let mut waiting = broker.command(&[
-        "receive",
-        "orders.eu",
-        "--timeout",
-        "2m",
-        "--user",
-        "ann",
-        "--password",
-        "hunter2",
-    ]);
-    let waiting = waiting.stderr(Stdio::piped()).spawn().unwrap();
+    let line = "receive orders.eu --timeout 2m --user ann --password hunter2";
+    let mut receive = broker.command(&Vec::from_iter(line.split(' ')));
+    let waiting = receive.stderr(Stdio::piped()).spawn().unwrap();
     wait_until(|| {
-        call(
+        let (_, queue) = call(
             &broker,
             &[basic("admin")],
             "GET",
             "/api/v1/queues/orders.eu",
             "",
-        )
-        .1["consumers"]
-            == 1
+        );
+        queue["consumers"] == 1
     });
+
     admin("permission revoke ann orders.eu").unwrap();
-    assert!(
-        String::from_utf8(waiting.wait_with_output().unwrap().stderr)
-            .unwrap()
-            .contains("amqp:unauthorized-access")
-    );
+    let error = String::from_utf8(waiting.wait_with_output().unwrap().stderr).unwrap();
+    assert!(error.contains("amqp:unauthorized-access"), "{error}");
     assert_eq!(
         admin("user list --json"),
         offline(dir.path(), "user list --json")
@@ -230,12 +215,14 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
     let broker = start_with_admin(dir.path());
     let admin = |line: &str| online(&broker, "admin", line);
     admin("user add ann --password-stdin").unwrap();
+
     let tokens = ["kept", "revoked", "brief --ttl 1ms"]
         .map(|rest| online(&broker, "ann", &format!("token create ann {rest}")).unwrap());
     let [kept, revoked, brief] = tokens
         .each_ref()
         .map(|token| [("authorization", format!("bearer {}", token.trim()))]);
     wait_until(|| status_for(&broker, &brief) == 401);
+
     run(
         broker.command(&[]).env("PACKHORSE_TOKEN", &tokens[1]),
         "queue create q",
@@ -255,22 +242,20 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
         "{decided}"
     );
 
-    fs::write(dir.path().join("new"), "hunter3\n").unwrap();
-    online(
-        &broker,
-        "ann",
-        &format!(
-            "user password ann --password-file {}",
-            dir.path().join("new").display()
-        ),
-    )
-    .unwrap();
+    let password_file = dir.path().join("new");
+    fs::write(&password_file, "hunter3\n").unwrap();
+    let change = format!(
+        "user password ann --password-file {}",
+        password_file.display()
+    );
+    online(&broker, "ann", &change).unwrap();
     assert_eq!(
         [&kept, &revoked, &[basic("ann")]].map(|headers| status_for(&broker, headers)),
         [200, 401, 401]
     );
     online(&broker, "ann", "send q x").unwrap_err();
     online(&broker, "ann", "send q x --password hunter3").unwrap();
+
     admin("user remove ann").unwrap();
     assert_eq!(
         [&kept, &[basic("hunter2")]].map(|headers| status_for(&broker, headers)),
@@ -291,6 +276,7 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
         "config show --set auth.admin_password=hunter2",
     )
     .unwrap();
+
     let read = |name| fs::read_to_string(dir.path().join(name)).unwrap();
     wait_until(|| read("log").contains("audit: PUT /api/v1/users/x"));
     let everything = format!("{}{}{config}{error}", read("log"), read("data/users.toml"));
@@ -309,20 +295,21 @@ fn changes_end_tokens_and_cached_logins_and_are_audited_without_secrets() {
 #[test]
 fn a_running_broker_follows_offline_edits_and_never_opens_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, file) = (
-        Broker::start(dir.path(), &[]),
-        dir.path().join("data/users.toml"),
-    );
+    let broker = Broker::start(dir.path(), &[]);
+    let file = dir.path().join("data/users.toml");
     let admin = |line: &str| online(&broker, "admin", line);
     offline(dir.path(), "user add admin --role admin --password-stdin").unwrap();
     wait_until(|| status_for(&broker, &[]) == 401);
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            (0..8).for_each(|n| {
-                drop(offline(dir.path(), &format!("user add a{n} --no-password")).unwrap())
-            })
+            for n in 0..8 {
+                offline(dir.path(), &format!("user add a{n} --no-password")).unwrap();
+            }
         });
-        (0..8).for_each(|n| drop(admin(&format!("user add b{n} --no-password")).unwrap()));
+        for n in 0..8 {
+            admin(&format!("user add b{n} --no-password")).unwrap();
+        }
     });
     admin("config reload").unwrap();
     assert_eq!(
@@ -330,6 +317,7 @@ fn a_running_broker_follows_offline_edits_and_never_opens_again() {
         18,
         "no concurrent edit is lost"
     );
+
     for line in [
         "user remove admin",
         "user set admin --role viewer",
@@ -339,12 +327,10 @@ fn a_running_broker_follows_offline_edits_and_never_opens_again() {
     }
 
     fs::write(&file, "version = ").unwrap();
-    assert!(
-        admin("config reload")
-            .unwrap_err()
-            .contains("users.toml: line 1")
-    );
+    let refusal = admin("config reload").unwrap_err();
+    assert!(refusal.contains("users.toml: line 1"), "{refusal}");
     assert_eq!(refused(serve(dir.path(), &[])).0, Some(64));
+
     fs::remove_file(&file).unwrap();
     admin("config reload").unwrap();
     assert_eq!(status_for(&broker, &[]), 401);
@@ -353,7 +339,8 @@ fn a_running_broker_follows_offline_edits_and_never_opens_again() {
     offline(dir.path(), "user add last --no-password").unwrap();
     offline(dir.path(), "user remove last").unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    assert!(status_for(&broker, &[]) == 401 && !broker.run(&["send", "q", "x"]).status.success());
+    assert_eq!(status_for(&broker, &[]), 401);
+    assert!(!broker.run(&["send", "q", "x"]).status.success());
 }
 
 #[test]
@@ -373,16 +360,15 @@ fn listening_beyond_loopback_needs_a_user_or_a_first_administrator() {
             "config check p.toml",
         )
     };
+
+    let refusal = check("").unwrap_err();
     assert!(
-        check("")
-            .unwrap_err()
-            .contains("`packhorse user add admin --role admin --data data`")
+        refusal.contains("`packhorse user add admin --role admin --data data`"),
+        "{refusal}"
     );
-    assert!(
-        check("missing")
-            .unwrap_err()
-            .contains("cannot read missing")
-    );
+    let refusal = check("missing").unwrap_err();
+    assert!(refusal.contains("cannot read missing"), "{refusal}");
+
     check("secret").unwrap();
     offline(dir.path(), "user add ann --no-password").unwrap();
     check("").unwrap();
@@ -393,18 +379,14 @@ fn a_restart_keeps_changed_passwords_and_the_salts_of_unknown_users() {
     let dir = tempfile::tempdir().unwrap();
     let salts = |broker: &Broker| {
         ["admin", "ghost", "other"].map(|user| {
-            let challenge = login_answer(begin_login(
-                broker,
-                "SCRAM-SHA-256",
-                &format!("n,,n={user},r=nonce"),
-            ));
-            String::from_utf8_lossy(&challenge)
-                .split_once(",s=")
-                .unwrap()
-                .1
-                .to_string()
+            let first_message = format!("n,,n={user},r=nonce");
+            let challenge = login_answer(begin_login(broker, "SCRAM-SHA-256", &first_message));
+            let challenge = String::from_utf8_lossy(&challenge);
+            let (_, salt) = challenge.split_once(",s=").unwrap();
+            salt.to_string()
         })
     };
+
     let broker = start_with_admin(dir.path());
     call(
         &broker,
@@ -418,6 +400,7 @@ fn a_restart_keeps_changed_passwords_and_the_salts_of_unknown_users() {
         before[0].len() == before[1].len() && before[1] != before[2],
         "{before:?}"
     );
+
     broker.kill();
     let broker = start_with_admin(dir.path());
     assert_eq!(salts(&broker), before);
@@ -426,37 +409,31 @@ fn a_restart_keeps_changed_passwords_and_the_salts_of_unknown_users() {
 
 #[test]
 fn a_thousand_clients_log_in_at_once_among_wrong_passwords_for_their_name() {
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    rustix::process::setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: limit.maximum,
-            ..limit
-        },
-    )
-    .unwrap();
+    let mut limit = rustix::process::getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    rustix::process::setrlimit(Resource::Nofile, limit).unwrap();
+
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
+
     let is_guess = |n: usize| n.is_multiple_of(21);
-    let sockets: Vec<_> = (0..1050)
-        .map(|n| {
-            begin_login(
-                &broker,
-                "PLAIN",
-                if is_guess(n) {
-                    "\0admin\0guess"
-                } else {
-                    "\0admin\0hunter2"
-                },
-            )
-        })
-        .collect();
+    let mut sockets = Vec::new();
+    for n in 0..1050 {
+        let password = if is_guess(n) { "guess" } else { "hunter2" };
+        sockets.push(begin_login(
+            &broker,
+            "PLAIN",
+            &format!("\0admin\0{password}"),
+        ));
+    }
+
     for (n, socket) in sockets.into_iter().enumerate() {
         assert!(
             login_answer(socket).ends_with(&[0x50, is_guess(n).into()]),
             "the outcome of login {n}"
         );
     }
+
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
 }
@@ -467,9 +444,11 @@ fn files_that_root_writes_belong_to_the_owner_of_the_directory() {
     // Without root this fails, and the rest checks that the files are the caller's own.
     let _ = std::os::unix::fs::chown(&dir, Some(4242), Some(4243));
     let owner = dir.path().metadata().unwrap();
+
     offline(dir.path(), "user list").unwrap_err();
     offline(dir.path(), "user add ann --no-password").unwrap();
     offline(dir.path(), "user set ann --max-links 5").unwrap();
+
     for (name, mode) in [
         ("data", 0o700),
         ("data/users.toml", 0o600),

@@ -179,13 +179,7 @@ fn queues_are_created_listed_shown_and_deleted() {
     let page: Value =
         serde_json::from_str(&broker.done(&["queue", "list", "--json", "--limit", "2"])).unwrap();
     assert_eq!(page["next"], "q0");
-    assert_eq!(
-        page,
-        common::get(
-            &format!("http://{}", broker.http()),
-            "/api/v1/queues?limit=2"
-        )
-    );
+    assert_eq!(page, common::get(&broker.url(), "/api/v1/queues?limit=2"));
 
     broker.done(&["send", "q1", "in the way"]);
     let output = broker.run(&["queue", "delete", "q1"]);

@@ -58,6 +58,11 @@ impl Broker {
         self.facts["http"].as_str().unwrap().to_string()
     }
 
+    /// Returns the URL of the HTTP listener, without a path.
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.http())
+    }
+
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal).unwrap();
     }
@@ -82,7 +87,7 @@ impl Broker {
         let mut command = packhorse();
         command
             .args(words)
-            .env("PACKHORSE_URL", format!("http://{}", self.http()))
+            .env("PACKHORSE_URL", self.url())
             .env("PACKHORSE_AMQP", self.amqp());
         command
     }
@@ -94,15 +99,30 @@ impl Broker {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Like [`Broker::run`], with words that are separated by single spaces.
+    pub(crate) fn run_line(&self, line: &str) -> Output {
+        self.run(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Like [`Broker::done`], with words that are separated by single spaces.
+    pub(crate) fn done_line(&self, line: &str) -> String {
+        self.done(&Vec::from_iter(line.split(' ')))
+    }
+
     /// Counters of a queue, over HTTP.
     pub(crate) fn queue(&self, name: &str) -> Value {
         let escaped =
             percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
-        get(
-            &format!("http://{}", self.http()),
-            &format!("/api/v1/queues/{escaped}"),
-        )
+        get(&self.url(), &format!("/api/v1/queues/{escaped}"))
     }
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub(crate) fn succeed(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs a command to its end: exit code and standard error.

@@ -32,7 +32,7 @@ fn migrate(site: &Site, node: &str, from: &str, to: &str) {
 }
 
 fn until_ready(node: &Broker) {
-    let url = format!("http://{}", node.http());
+    let url = node.url();
     until("readiness", || get(&url, "/readyz")["status"] == "ready");
 }
 
@@ -122,7 +122,7 @@ fn one_node_of_three_is_enough_and_shows_the_others_behind_a_pooler() {
     b.kill();
     c.signal(Signal::STOP);
     a.done(&["queue", "update", "q", "--max-deliveries", "3"]);
-    let url = format!("http://{}", a.http());
+    let url = a.url();
     until("the metric", || {
         get_text(&url, "/metrics").contains("\npackhorse_catalog_nodes_not_current 2\n")
     });

@@ -30,7 +30,8 @@ fn assert_nothing_is_left(site: &Site) {
 #[ignore = "needs PostgreSQL"]
 fn a_kill_during_a_large_message_leaves_all_of_it_or_nothing_on_postgres() {
     let site = Site::new();
-    let (mut broker, bytes) = (site.start(), size(4 << 20, (1 << 30) - 1024));
+    let mut broker = site.start();
+    let bytes = size(4 << 20, (1 << 30) - 1024);
     let halfway = format!("NEW.start > {}", bytes / 2);
     for (table, condition, commits) in [
         ("chunk", &*halfway, true),
@@ -89,7 +90,8 @@ async fn send_in_transaction(address: String, count: u64) -> packhorse_client::R
 #[ignore = "needs PostgreSQL"]
 fn a_kill_during_a_large_commit_leaves_all_of_it_or_nothing_on_postgres() {
     let site = Site::new();
-    let (mut broker, count) = (site.start(), size(1200, 100_000));
+    let mut broker = site.start();
+    let count = size(1200, 100_000);
     for (table, commits) in [("work", true), ("ref", false), ("ref", true)] {
         let pause_at = if commits {
             Site::pause_at_commit
@@ -220,13 +222,7 @@ fn retained_messages_give_way_to_producers_on_a_full_disk_on_postgres() {
 
     // Each round passes 2 MB, and checks that every message arrives.
     for _ in 0..size(6, 25) {
-        broker.done(&[
-            "bench",
-            "--count=250",
-            "--size=7900",
-            "--window=20",
-            "--quiet",
-        ]);
+        broker.done_line("bench --count=250 --size=7900 --window=20 --quiet");
     }
 
     let history = "ref WHERE queue >> 57 & 3 = 1";

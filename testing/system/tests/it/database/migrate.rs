@@ -9,12 +9,10 @@ const GUIDE: &str = include_str!("../../../../../docs/operations/change-store.md
 const SCHEMA: &str = include_str!("../../../../../docs/formats/postgres.md");
 
 fn command(site: &Site, line: &str) -> Command {
-    let (mut command, line) = (
-        packhorse(),
-        line.replace(
-            "postgres://packhorse@localhost/packhorse",
-            &site.server.url(),
-        ),
+    let mut command = packhorse();
+    let line = line.replace(
+        "postgres://packhorse@localhost/packhorse",
+        &site.server.url(),
     );
     command
         .env("PGCONNECT_TIMEOUT", "60")
@@ -50,10 +48,8 @@ fn a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_comple
     };
     let dir = site.dir.path();
     let interrupt = |line, event, condition, commits| {
-        let (pause, child) = (
-            site.pause_at(event, condition),
-            command(&site, line).spawn().unwrap(),
-        );
+        let pause = site.pause_at(event, condition);
+        let child = command(&site, line).spawn().unwrap();
         pause.interrupt(commits, || kill(child));
     };
     let broker = Broker::start(dir, &[]);
@@ -61,15 +57,7 @@ fn a_killed_migration_never_leaves_two_usable_stores_and_running_it_again_comple
         broker.done(&["send", "q", text]);
     }
     broker.done(&["send", "large", "--size", "3000000"]);
-    broker.done(&[
-        "tx",
-        "prepare",
-        "1:aa:",
-        "--receive",
-        "q",
-        "--send",
-        "q=prepared",
-    ]);
+    broker.done_line("tx prepare 1:aa: --receive q --send q=prepared");
     assert!(run(&site, there, 66).contains("in use"));
     broker.kill();
     assert!(

@@ -154,10 +154,8 @@ struct Pause<'a> {
 impl Pause<'_> {
     /// Calls `kill` while the statement is paused. The database then commits the statement or aborts it.
     fn interrupt(self, commits: bool, kill: impl FnOnce()) {
-        let (server, paused) = (
-            &self.site.server,
-            "FROM pg_locks WHERE locktype = 'advisory' AND NOT granted",
-        );
+        let server = &self.site.server;
+        let paused = "FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
         until("the statement", || {
             !server.query(&format!("SELECT 1 {paused}")).is_empty()
         });
@@ -213,7 +211,8 @@ fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 #[ignore = "needs PostgreSQL"]
 fn backup_points_to_pg_dump() {
     let site = Site::new();
-    let (broker, target) = (site.start(), site.dir.path().join("backup"));
+    let broker = site.start();
+    let target = site.dir.path().join("backup");
     let (code, said) =
         crate::common::refused(broker.command(&["backup", target.to_str().unwrap()]));
     assert!(

@@ -1,7 +1,7 @@
 //! Definitions and topics with two nodes in one database.
 
 use super::{Site, until};
-use crate::common::{Broker, packhorse};
+use crate::common::{Broker, packhorse, succeed};
 use rustix::process::Signal;
 
 /// No node is adopted, so that one that is stopped stays down.
@@ -10,27 +10,17 @@ pub(super) fn start(site: &Site, node: &str) -> Broker {
 }
 
 pub(super) fn start_at(site: &Site, url: &str, node: &str) -> Broker {
-    let (mut command, ready_file) = (packhorse(), site.dir.path().join(format!("{node}.json")));
+    let mut command = packhorse();
+    let ready_file = site.dir.path().join(format!("{node}.json"));
     command
         .env("PGCONNECT_TIMEOUT", "60")
         .current_dir(&site.dir);
-    command.args([
-        "serve",
-        "--store",
-        url,
-        "--node",
-        node,
-        "--listen",
-        "127.0.0.1:0",
-    ]);
-    command.args([
-        "--http",
-        "127.0.0.1:0",
-        "--set",
-        "store.lease_ms=10min",
-        "--set",
-        "store.adopt_after_ms=0",
-    ]);
+    command
+        .args(["serve", "--store", url, "--node", node])
+        .args(["--listen", "127.0.0.1:0"])
+        .args(["--http", "127.0.0.1:0"])
+        .args(["--set", "store.lease_ms=10min"])
+        .args(["--set", "store.adopt_after_ms=0"]);
     Broker::spawn(command.arg("--ready-file").arg(&ready_file), &ready_file)
 }
 
@@ -45,16 +35,9 @@ fn send(site: &Site, address: &str, body: &str) {
 }
 
 fn receive(broker: &Broker, topic: &str, name: &str, count: &str) -> String {
-    broker.done(&[
-        "receive",
-        &format!("topic://{topic}"),
-        "--subscription",
-        name,
-        "--count",
-        count,
-        "--timeout",
-        "2min",
-    ])
+    broker.done_line(&format!(
+        "receive topic://{topic} --subscription {name} --count {count} --timeout 2min"
+    ))
 }
 
 #[test]
@@ -73,11 +56,13 @@ fn the_outbox_and_publishers_reach_the_stored_subscriptions_of_a_node_that_has_n
     ] {
         send(&site, address, "row");
     }
+
     b.signal(Signal::STOP);
     let a = start(&site, "a");
     until("the outbox", || site.count("outbox") == 0);
     a.done(&["send", "topic://prices", "sent"]);
     b.signal(Signal::CONT);
+
     assert_eq!(receive(&b, "prices", "s", "2"), "row\nsent\n");
     assert_eq!(receive(&b, "news.>", "all", "1"), "row\n");
     assert_eq!(super::receive(&b, "Consumer.A.VirtualTopic.T", 1), "row\n");
@@ -87,13 +72,14 @@ fn the_outbox_and_publishers_reach_the_stored_subscriptions_of_a_node_that_has_n
 #[ignore = "needs PostgreSQL"]
 fn a_plain_name_in_the_outbox_means_the_topic_of_another_node() {
     let site = Site::new();
-    let (a, b) = (start(&site, "a"), start(&site, "b"));
+    let a = start(&site, "a");
+    let b = start(&site, "b");
     b.done(&["subscription", "create", "s", "--topic", "prices"]);
     b.done(&["topic", "create", "both"]);
     b.done(&["queue", "create", "both"]);
-    ["prices", "both"]
-        .into_iter()
-        .for_each(|name| send(&site, name, name));
+
+    send(&site, "prices", "prices");
+    send(&site, "both", "both");
     assert_eq!(receive(&b, "prices", "s", "1"), "prices\n");
     assert_eq!(super::receive(&b, "both", 1), "both\n");
     assert!(!a.done(&["queue", "list"]).contains("prices "));
@@ -116,32 +102,33 @@ fn topic_messages_between_nodes_survive_a_migration_that_renames_the_cluster() {
         ];
         Broker::start(&dir, &[&flags, more].concat())
     };
+
     let a = journal_node("a", &[]);
     let b = journal_node("b", &["--join", &a.amqp()]);
     b.done(&["subscription", "create", "s", "--topic", "t"]);
     a.done(&["topic", "create", "t"]);
     a.done(&["send", "topic://t", "probe"]);
+
     stop(b);
-    ["1", "2"]
-        .into_iter()
-        .for_each(|body| drop(a.done(&["send", "topic://t", body])));
+    a.done(&["send", "topic://t", "1"]);
+    a.done(&["send", "topic://t", "2"]);
     stop(a);
+
     for node in ["a", "b"] {
-        let (from, to) = (format!("{node}/data"), site.server.url());
+        let from = format!("{node}/data");
+        let to = site.server.url();
         let migrate = [
             "store", "migrate", "--from", &from, "--to", &to, "--node", node,
         ];
-        assert!(
-            packhorse()
-                .env("PGCONNECT_TIMEOUT", "60")
-                .current_dir(&site.dir)
-                .args(migrate)
-                .status()
-                .unwrap()
-                .success()
-        );
+        let mut command = packhorse();
+        command
+            .env("PGCONNECT_TIMEOUT", "60")
+            .current_dir(&site.dir);
+        succeed(command.args(migrate));
     }
-    let (a, b) = (start(&site, "a"), start(&site, "b"));
+
+    let a = start(&site, "a");
+    let b = start(&site, "b");
     a.done(&["send", "topic://t", "3"]);
     let bodies =
         std::iter::repeat_with(|| receive(&b, "t", "s", "1")).filter(|body| body != "probe\n");
@@ -156,6 +143,7 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
     a.done(&["queue", "create", "orders", "--max-deliveries", "2"]);
     a.done(&["subscription", "create", "s", "--topic", "prices"]);
     stop(a);
+
     let b = start(&site, "b");
     b.done(&["send", "topic://prices", "kept"]);
     assert_eq!(receive(&b, "prices", "s", "1"), "kept\n");
@@ -164,15 +152,11 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
     b.done(&["subscription", "delete", "s", "--force"]);
     let catalog = b.done(&["cluster", "catalog"]);
     stop(b);
+
     let a = start(&site, "a");
     a.done(&["send", "topic://prices", "unrouted"]);
-    assert_eq!(
-        (
-            a.done(&["cluster", "catalog"]),
-            &a.queue("orders")["settings"]["max_deliveries"]
-        ),
-        (catalog, &3.into())
-    );
+    assert_eq!(a.done(&["cluster", "catalog"]), catalog);
+    assert_eq!(a.queue("orders")["settings"]["max_deliveries"], 3);
     assert!(!a.done(&["subscription", "list"]).contains("prices"));
 }
 
@@ -180,12 +164,14 @@ fn nodes_that_never_run_together_share_their_definitions_through_the_database() 
 #[ignore = "needs PostgreSQL"]
 fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
     let site = Site::new();
-    let (a, b) = (start(&site, "a"), start(&site, "b"));
+    let a = start(&site, "a");
+    let b = start(&site, "b");
     until("the connection", || {
         b.done(&["cluster", "status"]).contains(" up ")
     });
     a.done(&["subscription", "create", "s", "--topic", "t"]);
     a.done(&["send", "topic://t", "1"]);
+
     b.done(&["cluster", "remove", "a", "--timeout", "2min"]);
     a.kill();
     send(&site, "topic://t", "2");
@@ -206,6 +192,7 @@ fn a_removed_node_that_is_started_again_joins_as_a_new_one() {
             .query("SELECT broker FROM packhorse.node WHERE name = 'b'")
     };
     let first_id = broker_id();
+
     until("the connection", || {
         a.done(&["cluster", "status"]).contains(" up ")
     });
@@ -229,52 +216,21 @@ fn a_removed_node_that_is_started_again_joins_as_a_new_one() {
 #[ignore = "needs PostgreSQL"]
 fn a_migrated_broker_stays_out_while_its_definitions_conflict() {
     let site = Site::new();
-    let readiness = |node: &Broker| {
-        crate::common::get(&format!("http://{}", node.http()), "/readyz")["code"].clone()
-    };
+    let readiness = |node: &Broker| crate::common::get(&node.url(), "/readyz")["code"].clone();
+
     let a = start(&site, "a");
-    a.done(&[
-        "queue",
-        "create",
-        "limited",
-        "--max-messages",
-        "4",
-        "--full",
-        "drop-oldest",
-    ]);
+    a.done_line("queue create limited --max-messages 4 --full drop-oldest");
     a.done(&["send", "full", "x", "--count", "50"]);
 
     let single = Broker::start(site.dir.path(), &[]);
-    single.done(&[
-        "queue",
-        "create",
-        "full",
-        "--max-messages",
-        "4",
-        "--full",
-        "drop-oldest",
-    ]);
+    single.done_line("queue create full --max-messages 4 --full drop-oldest");
     single.done(&["send", "limited", "x", "--count", "50"]);
     stop(single);
+
     let mut migrate = packhorse();
-    migrate.args([
-        "store",
-        "migrate",
-        "--from",
-        "data",
-        "--to",
-        &site.server.url(),
-        "--node",
-        "b",
-    ]);
-    assert!(
-        migrate
-            .current_dir(&site.dir)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    migrate.args(["store", "migrate", "--from", "data"]);
+    migrate.args(["--to", &site.server.url(), "--node", "b"]);
+    succeed(migrate.current_dir(&site.dir));
 
     let b = start(&site, "b");
     until("the outcome", || {

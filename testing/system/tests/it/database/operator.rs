@@ -23,7 +23,7 @@ fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
     site.server.stop();
     until_alarm(&broker, "database-unavailable", true);
 
-    let url = format!("http://{}", broker.http());
+    let url = broker.url();
     for (path, phrases) in [
         ("/", ["<strong>database-unavailable", "Queued data"]),
         (
@@ -61,10 +61,8 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
     lost.done(&["send", "orders", "x", "--count", "3"]);
     lost.kill();
     site.end_lease();
-    let (mut serve, ready_file) = (
-        offline(&site, &["serve", "--node", "b"]),
-        site.dir.path().join("b.json"),
-    );
+    let mut serve = offline(&site, &["serve", "--node", "b"]);
+    let ready_file = site.dir.path().join("b.json");
     serve.args([
         "--listen",
         "127.0.0.1:0",
@@ -78,7 +76,7 @@ fn an_adopted_node_raises_an_alarm_until_it_returns() {
     site.server
         .until("SELECT adopted FROM packhorse.node WHERE name = 'a'");
     assert!(survivor.done(&["status"]).contains("node \"a\" is down"));
-    let url = format!("http://{}", survivor.http());
+    let url = survivor.url();
     assert!(get_text(&url, "/metrics").contains("packhorse_alarm{code=\"node-adopted\"} 1"));
     assert!(get_text(&url, "/").contains("its queues can be managed from any node"));
     super::until("the adopted node's messages", || {

@@ -86,7 +86,8 @@ fn a_rule_copies_each_row_once_despite_a_kill() {
 #[ignore = "needs PostgreSQL"]
 fn the_outbox_guide_works_and_bad_sends_are_refused() {
     let site = Site::new();
-    let (broker, server) = (site.start(), &site.server);
+    let broker = site.start();
+    let server = &site.server;
     let [grant, order, retry] =
         code_blocks(include_str!("../../../../../docs/guides/outbox.md"), "sql")[..]
     else {
@@ -131,14 +132,9 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     }
 
     let id = server.query(&format!("SET ROLE shop; {order}")).remove(0);
-    let message: Value = serde_json::from_str(&broker.done(&[
-        "receive",
-        "shipping",
-        "--count=1",
-        "--timeout=2min",
-        "--json",
-    ]))
-    .unwrap();
+    let message: Value =
+        serde_json::from_str(&broker.done_line("receive shipping --count=1 --timeout=2min --json"))
+            .unwrap();
     let fields = ["message_id", "body", "properties"].map(|field| message[field].clone());
     assert_eq!(
         fields,
@@ -163,15 +159,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     );
 
     broker.done(&["queue", "create", "blocks", "--max-messages", "2"]);
-    broker.done(&[
-        "queue",
-        "create",
-        "rejects",
-        "--max-messages",
-        "2",
-        "--full",
-        "reject",
-    ]);
+    broker.done_line("queue create rejects --max-messages 2 --full reject");
     for (address, count) in [
         ("blocks", 20),
         ("rejects", 3),

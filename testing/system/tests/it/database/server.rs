@@ -91,7 +91,7 @@ fn the_time_limits_of_the_role_do_not_stop_a_commit_and_a_waiting_broker_is_not_
             .query(&format!("ALTER ROLE packhorse SET {limit} = '300ms'"));
     }
     let broker = site.start();
-    let readiness = || get(&format!("http://{}", broker.http()), "/readyz");
+    let readiness = || get(&broker.url(), "/readyz");
     broker.done(&["send", "q", "first"]);
     site.server.query(
         "CREATE FUNCTION public.slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.5); RETURN NULL; END';
@@ -140,10 +140,8 @@ fn the_url_file_is_read_for_each_connection() {
     let site = Site::new();
     let link = site.dir.path().join("url");
     let publish = |password: &str| {
-        let (file, staged) = (
-            site.dir.path().join(password),
-            site.dir.path().join("staged"),
-        );
+        let file = site.dir.path().join(password);
+        let staged = site.dir.path().join("staged");
         std::fs::write(&file, site.server.url().replace(PASSWORD, password)).unwrap();
         std::os::unix::fs::symlink(file, &staged).unwrap();
         std::fs::rename(staged, &link).unwrap();
@@ -185,7 +183,8 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
     assert!(probe.success(), "a private /etc/hosts needs root");
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, target) = (silent.local_addr().unwrap().port(), site.server.port());
+    let port = silent.local_addr().unwrap().port();
+    let target = site.server.port();
     let working = TcpListener::bind(("127.0.0.2", port)).unwrap();
     std::thread::spawn(move || {
         for client in working.incoming().flatten() {
@@ -219,7 +218,8 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
 fn fsync_off_needs_an_explicit_setting_and_external_replication() {
     let site = Site::new();
     site.server.set("fsync", "off");
-    let (plain, external) = (site.server.url(), "store.replication=external");
+    let plain = site.server.url();
+    let external = "store.replication=external";
     let allowing = format!("{plain}?allow_fsync_off=true");
     for (url, setting, missing) in [
         (&plain, external, "allow_fsync_off"),

@@ -1,7 +1,7 @@
 //! A standby reloads and reports like a holder, and a holder leaves its state behind for others.
 
 use super::{Site, until};
-use crate::common::{get, get_text, packhorse};
+use crate::common::{get, get_text, packhorse, succeed};
 use packhorse_certs::Authority;
 use packhorse_test_support::{BrokerProcess, Log, ReservedPort};
 use rustix::process::Signal;
@@ -37,13 +37,7 @@ impl Standby {
     }
 
     fn run(&self, words: &[&str]) -> String {
-        let output = packhorse()
-            .args(words)
-            .args(["--url", &self.url])
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{words:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        succeed(packhorse().args(words).args(["--url", &self.url]))
     }
 }
 
@@ -51,7 +45,8 @@ impl Standby {
 #[ignore = "needs PostgreSQL"]
 fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded() {
     let site = Site::new();
-    let (config, amqps) = (site.dir.path().join("packhorse.toml"), ReservedPort::any());
+    let config = site.dir.path().join("packhorse.toml");
+    let amqps = ReservedPort::any();
     let configure = |max_messages: u32| {
         let authority = Authority::new(site.dir.path());
         let issued = authority.server(&["127.0.0.1"]);
@@ -63,6 +58,7 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
         .unwrap();
         authority.cert.display().to_string()
     };
+
     let holder = site.start();
     configure(111);
     let mut serve = site.command(&[
@@ -73,10 +69,12 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
     ]);
     serve.arg("--config").arg(&config);
     let standby = Standby::start(serve);
+
     let ca_file = configure(222);
     standby.run(&["config", "reload"]);
     holder.signal(Signal::TERM);
     standby.await_readiness("status", "ready");
+
     standby.run(&[
         "send",
         "q",
@@ -94,21 +92,19 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
 #[ignore = "needs PostgreSQL"]
 fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
     let site = Site::new();
-    let (_holder, proxy) = (site.start(), site.server.proxy());
+    let _holder = site.start();
+    let proxy = site.server.proxy();
     let mut serve = site.command(&["--store", &proxy.url()]);
     serve.env("PGCONNECT_TIMEOUT", "10");
     let standby = Standby::start(serve);
+
     proxy.set_cut(true);
     standby.await_readiness("code", "database-unavailable");
-    assert!(
-        standby
-            .run(&["status"])
-            .contains("ALARM database-unavailable")
-    );
-    assert!(
-        get_text(&standby.url, "/metrics")
-            .contains("packhorse_alarm{code=\"database-unavailable\"} 1")
-    );
+    let status = standby.run(&["status"]);
+    assert!(status.contains("ALARM database-unavailable"), "{status}");
+    let metrics = get_text(&standby.url, "/metrics");
+    assert!(metrics.contains("packhorse_alarm{code=\"database-unavailable\"} 1"));
+
     proxy.set_cut(false);
     standby.await_readiness("status", "standby");
 }
@@ -117,13 +113,15 @@ fn a_standby_without_its_database_is_not_ready_and_raises_an_alarm() {
 #[ignore = "needs PostgreSQL"]
 fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
     let site = Site::new();
-    let (_holder, file) = (site.start(), site.dir.path().join("stale.json"));
+    let _holder = site.start();
+    let file = site.dir.path().join("stale.json");
     let serve = site.command(&[
         "--store",
         &site.server.url(),
         "--ready-file",
         file.to_str().unwrap(),
     ]);
+
     let mut shell = Command::new("sh");
     shell
         .args(["-c", r#"echo "{\"pid\": $$}" > "$0"; exec "$@""#])
@@ -133,6 +131,7 @@ fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
         .arg(serve.get_program())
         .args(serve.get_args())
         .current_dir(&site.dir);
+
     let _standby = Standby::start(shell);
     assert!(!file.exists());
 }
@@ -142,19 +141,18 @@ fn a_standby_removes_a_ready_file_whose_process_id_is_now_its_own() {
 fn a_drain_is_in_the_database_when_the_command_returns() {
     let site = Site::new();
     let broker = site.start();
+
     // The delay is longer than it takes to look.
     site.server.query(
         "CREATE FUNCTION public.slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NULL; END';
          CREATE TRIGGER slow AFTER UPDATE OF draining ON packhorse.node FOR EACH ROW EXECUTE FUNCTION public.slow()",
     );
-    let (agent, url) = (
-        ureq::Agent::config_builder()
-            .proxy(None)
-            .build()
-            .new_agent(),
-        broker.http(),
-    );
-    let url = format!("http://{url}/api/v1/cluster/drain");
+
+    let agent = ureq::Agent::config_builder()
+        .proxy(None)
+        .build()
+        .new_agent();
+    let url = format!("{}/api/v1/cluster/drain", broker.url());
     agent.post(&url).send_empty().unwrap();
     assert_eq!(site.count("node WHERE draining"), 1);
     agent.delete(&url).call().unwrap();
@@ -165,20 +163,17 @@ fn a_drain_is_in_the_database_when_the_command_returns() {
 #[ignore = "needs PostgreSQL"]
 fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
     let site = Site::new();
-    let (holder, replica) = (site.start(), site.server.replica());
-    let url = format!("http://{}", holder.http());
-    let shows = |line: &str| {
+    let holder = site.start();
+    let replica = site.server.replica();
+    let url = holder.url();
+    let await_metric = |line: &str| {
         until(line, || {
             get_text(&url, "/metrics").contains(&format!("\npackhorse_{line}\n"))
         })
     };
-    [
-        "standbys 0",
-        "database_replicas 1",
-        "database_synchronous_replicas 0",
-    ]
-    .into_iter()
-    .for_each(shows);
+    await_metric("standbys 0");
+    await_metric("database_replicas 1");
+    await_metric("database_synchronous_replicas 0");
 
     let standby = Standby::start(site.command(&["--store", &site.server.url()]));
     site.server.set(
@@ -191,36 +186,30 @@ fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
          SELECT packhorse.add_to_outbox('q', 'text', true, NULL);
          UPDATE packhorse.outbox SET created = now() - interval '1 hour'",
     );
-    [
-        "standbys 1",
-        "database_synchronous_replicas 1",
-        "database_replication_lag_bytes 0",
-        "outbox_messages 1",
-    ]
-    .into_iter()
-    .for_each(shows);
-    let figures = &get(&url, "/api/v1/status")["redundancy"];
-    assert_eq!(
-        (&figures["holder"], &figures["lease_ms"]),
-        (&holder.amqp().into(), &600_000.into())
+    await_metric("standbys 1");
+    await_metric("database_synchronous_replicas 1");
+    await_metric("database_replication_lag_bytes 0");
+    await_metric("outbox_messages 1");
+
+    let redundancy = &get(&url, "/api/v1/status")["redundancy"];
+    assert_eq!(redundancy["holder"], holder.amqp());
+    assert_eq!(redundancy["lease_ms"], 600_000);
+    assert!(
+        redundancy["outbox_oldest_age_ms"].as_u64() >= Some(3_600_000),
+        "{redundancy}"
     );
     assert!(
-        figures["outbox_oldest_age_ms"].as_u64() >= Some(3_600_000),
-        "{figures}"
+        redundancy["database_bytes"].as_u64() > Some(1 << 20),
+        "{redundancy}"
     );
-    assert!(
-        figures["database_bytes"].as_u64() > Some(1 << 20),
-        "{figures}"
-    );
-    assert!(get_text(&url, "/").contains(figures["standbys"][0].as_str().unwrap()));
+    assert!(get_text(&url, "/").contains(redundancy["standbys"][0].as_str().unwrap()));
     until("the standby's status", || {
         standby.run(&["status"]).contains(&holder.amqp())
     });
 
     drop((standby, replica));
-    ["database_synchronous_replicas 0", "standbys 0"]
-        .into_iter()
-        .for_each(shows);
+    await_metric("database_synchronous_replicas 0");
+    await_metric("standbys 0");
 }
 
 #[test]

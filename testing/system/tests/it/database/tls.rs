@@ -69,11 +69,10 @@ fn prefer_uses_tls_with_a_version_1_certificate_or_says_why_not() {
 #[ignore = "needs PostgreSQL and openssl"]
 fn the_certificate_is_checked_as_the_url_and_the_variables_say() {
     let site = site_with_certificate(REVOKED);
-    let (url, root) = (site.server.url(), ("PGSSLROOTCERT", "root.crt"));
-    let (verified, jdbc) = (
-        format!("{url}?sslmode=verify-full"),
-        format!("jdbc:{url}?ssl=true"),
-    );
+    let url = site.server.url();
+    let root = ("PGSSLROOTCERT", "root.crt");
+    let verified = format!("{url}?sslmode=verify-full");
+    let jdbc = format!("jdbc:{url}?ssl=true");
     let jdbc = jdbc.replace("postgres:", "postgresql:");
     let service = format!(
         "[shop]\nhost=127.0.0.1\nport={}\nsslmode=verify-full\n",

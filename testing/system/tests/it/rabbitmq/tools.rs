@@ -472,7 +472,7 @@ fn the_console_lists_policies() {
     let policy = json!({ "regex": "^<b>", "definition": { "max-length": 9 } });
     rig.call("PUT", "/policies/short", &policy.to_string());
 
-    let url = format!("http://{}", rig.broker.http());
+    let url = rig.broker.url();
     let page = crate::common::get_text(&url, "/console/policies");
     assert!(
         page.contains("<bdi>short</bdi>") && page.contains("max-length = 9"),

@@ -29,7 +29,7 @@ fn the_on_call_jobs_are_done_from_another_node() {
 }
 
 fn page(broker: &Broker, path: &str) -> String {
-    get_text(&format!("http://{}", broker.http()), path)
+    get_text(&broker.url(), path)
 }
 
 fn send_and_consume(broker: &Broker, queue: &str, body: &str) {

@@ -176,7 +176,7 @@ fn the_producer_follows_a_message_through_routes_and_dead_letters() {
         "its producer was not recorded, which needs retention",
     );
 
-    let url = format!("http://{}", broker.http());
+    let url = broker.url();
     let page = get_text(&url, "/console/trace?id=routed");
     has(&page, routed["peer"].as_str().unwrap());
 }
@@ -270,7 +270,7 @@ fn any_node_knows_that_a_message_was_unroutable() {
     has(&printed, "no queue on node a");
     has(&printed, "no binding of exchange \"amq.direct\" matched");
 
-    let url = format!("http://{}", b.http());
+    let url = b.url();
     let page = get_text(&url, "/console/trace?id=lost");
     has(&page, "The likely cause is that no binding");
 }

@@ -52,10 +52,8 @@ async fn a_branch_says_which_of_its_messages_are_not_persistent() {
     let options =
         packhorse_client::ConnectOptions::new(format!("amqp://{}", broker.amqp())).unwrap();
     let connection = options.connect().await.unwrap();
-    let (session, xid) = (
-        connection.xa_session().await.unwrap(),
-        packhorse_client::Xid::new(1, [0xaa], [0xbb]).unwrap(),
-    );
+    let session = connection.xa_session().await.unwrap();
+    let xid = packhorse_client::Xid::new(1, [0xaa], [0xbb]).unwrap();
     session.start(&xid).await.unwrap();
     let message = packhorse_client::Message::new("text").with_durable(false);
     session

@@ -139,7 +139,8 @@ pub(super) fn core(broker: &Broker, queue: &str, id: &str) -> SocketAddr {
     let mut client = Client::connect(broker);
     assert_eq!(client.log_in(CHANNEL, "core", PASSWORD), None);
 
-    let (mut properties, mut address) = (Vec::new(), Vec::new());
+    let mut properties = Vec::new();
+    let mut address = Vec::new();
     let mut properties = PropertyWriter::new(&mut properties);
     properties.put_text(property::CORRELATION_ID, &[id]);
     let header = Header {
