@@ -35,6 +35,7 @@ fn a_backup_under_load_restores_what_was_confirmed() {
     broker.done(&["queue", "create", "limited", "--max-messages", "77"]);
     broker.done(&["send", "large", "--size", "3MiB"]);
     broker.done_line("tx prepare 1:aa:bb --send a=one --send b=two");
+
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -45,39 +46,36 @@ fn a_backup_under_load_restores_what_was_confirmed() {
                 }
             }
         });
-        let results = (0..4).map(|n| {
+
+        let mut results = Vec::new();
+        for n in 0..4 {
             broker.run(&["send", "orders", &format!("order {n}")]);
-            refused(backup(&broker, &dir.path().join(format!("{n}/data"))))
-        });
-        let results: Vec<_> = results.collect();
+            let target = dir.path().join(format!("{n}/data"));
+            results.push(refused(backup(&broker, &target)));
+        }
+
+        // The load must end before an assertion can fail, because the scope waits for it.
         is_done.store(true, Ordering::Relaxed);
         assert!(
             results.iter().all(|(code, _)| *code == Some(0)),
             "{results:?}"
         );
     });
-    let large = broker
-        .run(&["receive", "large", "--count", "1", "--raw"])
-        .stdout;
+
+    let receive_large = |broker: &Broker| broker.run_line("receive large --count 1 --raw").stdout;
+    let large = receive_large(&broker);
+    assert_eq!(large.len(), 3 << 20);
+
     for n in 0..4 {
         let restored = Broker::start(&dir.path().join(n.to_string()), &SMALL);
         assert_eq!(
             restored.done(&["receive", "orders"]),
             (0..=n).map(|n| format!("order {n}\n")).collect::<String>()
         );
-        assert!(
-            restored
-                .run(&["receive", "large", "--count", "1", "--raw"])
-                .stdout
-                == large
-                && large.len() == 3 << 20
-        );
-        assert!(
-            restored
-                .queue("limited")
-                .to_string()
-                .contains("\"max_messages\":77")
-        );
+        assert!(receive_large(&restored) == large);
+        let limited = restored.queue("limited").to_string();
+        assert!(limited.contains("\"max_messages\":77"), "{limited}");
+
         restored.done(&["tx", "commit", "1:aa:bb", "--reason", "test"]);
         assert_eq!(
             ["a", "b"].map(|queue| restored.done(&["receive", queue, "--count", "1"])),
@@ -91,18 +89,18 @@ fn a_backup_is_audited_and_has_the_users() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_flags(dir.path(), "--set data.segment_bytes=1MiB");
     let target = dir.path().join("new/data");
-    assert!(
-        refused(backup(&broker, &target))
-            .1
-            .contains("requires a login")
-            && !target.exists()
-    );
+
+    let (_, error) = refused(backup(&broker, &target));
+    assert!(error.contains("requires a login"), "{error}");
+    assert!(!target.exists());
+
     let mut command = backup(&broker, &target);
     command.envs([
         ("PACKHORSE_USER", "admin"),
         ("PACKHORSE_PASSWORD", "hunter2"),
     ]);
     assert_eq!(refused(command).0, Some(0));
+
     let users = |data: &Path| fs::read(data.join("users.toml")).unwrap();
     assert_eq!(users(&target), users(&dir.path().join("data")));
     until("the backup is audited", || {
@@ -130,13 +128,13 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
         code == Some(1) && said.contains("another backup is running") && !target.exists(),
         "{said}"
     );
+
     broker.done(&["queue", "purge", "large", "--permanent"]);
     broker.done(&["send", "orders", "<order>"]);
     let large_files = || {
-        fs::read_dir(dir.path().join("data/large"))
-            .unwrap()
-            .filter(|e| e.as_ref().unwrap().path().is_file())
-            .count()
+        let entries = fs::read_dir(dir.path().join("data/large")).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.is_file()).count()
     };
     assert_eq!(large_files(), 1);
     drop(stalled);
@@ -145,10 +143,10 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
     damage(&dir.path().join("data"), "<order>", 1, b"O");
     let output = backup(&broker, &target).output().unwrap();
     assert_eq!(output.status.code(), Some(65), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
     assert!(
-        String::from_utf8(output.stdout)
-            .unwrap()
-            .contains(r#"lost: queue "orders", sequence 1"#)
+        printed.contains(r#"lost: queue "orders", sequence 1"#),
+        "{printed}"
     );
 }
 
@@ -161,11 +159,14 @@ fn backup_from_mock(target: &Path, body: &str) -> (std::process::Child, TcpStrea
         .arg(target)
         .args(["--url", &listener.local_addr().unwrap().to_string()]);
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
-    let mut socket = listener.accept().unwrap().0;
-    BufReader::new(&socket)
-        .lines()
-        .take_while(|line| !line.as_ref().unwrap().is_empty())
-        .for_each(drop);
+
+    let (mut socket, _) = listener.accept().unwrap();
+    // The request ends with an empty line.
+    for line in BufReader::new(&socket).lines() {
+        if line.unwrap().is_empty() {
+            break;
+        }
+    }
     write!(socket, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}").unwrap();
     (child, socket)
 }
@@ -194,23 +195,23 @@ fn an_unfinished_backup_is_removed_or_refused() {
         );
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     }
+
     let (mut child, _socket) = backup_from_mock(&target, part);
     until("the copy has begun", || {
         target.join("journal/00000001.seg").exists()
     });
     child.kill().unwrap();
     child.wait().unwrap();
+
     let (code, said) = refused(serve(dir.path(), &[]));
     assert!(
         code == Some(65) && said.contains("unfinished backup"),
         "{said}"
     );
-    assert!(
-        journal(dir.path(), "salvage data --to new")
-            .2
-            .contains("unfinished backup")
-            && !dir.path().join("new").exists()
-    );
+
+    let salvage = journal(dir.path(), "salvage data --to new");
+    assert!(salvage.stderr.contains("unfinished backup"), "{salvage:?}");
+    assert!(!dir.path().join("new").exists());
 }
 
 fn bridge_state(broker: &Broker, name: &str) -> serde_json::Value {
@@ -223,30 +224,17 @@ fn a_restored_backup_runs_no_bridge_until_it_is_started() {
     let source = Broker::start(source_dir.path(), &SMALL);
     let original = Broker::start(original_dir.path(), &SMALL);
     let peer = source.amqp();
-    original.done(&[
-        "bridge",
-        "add",
-        "in",
-        "--peer",
-        &peer,
-        "--include",
-        "q",
-        "--direction",
-        "pull",
-        "--protocol",
-        "amqp",
-    ]);
+    original.done_line(&format!(
+        "bridge add in --peer {peer} --include q --direction pull --protocol amqp"
+    ));
     original.done(&["backup", drill_dir.path().join("data").to_str().unwrap()]);
     original.kill();
     source.done(&["send", "q", "x"]);
 
     let drill = Broker::start(drill_dir.path(), &SMALL);
     assert_eq!(bridge_state(&drill, "in"), "disabled");
-    assert!(
-        drill
-            .done(&["status"])
-            .contains("packhorse bridge start in")
-    );
+    let status = drill.done(&["status"]);
+    assert!(status.contains("packhorse bridge start in"), "{status}");
     drill.kill();
 
     // The second start also has a bridge in its configuration.
@@ -289,12 +277,11 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker
         "--set",
         "cluster.secret=a secret of the cluster",
     ];
-    flags.extend(
-        seed.iter()
-            .flat_map(|seed| ["--join", seed])
-            .chain(SMALL)
-            .chain(more.iter().copied()),
-    );
+    if let Some(seed) = &seed {
+        flags.extend(["--join", seed]);
+    }
+    flags.extend(SMALL);
+    flags.extend(more);
 
     fs::create_dir_all(dir.join(node)).unwrap();
     Broker::start(&dir.join(node), &flags)

@@ -14,10 +14,9 @@ fn mock(serve: impl Fn(TcpStream) -> std::io::Result<()> + Send + 'static) -> So
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        listener
-            .incoming()
-            .flatten()
-            .for_each(|socket| drop(serve(socket)))
+        for socket in listener.incoming().flatten() {
+            let _ = serve(socket);
+        }
     });
     address
 }

@@ -22,6 +22,7 @@ fn a_branch_that_is_in_doubt_for_too_long_raises_an_alarm_until_it_is_decided() 
             .contains("ALARM transactions-in-doubt")
     };
     assert!(!alarmed(&broker));
+
     broker.done(&["tx", "prepare", "-5:01:02", "--send", "q=x"]);
     while !alarmed(&broker) {}
     let metrics = get(&broker.http(), "/metrics");
@@ -33,6 +34,7 @@ fn a_branch_that_is_in_doubt_for_too_long_raises_an_alarm_until_it_is_decided() 
         metrics.contains("\npackhorse_transactions_in_doubt 1\n"),
         "{metrics}"
     );
+
     broker.done(&["tx", "rollback", "-5:01:02", "--reason", "enough"]);
     assert!(!alarmed(&broker));
 }
@@ -45,6 +47,7 @@ fn a_queue_is_purged_of_work_in_doubt_by_force_and_the_branch_remembers_who_did_
         broker.done(&["send", address, text]);
     }
     broker.done_line("tx prepare 1:aa: --send q=new --receive q --receive r");
+
     let metrics = get(&broker.http(), "/metrics");
     for line in [
         r#"packhorse_queue_prepared_in{queue="q"} 1"#,
@@ -53,10 +56,11 @@ fn a_queue_is_purged_of_work_in_doubt_by_force_and_the_branch_remembers_who_did_
         "packhorse_queue_prepared_out 0",
     ] {
         assert!(
-            metrics.lines().any(|told| told == line),
+            metrics.lines().any(|metric| metric == line),
             "{line}: {metrics}"
         );
     }
+
     let purge = [
         "queue", "purge", "q", "--force", "--reason", "a flood", "--who", "ann",
     ];
@@ -69,6 +73,7 @@ fn a_queue_is_purged_of_work_in_doubt_by_force_and_the_branch_remembers_who_did_
         broker.done(&["queue", "purge", "q"]),
         "0 messages of queue q removed\n"
     );
+
     let metrics = get(&broker.http(), "/metrics");
     assert!(!metrics.contains(r#"{queue="q"}"#), "{metrics}");
     let shown = broker.done(&["tx", "show", "1:aa:"]);
@@ -76,6 +81,7 @@ fn a_queue_is_purged_of_work_in_doubt_by_force_and_the_branch_remembers_who_did_
         shown.contains("a flood") && shown.contains("ann") && shown.contains("prepared"),
         "{shown}"
     );
+
     broker.done(&["tx", "commit", "1:aa:", "--reason", "sure"]);
     assert!(broker.done(&["tx", "list"]).contains("heuristically-mixed"));
 }
@@ -85,6 +91,7 @@ fn what_cannot_be_done_is_refused_with_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--shards", "2"]);
     broker.done(&["tx", "prepare", "1:aa:", "--send", "q=x", "--send", "r=y"]);
+
     for (words, code, said) in [
         (vec!["tx", "commit", "1:aa:"], 2, "--reason"),
         (
@@ -126,6 +133,7 @@ fn what_cannot_be_done_is_refused_with_what_to_do() {
         assert_eq!(output.status.code(), Some(code), "{words:?}: {stderr}");
         assert!(stderr.contains(said), "{words:?}: {stderr}");
     }
+
     broker.done(&["tx", "commit", "1:aa:", "--reason", "sure", "--who", "ann"]);
     let output = broker.run(&["tx", "rollback", "1:aa:", "--reason", "r"]);
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -133,16 +141,15 @@ fn what_cannot_be_done_is_refused_with_what_to_do() {
         stderr.contains("heuristically-committed already by ann (sure)"),
         "{stderr}"
     );
+
     // What the page says of --json: the HTTP body. Only the age goes on.
     let mut shown: serde_json::Value =
         serde_json::from_str(&broker.done(&["tx", "show", "1:aa:", "--json"])).unwrap();
     let mut body = common::get(&broker.url(), "/api/v1/transactions/1:aa:");
     assert!(shown["age_ms"].take().as_u64() <= body["age_ms"].take().as_u64());
     assert_eq!(shown, body);
-    assert_eq!(
-        (&shown["decision"]["who"], &shown["decision"]["reason"]),
-        (&"ann".into(), &"sure".into())
-    );
+    assert_eq!(shown["decision"]["who"], "ann");
+    assert_eq!(shown["decision"]["reason"], "sure");
 }
 
 #[test]

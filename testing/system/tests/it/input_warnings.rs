@@ -5,10 +5,13 @@ use crate::guards::start_with_users;
 use crate::manual::words;
 use crate::users::{call, online};
 use serde_json::json;
-use std::process::Output;
+use std::path::Path;
+use std::process::Command;
 
+/// Runs a line in `dir`. It must succeed. Returns its standard error.
 #[track_caller]
-fn warnings(output: Output) -> String {
+fn warnings(mut command: Command, dir: &Path, line: &str) -> String {
+    let output = command.args(words(line)).current_dir(dir).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
@@ -17,15 +20,8 @@ fn warnings(output: Output) -> String {
 fn an_offline_command_says_that_no_broker_has_used_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let _broker = Broker::start(dir.path(), &[]);
-    let run = |line: &str| {
-        warnings(
-            packhorse()
-                .args(words(line))
-                .current_dir(&dir)
-                .output()
-                .unwrap(),
-        )
-    };
+    let run = |line: &str| warnings(packhorse(), dir.path(), line);
+
     let place = format!(
         "{}, which no broker has used",
         dir.path().canonicalize().unwrap().join("typo").display()
@@ -48,6 +44,7 @@ fn a_permission_may_name_addresses_and_lists() {
         dir.path(),
         &["ann --allow topic://prices=all --allow /queues/x=all --allow q1,q2=all"],
     );
+
     online(
         &broker,
         "admin",
@@ -55,11 +52,9 @@ fn a_permission_may_name_addresses_and_lists() {
     )
     .unwrap();
     online(&broker, "admin", "permission revoke ann /queue/q2").unwrap();
-    assert!(
-        online(&broker, "admin", "user set ann --allow a=send,b=receive")
-            .unwrap_err()
-            .contains("repeat --allow")
-    );
+    let refusal = online(&broker, "admin", "user set ann --allow a=send,b=receive").unwrap_err();
+    assert!(refusal.contains("repeat --allow"), "{refusal}");
+
     broker.kill();
     let broker = start_with_users(dir.path(), &[]);
     for (address, is_allowed) in [
@@ -83,16 +78,8 @@ fn a_permission_may_name_addresses_and_lists() {
 fn a_bare_number_a_zero_or_stray_whitespace_gets_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
-    let run = |line: &str| {
-        warnings(
-            broker
-                .command(&[])
-                .args(words(line))
-                .current_dir(&dir)
-                .output()
-                .unwrap(),
-        )
-    };
+    let run = |line: &str| warnings(broker.command(&[]), dir.path(), line);
+
     for line in [
         "queue create a --ttl 90s --max-messages 1",
         "send b ' text ' --property k=v",
@@ -137,20 +124,18 @@ fn a_bare_number_a_zero_or_stray_whitespace_gets_a_warning() {
         let said = run(line);
         assert!(said.contains(expected), "{line}: {said}");
     }
+
     let file =
         "[queues]\ndead_letter = 'DLQ '\n[[address]]\nmatch = 'a, b'\nttl = 30\nmax_messages = 0\n";
     std::fs::write(dir.path().join("p.toml"), file).unwrap();
     let said = run("config check p.toml");
-    assert!(
-        [
-            "differs from \"DLQ\"",
-            "p.toml:5: address.ttl = 30",
-            "always full"
-        ]
-        .iter()
-        .all(|part| said.contains(part)),
-        "{said}"
-    );
+    for part in [
+        "differs from \"DLQ\"",
+        "p.toml:5: address.ttl = 30",
+        "always full",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
 }
 
 #[test]
@@ -169,6 +154,7 @@ fn the_file_definitions_and_the_api_share_one_value_syntax() {
         assert!(status < 300, "{path}: {answer}");
         answer
     };
+
     let others =
         "[[subscription]]\nname = 's'\ntopic = 't'\nshared = 'yes'\npaused = 'on'\nttl = 5\n";
     let imported = api(
@@ -176,13 +162,9 @@ fn the_file_definitions_and_the_api_share_one_value_syntax() {
         "/definitions",
         &format!("[[queue]]\nname = 'imported'\n{lines}{others}"),
     );
-    assert!(
-        imported["warnings"][0]
-            .as_str()
-            .unwrap()
-            .starts_with("line 14: ttl: "),
-        "{imported}"
-    );
+    let warning = imported["warnings"][0].as_str().unwrap();
+    assert!(warning.starts_with("line 14: ttl: "), "{imported}");
+
     let body = toml::from_str::<serde_json::Value>(lines)
         .unwrap()
         .to_string();
@@ -193,6 +175,7 @@ fn the_file_definitions_and_the_api_share_one_value_syntax() {
         r#"{"max_messages": "5", "full": "DROP_OLDEST"}"#,
     );
     api("PATCH", "/queues/patched", &body);
+
     let expected = api("GET", "/addresses/file", "")["settings"].take();
     assert_eq!(
         json!([expected["max_bytes"], expected["ttl_ms"], expected["full"]]),

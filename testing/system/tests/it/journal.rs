@@ -1,6 +1,6 @@
 //! `packhorse journal` and the scrub, on real data directories.
 
-use crate::common::{Broker, get, get_text, packhorse, refused, serve};
+use crate::common::{Broker, get, get_text, packhorse, refused, serve, succeed};
 use crate::users::start_with_flags;
 use packhorse_test_support::{binary, until};
 use rustix::process::Signal;
@@ -12,32 +12,43 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const SMALL: [&str; 2] = ["--set", "data.segment_bytes=1MiB"];
 
-/// Runs `packhorse journal` in a directory. Returns the exit code, standard output and standard error.
-pub(crate) fn journal(dir: &Path, line: &str) -> (i32, String, String) {
+/// How `packhorse journal` has ended.
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) code: i32,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+/// Runs `packhorse journal` in a directory.
+pub(crate) fn journal(dir: &Path, line: &str) -> Outcome {
     let output = packhorse()
         .current_dir(dir)
         .arg("journal")
         .args(line.split(' '))
         .output()
         .unwrap();
-    let [out, error] =
-        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    (output.status.code().unwrap(), out, error)
+
+    Outcome {
+        code: output.status.code().unwrap(),
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
+    }
 }
 
+/// Returns the content of each file in a directory and below it.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|path| {
-            if path.is_dir() {
-                files(&path)
-            } else {
-                [(path.clone(), fs::read(path).unwrap())].into()
-            }
-        })
-        .collect()
+    let mut all = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            all.extend(files(&path));
+        } else {
+            let bytes = fs::read(&path).unwrap();
+            all.insert(path, bytes);
+        }
+    }
+    all
 }
 
 /// Overwrites the stored bytes at `offset` from `text`.
@@ -51,100 +62,95 @@ pub(crate) fn damage(data: &Path, text: &str, offset: i64, with: &[u8]) {
         .into_iter()
         .find_map(|(path, bytes)| Some((path, find(&bytes)?)))
         .unwrap();
-    fs::File::options()
-        .write(true)
-        .open(path)
-        .unwrap()
-        .write_all_at(with, (at as i64 + offset) as u64)
+
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(with, (at as i64 + offset) as u64)
         .unwrap();
 }
 
 #[test]
 fn a_damaged_body_is_named_and_everything_else_is_salvaged() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, data) = (dir.path(), dir.path().join("data"));
+    let dir = dir.path();
+    let data = dir.join("data");
     let broker = Broker::start(dir, &SMALL);
     let queue = "bills\u{202e}";
     for body in ["first", "<second>", "third"] {
-        broker.done(&[
-            "send",
-            queue,
-            body,
-            "--property",
-            &format!("_AMQ_DUPL_ID={}", &body[1..4]),
-        ]);
+        let duplicate_id = format!("_AMQ_DUPL_ID={}", &body[1..4]);
+        broker.done(&["send", queue, body, "--property", &duplicate_id]);
     }
     broker.done(&["tx", "prepare", "1:aa:bb", "--send", "later=prepared"]);
+
     for verb in ["verify data", "dump data", "salvage data --to new/data"] {
-        let (code, _, error) = journal(dir, verb);
-        assert!(
-            code == 66 && error.contains("in use") && !dir.join("new").exists(),
-            "{error}"
-        );
+        let refusal = journal(dir, verb);
+        assert_eq!(refusal.code, 66, "{refusal:?}");
+        assert!(refusal.stderr.contains("in use"), "{refusal:?}");
+        assert!(!dir.join("new").exists());
     }
+
     broker.kill();
     assert_eq!(
-        journal(dir, "verify data").1,
+        journal(dir, "verify data").stdout,
         "no damage: 4 messages in 2 queues, 1 in-doubt branch\n"
     );
 
     damage(&data, "<second>", 1, b"S");
     let before = files(&data);
-    let (code, out, error) = journal(dir, "verify data");
+    let verify = journal(dir, "verify data");
+    assert_eq!(verify.code, 65, "{verify:?}");
     assert!(
-        code == 65 && out.contains(r#"lost: queue "bills\u{202e}", sequence 2"#),
-        "{out}"
+        verify
+            .stdout
+            .contains(r#"lost: queue "bills\u{202e}", sequence 2"#),
+        "{verify:?}"
     );
     assert!(
-        error.contains("packhorse journal salvage data --to"),
-        "{error}"
+        verify
+            .stderr
+            .contains("packhorse journal salvage data --to"),
+        "{verify:?}"
     );
-    let (code, out, _) = journal(dir, "dump data --json");
-    let lines: Vec<Value> = out
+
+    let dump = journal(dir, "dump data --json");
+    let lines: Vec<Value> = dump
+        .stdout
         .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
+        .map(|line| line.parse().unwrap())
         .collect();
-    let states: Vec<_> = lines
-        .iter()
-        .map(|line| line["state"].as_str().unwrap())
-        .collect();
-    assert_eq!(
-        (code, states, &lines[3]["xid"]),
-        (
-            65,
-            vec!["stored", "damaged", "stored", "prepared"],
-            &json!("1:aa:bb")
-        )
-    );
+    let states = Vec::from_iter(lines.iter().map(|line| line["state"].as_str().unwrap()));
+    assert_eq!(dump.code, 65, "{dump:?}");
+    assert_eq!(states, ["stored", "damaged", "stored", "prepared"]);
+    assert_eq!(lines[3]["xid"], "1:aa:bb");
     assert!(
         lines[2]["message"]["body"].to_string().contains("third"),
-        "{out}"
+        "{dump:?}"
     );
-    assert!(!journal(dir, "dump data").1.contains('\u{202e}'));
-    let (_, out, _) = journal(dir, "dump data --queue later");
-    assert_eq!(
-        out.split_whitespace().skip(6).collect::<Vec<_>>()[..3],
-        ["later", "-", "prepared"]
-    );
-    assert_eq!(out.lines().count(), 2);
+    assert!(!journal(dir, "dump data").stdout.contains('\u{202e}'));
+
+    let table = journal(dir, "dump data --queue later").stdout;
+    let cells = Vec::from_iter(table.split_whitespace());
+    assert_eq!(cells[6..9], ["later", "-", "prepared"]);
+    assert_eq!(table.lines().count(), 2);
+
     for mistake in [
         "dump data --queue none",
         "salvage data --to data/new",
         "salvage data --to .",
     ] {
-        assert_eq!(journal(dir, mistake).0, 1, "{mistake}");
+        assert_eq!(journal(dir, mistake).code, 1, "{mistake}");
     }
-    let (code, _, error) = journal(dir, "verify .");
+    let refusal = journal(dir, "verify .");
+    assert_eq!(refusal.code, 65, "{refusal:?}");
     assert!(
-        code == 65 && error.contains("name the data directory"),
-        "{error}"
+        refusal.stderr.contains("name the data directory"),
+        "{refusal:?}"
     );
-    let (code, out, _) = journal(dir, "salvage data --to new/data --json");
+
+    let salvage = journal(dir, "salvage data --to new/data --json");
+    let report: Value = salvage.stdout.parse().unwrap();
     let lost = json!([{ "queue": queue, "xid": null, "first": 2, "last": 2, "count": 1 }]);
-    assert_eq!(
-        (code, &serde_json::from_str::<Value>(&out).unwrap()["lost"]),
-        (65, &lost)
-    );
+    assert_eq!(salvage.code, 65, "{salvage:?}");
+    assert_eq!(report["lost"], lost);
     assert!(files(&data) == before, "the source was changed");
 
     let broker = Broker::start(&dir.join("new"), &SMALL);
@@ -166,19 +172,15 @@ fn a_damaged_body_is_named_and_everything_else_is_salvaged() {
 #[test]
 fn a_store_with_a_gap_is_refused_and_its_salvage_keeps_the_users_and_a_subscriptions_messages() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, data) = (dir.path(), dir.path().join("data"));
+    let dir = dir.path();
+    let data = dir.join("data");
     let login = |broker: &Broker, line: &str| {
         let mut command = broker.command(&line.split(' ').collect::<Vec<_>>());
-        let output = command
-            .envs([
-                ("PACKHORSE_USER", "admin"),
-                ("PACKHORSE_PASSWORD", "hunter2"),
-            ])
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        command.env("PACKHORSE_USER", "admin");
+        command.env("PACKHORSE_PASSWORD", "hunter2");
+        succeed(&mut command)
     };
+
     let broker = start_with_flags(
         dir,
         "--set data.segment_bytes=1MiB --set data.checkpoint_interval_ms=1h",
@@ -192,6 +194,7 @@ fn a_store_with_a_gap_is_refused_and_its_salvage_keeps_the_users_and_a_subscript
         login(&broker, line);
     }
     broker.kill();
+
     damage(&data, "mine", 0, b"xxxx");
     let (code, said) = refused(serve(dir, &[]));
     assert!(
@@ -201,15 +204,15 @@ fn a_store_with_a_gap_is_refused_and_its_salvage_keeps_the_users_and_a_subscript
         "{said}"
     );
 
-    let (code, out, _) = journal(dir, "salvage data --to new/data");
-    assert!(
-        code == 65 && out.contains("missing: block") && out.contains("delivered again"),
-        "{out}"
-    );
-    let substitute = out
+    let Outcome { code, stdout, .. } = journal(dir, "salvage data --to new/data");
+    assert_eq!(code, 65, "{stdout}");
+    assert!(stdout.contains("missing: block"), "{stdout}");
+    assert!(stdout.contains("delivered again"), "{stdout}");
+    let substitute = stdout
         .split('"')
         .find(|word| word.starts_with("salvaged."))
-        .expect(&out);
+        .expect(&stdout);
+
     let broker = Broker::start(&dir.join("new"), &SMALL);
     assert!(
         !broker.run(&["queue", "list"]).status.success(),
@@ -246,6 +249,7 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         &dir.path().join("ready.json"),
     );
     let url = broker.url();
+
     for body in ["first", "<second>"] {
         broker.done(&["send", "orders", body]);
     }
@@ -264,10 +268,12 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         status()["scrub"]["passes"].as_u64() > Some(passes + 1)
     });
     assert!(get_text(&url, "/metrics").contains("\npackhorse_scrub_damaged_messages 1\n"));
+
     broker.done(&["message", "delete", "orders", "2", "--permanent"]);
     until("the alarm has ended", || status()["alarms"] == json!([]));
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
+
     let log = fs::read_to_string(dir.path().join("log")).unwrap();
     assert_eq!(
         log.matches(r#"queue "orders", sequence 2;"#).count(),

@@ -44,9 +44,9 @@ fn bridge_remove_needs_force_to_discard_topic_messages() {
     a.done(&["send", "q", "x"]);
     b.done(&["receive", "q", "--count", "1", "--timeout", "2min"]);
     b.kill();
-    ["1", "2"]
-        .into_iter()
-        .for_each(|body| drop(a.done(&["send", "topic://t", body])));
+    a.done(&["send", "topic://t", "1"]);
+    a.done(&["send", "topic://t", "2"]);
+
     let (code, said) = refused(a.command(&["bridge", "remove", "out"]));
     assert!(
         code == Some(1) && said.contains("2 topic messages") && said.contains("--force"),

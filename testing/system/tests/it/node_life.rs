@@ -68,7 +68,8 @@ fn offline(dir: &Path, node: &str, line: &str) -> String {
 #[test]
 fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, file) = (dir.path(), dir.path().join("b/data/users.toml"));
+    let dir = dir.path();
+    let file = dir.join("b/data/users.toml");
     let a = joined(dir, "a", None, &ADMIN);
     let b = joined(dir, "b", Some(&a), &[]);
     let c = joined(dir, "c", Some(&a), &ADMIN);

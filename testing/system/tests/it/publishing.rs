@@ -14,6 +14,7 @@ fn a_file_is_sent_byte_for_byte_and_a_new_queue_is_pointed_out() {
         [notice(), notice()],
         ["packhorse: files did not exist and has been created\n", ""]
     );
+
     for content in [&b"a\r\n"[..], b"\xff\xfe\0", b""] {
         rig.write("body", content);
         rig.run("send files --file body");
@@ -29,30 +30,30 @@ async fn a_request_prints_its_reply_or_times_out() {
         .broker
         .command(&["request", "shout", "hello", "--timeout", "2m"])
         .stdout(Stdio::piped())
-        .spawn();
+        .spawn()
+        .unwrap();
+
     let client = rig.worker().await;
     let (_consumer, asked) = client.take("shout").await;
+    let reply = asked.text().unwrap().to_uppercase();
     client
         .session
         .responder()
-        .reply(&asked, asked.text().unwrap().to_uppercase())
+        .reply(&asked, reply)
         .await
         .unwrap();
-    assert_eq!(
-        request.unwrap().wait_with_output().unwrap().stdout,
-        b"HELLO\n"
-    );
+    assert_eq!(request.wait_with_output().unwrap().stdout, b"HELLO\n");
+
     let page = rig.json("connection list");
-    let worker = page["connections"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|it| it["container"] == "worker")
+    let mut connections = page["connections"].as_array().unwrap().iter();
+    let worker = connections
+        .find(|connection| connection["container"] == "worker")
         .unwrap();
     assert_eq!(
         [&worker["published_total"], &worker["delivered_total"]],
         [1, 1]
     );
+
     rig.assert_refused(
         "request nobody hello --timeout 200ms",
         "no reply from nobody within 200 ms",
@@ -64,33 +65,25 @@ fn a_published_message_is_routed_like_any_other_and_survives_a_crash() {
     let rig = Rig::start();
     rig.run("subscription create audit --topic prices");
     rig.run("queue create full --max-messages 0 --full reject");
-    assert_eq!(
-        rig.call("PUT", "/forwards/copy", r#"{"from": "a", "to": ["b"]}"#)
-            .0,
-        201
-    );
+    let (status, _) = rig.call("PUT", "/forwards/copy", r#"{"from": "a", "to": ["b"]}"#);
+    assert_eq!(status, 201);
+
     let publish = |to: &str, message: Value| {
-        rig.call(
-            "POST",
-            &format!("/addresses/{}/messages", to.replace('/', "%2F")),
-            &message.to_string(),
-        )
-        .0
+        let path = format!("/addresses/{}/messages", to.replace('/', "%2F"));
+        let (status, _) = rig.call("POST", &path, &message.to_string());
+        status
     };
+
     for _ in 0..2 {
-        assert_eq!(
-            publish(
-                "a",
-                json!({ "body": "once", "properties": { "_AMQ_DUPL_ID": "1" } })
-            ),
-            201
-        );
+        let message = json!({ "body": "once", "properties": { "_AMQ_DUPL_ID": "1" } });
+        assert_eq!(publish("a", message), 201);
     }
     assert_eq!(publish("topic://prices", json!({ "body": "price" })), 201);
     assert_eq!(
         publish("/exchanges/amq.direct/k", json!({ "body": "lost" })),
         404
     );
+
     for queue in ["b", "c"] {
         rig.run(&format!("queue create {queue}"));
         rig.call(
@@ -99,20 +92,16 @@ fn a_published_message_is_routed_like_any_other_and_survives_a_crash() {
             &json!({ "destination": queue, "key": "k" }).to_string(),
         );
     }
-    assert_eq!(
-        publish(
-            "/exchanges/amq.direct/k",
-            json!({ "body": "later", "delay_ms": "1h" })
-        ),
-        201
-    );
+    let delayed = json!({ "body": "later", "delay_ms": "1h" });
+    assert_eq!(publish("/exchanges/amq.direct/k", delayed), 201);
+
     assert_eq!(publish("full", json!({ "body": "" })), 409);
     assert_eq!(publish("a", json!({ "body": "x".repeat(1 << 20) })), 400);
+
     let rig = rig.crash();
-    assert_eq!(
-        ["a", "b", "c --state scheduled"].map(|it| rig.bodies(it)),
-        ["once", "once later", "later"]
-    );
+    assert_eq!(rig.bodies("a"), "once");
+    assert_eq!(rig.bodies("b"), "once later");
+    assert_eq!(rig.bodies("c --state scheduled"), "later");
     assert_eq!(
         rig.run("receive topic://prices --subscription audit"),
         "price\n"
@@ -128,20 +117,18 @@ fn publishing_needs_the_rights_of_a_producer() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start_with_admin(dir.path());
     let user = json!({ "password": "hunter2", "permissions": [{ "pattern": "own.#", "rights": ["send"] }] });
-    assert_eq!(
-        call(
-            &broker,
-            &[basic("admin")],
-            "PUT",
-            "/api/v1/users/ann",
-            &user.to_string()
-        )
-        .0,
-        201
+    let (status, _) = call(
+        &broker,
+        &[basic("admin")],
+        "PUT",
+        "/api/v1/users/ann",
+        &user.to_string(),
     );
+    assert_eq!(status, 201);
     for queue in ["own.q", "other"] {
         online(&broker, "admin", &format!("queue create {queue}")).unwrap();
     }
+
     for (to, user_id, status) in [
         ("own.q", "ann", 201),
         ("own.q", "admin", 403),
@@ -152,14 +139,9 @@ fn publishing_needs_the_rights_of_a_producer() {
         ("ActiveMQ.Statistics.Broker", "ann", 403),
     ] {
         let path = format!("/api/v1/addresses/{}/messages", to.replace('/', "%2F"));
-        let answer = call(
-            &broker,
-            &[basic("ann")],
-            "POST",
-            &path,
-            &json!({ "body": "", "user_id": user_id }).to_string(),
-        );
-        assert_eq!(answer.0, status, "{to}: {}", answer.1);
+        let message = json!({ "body": "", "user_id": user_id }).to_string();
+        let (actual, answer) = call(&broker, &[basic("ann")], "POST", &path, &message);
+        assert_eq!(actual, status, "{to}: {answer}");
     }
 }
 

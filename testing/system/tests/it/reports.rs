@@ -25,10 +25,9 @@ fn api(shard: impl Fn(Command) -> Reply + Send + Sync + 'static) -> (Server, Str
     });
     let node = Arc::new(Node::new("test".into(), serde_json::Value::Null));
     node.enter(Phase::Ready);
-    (
-        Server::start(listener, gateway, node, HttpLimits::default()).unwrap(),
-        url,
-    )
+
+    let server = Server::start(listener, gateway, node, HttpLimits::default()).unwrap();
+    (server, url)
 }
 
 fn printed(url: &str, line: &str) -> String {
@@ -60,6 +59,7 @@ fn queue_list_takes_one_request_per_thousand_queues() {
         };
         request.send(()).unwrap();
         let first = after.map_or(0, |name| name.parse::<usize>().unwrap() + 1);
+
         let report = |n| QueueReport {
             id: QueueId(n as u64),
             name: format!("{n:05}"),
@@ -74,13 +74,11 @@ fn queue_list_takes_one_request_per_thousand_queues() {
             more: first + limit < QUEUES,
         })
     });
-    assert!(
-        printed(&url, "queue list")
-            .lines()
-            .skip(1)
-            .map(|row| row[..5].parse::<usize>().unwrap())
-            .eq(0..QUEUES)
-    );
+
+    let table = printed(&url, "queue list");
+    let rows = table.lines().skip(1);
+    let names = rows.map(|row| row[..5].parse::<usize>().unwrap());
+    assert!(names.eq(0..QUEUES));
     assert_eq!(requests.try_iter().count(), QUEUES / 1000);
     server.stop();
 }
@@ -110,6 +108,7 @@ fn text_from_a_peer_is_escaped() {
         parts: Vec::new(),
         lost: Vec::new(),
     };
+
     let (server, url) = api(move |command| match command {
         Command::Status => alarm("link-takeover", TEXT),
         Command::TxLocals { .. } | Command::TxList { .. } => Reply::Transactions(TxPage {
@@ -123,6 +122,7 @@ fn text_from_a_peer_is_escaped() {
             detail: TEXT.into(),
         }),
     });
+
     for line in [
         "tx list --local",
         "tx list",
@@ -161,6 +161,7 @@ fn send_says_why_it_waits_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let (server, disk_full) = api(|_| alarm("disk-full", "no space left"));
+
     let senders = [
         (
             "a",
@@ -171,33 +172,24 @@ fn send_says_why_it_waits_and_resumes() {
         ("c", Some(disk_full), "no space left"),
     ]
     .map(|(queue, url, reason)| {
-        broker.done(&[
-            "queue",
-            "create",
-            queue,
-            "--max-messages",
-            "1",
-            "--full",
-            "block",
-        ]);
+        broker.done_line(&format!(
+            "queue create {queue} --max-messages 1 --full block"
+        ));
+
         let mut send = broker.command(&["send", queue, "x", "--count", "5"]);
-        send.env_remove("PACKHORSE_URL")
-            .envs(url.map(|url| ("PACKHORSE_URL", url)));
-        (
-            queue,
-            send.stdout(Stdio::null())
-                .stderr(Stdio::piped())
-                .spawn()
-                .unwrap(),
-            reason,
-        )
+        send.env_remove("PACKHORSE_URL");
+        if let Some(url) = url {
+            send.env("PACKHORSE_URL", url);
+        }
+        send.stdout(Stdio::null()).stderr(Stdio::piped());
+        (queue, send.spawn().unwrap(), reason)
     });
+
     for (queue, mut sender, reason) in senders {
-        assert!(
-            BufReader::new(sender.stderr.take().unwrap())
-                .lines()
-                .any(|line| line.unwrap().contains(reason))
-        );
+        let mut notices = BufReader::new(sender.stderr.take().unwrap()).lines();
+        assert!(notices.any(|line| line.unwrap().contains(reason)));
+        drop(notices);
+
         assert_eq!(
             broker.done(&["receive", queue, "--count", "5"]),
             "x\n".repeat(5)

@@ -81,13 +81,12 @@ impl Rig {
 
     #[track_caller]
     pub(crate) fn import(&self, queue: &str, messages: impl IntoIterator<Item = Value>) {
-        self.write(
-            "input",
-            messages
-                .into_iter()
-                .map(|message| message.to_string() + "\n")
-                .collect::<String>(),
-        );
+        let mut lines = String::new();
+        for message in messages {
+            lines += &format!("{message}\n");
+        }
+
+        self.write("input", lines);
         self.run(&format!("queue import {queue} input"));
     }
 
@@ -98,13 +97,9 @@ impl Rig {
         let mut after = Some("0".to_string());
         while let Some(sequence) = after {
             let page = self.json(&format!("queue browse {arguments} --after {sequence}"));
-            bodies.extend(
-                page["messages"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .map(|message| message["preview"].as_str().unwrap().to_string()),
-            );
+            for message in page["messages"].as_array().unwrap() {
+                bodies.push(message["preview"].as_str().unwrap().to_string());
+            }
             after = page["next"].as_str().map(Into::into);
         }
         bodies.join(" ")
@@ -136,13 +131,8 @@ impl Rig {
 
 impl Client {
     pub(crate) async fn send(&self, queue: &str, message: Message) {
-        self.session
-            .producer(queue)
-            .await
-            .unwrap()
-            .send(message)
-            .await
-            .unwrap();
+        let producer = self.session.producer(queue).await.unwrap();
+        producer.send(message).await.unwrap();
     }
 
     /// Takes one message, and leaves the consumer without credit.

@@ -1,6 +1,6 @@
 //! Settings as people write them, and agreement between `config check` and `serve`.
 
-use crate::common::{Broker, packhorse, refused};
+use crate::common::{Broker, packhorse, refused, succeed};
 use packhorse_runtime::SETTINGS;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -19,16 +19,10 @@ fn command(dir: &Path, args: &[&str]) -> Command {
 }
 
 fn shown(command: &mut Command, name: &str) -> Value {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {output:?}");
-    let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-    document["settings"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|s| s["name"] == name)
-        .unwrap()["value"]
-        .clone()
+    let document: Value = succeed(command).parse().unwrap();
+    let settings = document["settings"].as_array().unwrap();
+    let setting = settings.iter().find(|setting| setting["name"] == name);
+    setting.unwrap()["value"].clone()
 }
 
 fn check(dir: &Path, file: impl AsRef<[u8]>) -> (Option<i32>, String) {
@@ -40,18 +34,9 @@ fn check(dir: &Path, file: impl AsRef<[u8]>) -> (Option<i32>, String) {
 fn start(dir: &Path, file: &str) -> Broker {
     let (code, errors) = check(dir, file);
     assert_eq!(code, Some(0), "{errors}");
-    let mut serve = command(
-        dir,
-        &[
-            "serve",
-            "--config",
-            "p.toml",
-            "--ready-file",
-            "ready.json",
-            "--http",
-            ":0",
-        ],
-    );
+
+    let mut serve = command(dir, &["serve", "--config", "p.toml"]);
+    serve.args(["--ready-file", "ready.json", "--http", ":0"]);
     if !file.contains("amqp.listen") {
         serve.args(["--listen", "localhost:0", "--log-level", "WARN"]);
     }
@@ -78,6 +63,7 @@ fn flags_environment_and_file_accept_the_same_spellings() {
     ] {
         fs::write(dir.path().join("p.toml"), format!("{name} = {text:?}")).unwrap();
         let variable = format!("PACKHORSE_{}", name.to_uppercase().replace('.', "__"));
+
         assert_eq!(
             shown(show().args(["--set", &format!("{name}={text}")]), name),
             expected
@@ -155,6 +141,7 @@ fn check_refuses_what_cannot_start_and_says_why() {
             "{file}: {code:?} {errors}"
         );
     }
+
     assert_eq!(
         check(dir.path(), "ready.file = 'packhorse-data/ready.json'").0,
         Some(0)
@@ -178,31 +165,37 @@ fn unusual_values_that_pass_the_check_start() {
     assert_eq!(broker.done(&["receive", "q", "--count", "1"]), "hello\n");
 }
 
+/// Returns a configuration with each numeric setting at one end of its range. `at_maximum` says
+/// which end, for the first setting and the second, and repeats for the others.
+fn extreme_configuration(at_maximum: [bool; 2]) -> String {
+    let ranges = SETTINGS
+        .iter()
+        .filter_map(|setting| Some((setting.name, setting.kind.range()?)));
+
+    let mut file = String::new();
+    for (index, (name, (min, max))) in ranges.enumerate() {
+        let at_maximum = at_maximum[index % 2];
+        let value = match name {
+            // The largest segment would write gigabytes.
+            "data.segment_bytes" => min + u64::from(at_maximum),
+            // Enough for the largest number of shards.
+            "transactions.max_memory_bytes" if !at_maximum => 64 * min,
+            // A watermark above the free space would refuse the new queue.
+            "data.min_free_bytes" => min + u64::from(at_maximum),
+            _ if at_maximum => max,
+            _ => min,
+        };
+        file += &format!("{name} = {value}\n");
+    }
+    file
+}
+
 #[test]
 fn every_number_starts_at_both_ends_of_its_range() {
     // All minimums, all maximums, and both alternations.
     for at_maximum in [[false, false], [true, true], [false, true], [true, false]] {
-        let ranges = SETTINGS
-            .iter()
-            .filter_map(|setting| Some((setting.name, setting.kind.range()?)));
-        let lines =
-            ranges
-                .zip(at_maximum.iter().cycle())
-                .map(|((name, (min, max)), &at_maximum)| {
-                    let value = match name {
-                        // The largest segment would write gigabytes.
-                        "data.segment_bytes" => min + u64::from(at_maximum),
-                        // Enough for the largest number of shards.
-                        "transactions.max_memory_bytes" if !at_maximum => 64 * min,
-                        // A watermark above the free space would refuse the new queue.
-                        "data.min_free_bytes" => min + u64::from(at_maximum),
-                        _ if at_maximum => max,
-                        _ => min,
-                    };
-                    format!("{name} = {value}\n")
-                });
         let dir = tempfile::tempdir().unwrap();
-        let broker = start(dir.path(), &lines.collect::<String>());
+        let broker = start(dir.path(), &extreme_configuration(at_maximum));
         broker.done(&["queue", "create", "q"]);
         broker.signal(Signal::TERM);
         assert_eq!(broker.wait(), Some(0));
@@ -218,26 +211,27 @@ fn an_ignored_variable_is_reported_with_the_right_name() {
             setting.to_uppercase().replace('.', separator)
         )
     };
-    let mut typos: Vec<_> = SETTINGS
-        .iter()
-        .map(|s| (name(s.name, "_"), name(s.name, "__")))
-        .collect();
-    typos.extend(
-        ["PACKHORSE_DATA", "PACKHORSE_DATADIR", "packhorse_data__dir"]
-            .map(|typo| (typo.into(), name("data.dir", "__"))),
-    );
+
+    // Each typo, with the right name.
+    let mut typos = Vec::new();
+    for setting in SETTINGS.iter() {
+        typos.push((name(setting.name, "_"), name(setting.name, "__")));
+    }
+    for typo in ["PACKHORSE_DATA", "PACKHORSE_DATADIR", "packhorse_data__dir"] {
+        typos.push((typo.into(), name("data.dir", "__")));
+    }
+
     let mut show = command(dir.path(), &["config", "show"]);
-    show.envs(typos.iter().map(|(typo, _)| (typo, "1")));
-    show.envs(
-        ["PACKHORSE_URL", "PACKHORSE_AMQP", "PACKHORSE_SERVICE_HOST"]
-            .map(|unrelated| (unrelated, "1")),
-    );
+    for (typo, _) in &typos {
+        show.env(typo, "1");
+    }
+    for unrelated in ["PACKHORSE_URL", "PACKHORSE_AMQP", "PACKHORSE_SERVICE_HOST"] {
+        show.env(unrelated, "1");
+    }
+
     let (code, errors) = refused(show);
-    assert_eq!(
-        (code, errors.lines().count()),
-        (Some(0), typos.len()),
-        "{errors}"
-    );
+    assert_eq!(code, Some(0), "{errors}");
+    assert_eq!(errors.lines().count(), typos.len(), "{errors}");
     for (typo, right) in typos {
         assert!(
             errors.contains(&format!("{typo} is ignored; did you mean {right}?")),
@@ -256,10 +250,10 @@ fn a_tilde_is_the_home_directory_unless_a_store_is_at_the_literal_path() {
     assert!(home.join("ph/STORE").exists() && !literal.exists());
 
     fs::rename(&home, &literal).unwrap();
+    let (_, warning) = check(dir.path(), file);
     assert!(
-        check(dir.path(), file)
-            .1
-            .contains("taken literally as ./~/ph: a store already exists there")
+        warning.contains("taken literally as ./~/ph: a store already exists there"),
+        "{warning}"
     );
     assert_eq!(start(dir.path(), file).facts["messages"], 1);
     assert!(!home.exists());
@@ -274,6 +268,7 @@ fn max_queues_refuses_only_new_queues() {
     let broker = start(dir.path(), &file(2));
     broker.done(&["send", "a", "x"]);
     broker.done(&["queue", "create", "b"]);
+
     for args in [["send", "c", "x"], ["queue", "create", "c"]] {
         let output = broker.run(&args);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -283,6 +278,7 @@ fn max_queues_refuses_only_new_queues() {
         );
     }
     assert!(broker.done(&["status", "--json"]).contains("queue-limit"));
+
     broker.done(&["queue", "delete", "b"]);
     broker.done(&["send", "c", "x"]);
     broker.kill();
@@ -333,6 +329,7 @@ fn a_misplaced_database_url_is_refused_without_its_password() {
         assert!(!printed.contains("hunter2"), "{printed}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+
     let (code, warning) = refused(command(
         dir.path(),
         &["config", "show", "--store", url, "--data", "old"],

@@ -42,6 +42,7 @@ fn receive_into_a_pipe_removes_only_what_was_read() {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut reader = child.stdout.take().unwrap();
         reader.read_exact(&mut vec![0; bytes_read]).unwrap();
         if removed < 20 {
@@ -49,11 +50,13 @@ fn receive_into_a_pipe_removes_only_what_was_read() {
             poll(&mut [PollFd::new(&reader, PollFlags::IN)], None).unwrap();
         }
         drop(reader);
+
         let output = child.wait_with_output().unwrap();
         assert!(
             output.status.success() && output.stderr.is_empty(),
             "{queue}: {output:?}"
         );
+
         let rest = broker.done(&["receive", queue, "--json"]);
         assert_eq!(
             rest.matches("\"delivery_count\":0").count(),
@@ -77,6 +80,7 @@ fn raw_output_equals_the_input() {
             .unwrap();
         child.stdin.take().unwrap().write_all(body).unwrap();
         assert!(child.wait().unwrap().success());
+
         assert!(
             broker.run(&["receive", "q", "--raw"]).stdout == body,
             "{} bytes",
@@ -91,6 +95,7 @@ fn a_full_device_is_an_error_and_a_closed_pipe_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     broker.done(&["tx", "prepare", "1:aa:", "--send", "t=x"]);
+
     for line in [
         "--help",
         "help send",
@@ -126,6 +131,7 @@ fn a_full_device_is_an_error_and_a_closed_pipe_is_not() {
                 .starts_with(b"packhorse: cannot write to standard output: No space"),
             "{line}: {output:?}"
         );
+
         let output = broker
             .command(&words)
             .stdout(closed_pipe())
@@ -136,13 +142,10 @@ fn a_full_device_is_an_error_and_a_closed_pipe_is_not() {
             "{line}: {output:?}"
         );
     }
-    assert_eq!(
-        broker
-            .done(&["receive", "q", "--json"])
-            .matches("\"delivery_count\":0")
-            .count(),
-        2
-    );
+
+    let received = broker.done(&["receive", "q", "--json"]);
+    assert_eq!(received.matches("\"delivery_count\":0").count(), 2);
+
     for (line, code) in [
         ("queue show none", 1),
         ("nonsense", 2),

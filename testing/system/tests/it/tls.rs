@@ -22,18 +22,12 @@ struct Secured {
 /// Writes the certificate and its key into one file, and a configuration file that names it.
 fn configure(dir: &Path, files: &Issued, more: &str) {
     let pem = dir.join("broker.pem");
-    fs::write(
-        &pem,
-        [&files.cert, &files.key]
-            .map(|path| fs::read(path).unwrap())
-            .concat(),
-    )
-    .unwrap();
-    fs::write(
-        dir.join("broker.toml"),
-        format!("tls.cert = {pem:?}\n{more}"),
-    )
-    .unwrap();
+    let cert = fs::read(&files.cert).unwrap();
+    let key = fs::read(&files.key).unwrap();
+    fs::write(&pem, [cert, key].concat()).unwrap();
+
+    let configuration = format!("tls.cert = {pem:?}\n{more}");
+    fs::write(dir.join("broker.toml"), configuration).unwrap();
 }
 
 impl Secured {
@@ -41,6 +35,7 @@ impl Secured {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
         configure(dir.path(), &ca.server(&["127.0.0.1"]), settings);
+
         let config = format!("--config={}/broker.toml", dir.path().display());
         let flags = [
             &config,
@@ -48,13 +43,10 @@ impl Secured {
             "--https=:0",
             "--listen-ws=0",
             "--listen-wss=0",
+            "--set=limits.handshake_timeout_ms=2m",
+            "--set=limits.first_byte_timeout_ms=2m",
+            "--set=limits.sasl_timeout_ms=2m",
         ];
-        let timeouts = ["handshake", "first_byte", "sasl"]
-            .map(|name| format!("--set=limits.{name}_timeout_ms=2m"));
-        let flags: Vec<_> = flags
-            .into_iter()
-            .chain(timeouts.iter().map(String::as_str))
-            .collect();
         Secured {
             broker: Broker::start(dir.path(), &flags),
             ca,
@@ -110,27 +102,17 @@ impl Secured {
 fn client_commands_work_over_tls_and_verify_the_broker() {
     let secured = Secured::start("");
     for scheme in ["amqps", "ws", "wss", "https"] {
-        assert!(
-            secured
-                .broker
-                .line
-                .contains(&format!(" {scheme}={}", secured.address(scheme))),
-            "{scheme}"
-        );
+        let entry = format!(" {scheme}={}", secured.address(scheme));
+        assert!(secured.broker.line.contains(&entry), "{scheme}");
     }
+
     secured.check("send large --size 3MB", 0, "1");
-    assert_eq!(
-        secured
-            .command("receive large --raw")
-            .output()
-            .unwrap()
-            .stdout
-            .len(),
-        3_000_000
-    );
+    let received = secured.command("receive large --raw").output().unwrap();
+    assert_eq!(received.stdout.len(), 3_000_000);
     secured.check("bench --count 300 --size 20KB --json", 0, "per_second");
     secured.check("tx prepare 1:aa: --send q=x", 0, "1:aa:");
     secured.check("tx list", 0, "1:aa:");
+
     let other = Authority::new(&secured.dir).cert;
     for (command, scheme, plain) in [
         ("send q x --amqp", "amqps", "amqp"),
@@ -152,6 +134,7 @@ fn client_commands_work_over_tls_and_verify_the_broker() {
             3,
             "does not speak TLS",
         );
+
         let output = secured
             .command(&line.replace("s://", "://"))
             .output()
@@ -161,6 +144,7 @@ fn client_commands_work_over_tls_and_verify_the_broker() {
             "{output:?}"
         );
     }
+
     secured.broker.signal(Signal::TERM);
     assert_eq!(secured.broker.wait(), Some(0));
 }
@@ -187,6 +171,7 @@ fn sighup_replaces_the_certificate_and_keeps_connections() {
     secured.broker.signal(Signal::HUP);
     wait_until(|| secured.expiry() == EXPIRY[1]);
     secured.check("status", 3, "not trusted");
+
     secured.ca = new;
     secured.check("send q after", 0, "1");
     assert_eq!(lines.next().unwrap().unwrap(), "after");
@@ -197,15 +182,13 @@ fn sighup_replaces_the_certificate_and_keeps_connections() {
 fn a_bad_reload_changes_nothing() {
     let secured = Secured::start("");
     let [good, expired] = [2098, 2001].map(|year| secured.ca.server_until(&["127.0.0.1"], year));
+    let mismatched = Issued {
+        key: expired.key.clone(),
+        ..good.clone()
+    };
+
     for (files, settings, expected) in [
-        (
-            &Issued {
-                key: expired.key.clone(),
-                ..good.clone()
-            },
-            "",
-            "does not match",
-        ),
+        (&mismatched, "", "does not match"),
         (
             &secured.ca.server_from(&["127.0.0.1"], 2097),
             "",
@@ -239,32 +222,28 @@ fn a_reload_applies_tls_settings_and_names_those_that_need_a_restart() {
         0,
         r#"{"restart_required":["log.level"]}"#,
     );
+
     let config = get(&secured.broker.url(), "/api/v1/config");
+    let entries = config["settings"].as_array().unwrap();
     let value = |name| {
-        &config["settings"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|entry| entry["name"] == name)
-            .unwrap()["value"]
+        let entry = entries.iter().find(|entry| entry["name"] == name);
+        &entry.unwrap()["value"]
     };
     assert_eq!(
         [value("tls.client_auth"), value("log.level")],
         ["required", "info"]
     );
+
     let Issued { cert, key } = secured.ca.client("ann");
     for command in ["send q x", "status"] {
         // The alert races with the client's first write, so the message varies.
         secured.check(command, 3, "");
-        secured.check(
-            &format!(
-                "{command} --cert {} --key {}",
-                cert.display(),
-                key.display()
-            ),
-            0,
-            "1",
+        let line = format!(
+            "{command} --cert {} --key {}",
+            cert.display(),
+            key.display()
         );
+        secured.check(&line, 0, "1");
     }
 }
 

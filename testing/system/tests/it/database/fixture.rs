@@ -42,10 +42,10 @@ fn a_dump_of_schema_version_7_opens_whole() {
             .env("PACKHORSE_PASSWORD", format!("{user}-password"))
             .output();
         let output = output.unwrap();
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8(output.stdout).unwrap())
+        if !output.status.success() {
+            return None;
+        }
+        Some(String::from_utf8(output.stdout).unwrap())
     };
     let admin = |line: &str| run("admin", line).unwrap_or_else(|| panic!("{line} failed"));
     let take = |source: &str, count: u32| {

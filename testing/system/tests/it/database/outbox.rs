@@ -30,6 +30,7 @@ fn each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_ki
     let subscriptions: Value =
         serde_json::from_str(&broker.done(&["subscription", "list", "--json"])).unwrap();
     let subscription = subscriptions["subscriptions"][0]["queue"].as_str().unwrap();
+
     // The AMQP string "1100".
     let middle = "position('\\xa10431313030' IN NEW.bytes) > 0";
     for (address, queue, commits) in [
@@ -41,6 +42,7 @@ fn each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_ki
         let pause = site.pause_at("INSERT ON packhorse.ref", middle);
         send(&site, address, 1200);
         pause.interrupt(commits, || broker.kill());
+
         broker = site.start();
         until("the outbox", || {
             site.count("outbox") == 0 && broker.queue(queue)["depth"].as_u64() >= Some(1200)
@@ -50,6 +52,7 @@ fn each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_and_ki
             assert_eq!(receive(&broker, queue, 1200), numbers(1..=1200));
         }
     }
+
     // The plain name of a topic must not become a queue.
     send(&site, "t", 1);
     until("the subscription", || {
@@ -71,6 +74,7 @@ fn a_rule_copies_each_row_once_despite_a_kill() {
         );
         send(&site, queue, 120);
         pause.interrupt(commits, || broker.kill());
+
         broker = site.start();
         for queue in [queue, copy] {
             until("the outbox", || {
@@ -93,6 +97,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     else {
         panic!("3 examples")
     };
+
     let assert_fails = |sql: &str, expected: &str| {
         let output = server
             .command("psql")
@@ -104,6 +109,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
             "{sql}: {output:?}"
         );
     };
+
     server.query(
         "CREATE ROLE shop; CREATE TABLE orders (id int, item text); GRANT ALL ON orders TO shop",
     );
@@ -112,6 +118,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
         "SELECT packhorse.send('q', 'x')",
         "permission denied for function send",
     );
+
     server.query(&format!("SET ROLE packhorse; {grant}"));
     assert_fails("TABLE packhorse.outbox", "permission denied");
     for (arguments, expected) in [
@@ -132,31 +139,24 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     }
 
     let id = server.query(&format!("SET ROLE shop; {order}")).remove(0);
-    let message: Value =
-        serde_json::from_str(&broker.done_line("receive shipping --count=1 --timeout=2min --json"))
-            .unwrap();
-    let fields = ["message_id", "body", "properties"].map(|field| message[field].clone());
+    let printed = broker.done_line("receive shipping --count=1 --timeout=2min --json");
+    let message: Value = printed.parse().unwrap();
+    assert_eq!(message["message_id"], id);
+    assert_eq!(message["body"], "ship order 42");
     assert_eq!(
-        fields,
-        [
-            json!(id),
-            json!("ship order 42"),
-            json!({ "order": 42, "express": true })
-        ]
+        message["properties"],
+        json!({ "order": 42, "express": true })
     );
+
     server.query("SELECT packhorse.send('it''s; --', decode(repeat('00ff', 524288), 'hex'), NULL)");
-    assert!(
-        broker
-            .run(&[
-                "receive",
-                "it's; --",
-                "--count=1",
-                "--timeout=2min",
-                "--raw"
-            ])
-            .stdout
-            == [0, 255].repeat(524_288)
-    );
+    let output = broker.run(&[
+        "receive",
+        "it's; --",
+        "--count=1",
+        "--timeout=2min",
+        "--raw",
+    ]);
+    assert!(output.stdout == [0, 255].repeat(524_288));
 
     broker.done(&["queue", "create", "blocks", "--max-messages", "2"]);
     broker.done_line("queue create rejects --max-messages 2 --full reject");
@@ -168,6 +168,7 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
     ] {
         send(&site, address, count);
     }
+
     until_alarm(&broker, "outbox-refused", true);
     until("the refusals", || {
         site.count("outbox WHERE error IS NULL AND address <> 'blocks'") == 0
@@ -177,13 +178,10 @@ fn the_outbox_guide_works_and_bad_sends_are_refused() {
         ["rejects", "$management"]
     );
     assert!(site.count("outbox WHERE address = 'blocks'") > 10);
-    assert_eq!(
-        (
-            receive(&broker, "blocks", 20),
-            receive(&broker, "rejects", 2)
-        ),
-        (numbers(1..=20), numbers(1..=2))
-    );
+
+    assert_eq!(receive(&broker, "blocks", 20), numbers(1..=20));
+    assert_eq!(receive(&broker, "rejects", 2), numbers(1..=2));
+
     until("room", || broker.queue("rejects")["depth"] == 0);
     server.query(&format!(
         "DELETE FROM packhorse.outbox WHERE address = '$management'; {retry}"

@@ -22,7 +22,9 @@ fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
     let leader = site.await_leader();
     site.spawn(leader, "Start Packhorse");
     at_holder(&site, 0, "send first saddle");
-    (1..3).for_each(|step| site.spawn((leader + step) % 3, "Start Packhorse"));
+    for step in 1..3 {
+        site.spawn((leader + step) % 3, "Start Packhorse");
+    }
     at_holder(&site, 0, "status | grep 'redundancy.standbys .*,'");
 
     site.lose(leader);
@@ -39,7 +41,9 @@ fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
     );
     site.run(RECOVERY, "Watch the recovery site");
 
-    (0..3).for_each(|machine| site.lose(machine));
+    for machine in 0..3 {
+        site.lose(machine);
+    }
     site.run(RECOVERY, "Promote the recovery site");
     site.run(RECOVERY, "Accept the loss");
     site.spawn(RECOVERY, "Start Packhorse");

@@ -110,7 +110,7 @@ fn a_backup_lacks_erased_text_and_restores_the_rest() {
         .sum();
     assert!(bytes < 1 << 20, "the segments have {bytes} bytes");
     assert!(backup.join("BACKUP").exists() && !backup.join("rewrite.tmp").exists());
-    assert_eq!(journal(dir.path(), "verify restarted/data").0, 0);
+    assert_eq!(journal(dir.path(), "verify restarted/data").code, 0);
 
     let restored = Broker::start(&dir.path().join("restarted"), &SMALL);
     has(&run(&restored, "queue replay orders"), "1 message replayed");
@@ -144,7 +144,7 @@ fn a_backup_that_cannot_be_rewritten_is_kept_and_says_so() {
     has(&printed, "complete and intact, but may still have the text");
     has(&printed, "the target disk is full");
     assert!(!disk.0.join("data/rewrite.tmp").exists());
-    has(&journal(&disk.0, "verify data").1, "1 message");
+    has(&journal(&disk.0, "verify data").stdout, "1 message");
 }
 
 /// The backup before an upgrade is the way back, so the older broker must be able to open it.
