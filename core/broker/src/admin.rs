@@ -42,7 +42,7 @@ use packhorse_engine::retained::Asker;
 use packhorse_engine::topology::Topology;
 use packhorse_engine::transactions::Transactions;
 use packhorse_model::{Address, QueueId, ShardId, SortedMap, SortedSet};
-use packhorse_txn::Act;
+use packhorse_txn::OperatorAction;
 use scan::Reading;
 
 /// Commands that take more than one step. Keys are command ids unless stated otherwise.
@@ -67,7 +67,7 @@ pub(crate) struct Admin {
     forced: SortedMap<u64, Forced>,
     readings: SortedMap<u64, Reading>,
     insertions: SortedMap<u64, Insertion>,
-    /// Operators' decisions on XA branches that the transactions' home has yet to answer, by
+    /// Operators' decisions on XA branches that the transactions' coordinator has yet to answer, by
     /// question number.
     questions: SortedMap<u32, Question>,
     last_question: u32,
@@ -113,7 +113,7 @@ impl Admin {
         // A forced command can have several questions. It gets its one refusal through `forced`.
         let questions = take(&mut self.questions).into_values();
         let decisions = questions
-            .filter(|asked| !matches!(asked.act, Act::Force(_)))
+            .filter(|asked| !matches!(asked.act, OperatorAction::Force(_)))
             .map(|asked| asked.id);
         let deletions = take(&mut self.deletions);
         let forced = take(&mut self.forced);
@@ -210,7 +210,7 @@ impl Executor<'_> {
                 Some(Question {
                     id,
                     xid,
-                    act: Act::Force(_),
+                    act: OperatorAction::Force(_),
                 }) => (id, self.on_forced(id, xid, code)),
                 Some(Question { id, xid, act }) => (id, self.on_decided(&xid, act, code)),
                 None => return,

@@ -6,9 +6,9 @@
 mod calls;
 mod circuits;
 mod driver;
+mod duplicate_names;
 mod legacy;
 mod membership;
-mod namesakes;
 mod progress;
 mod quorum_queues;
 
@@ -20,7 +20,7 @@ use membership::Membership;
 use packhorse_catalog::log::{LogEvent, LogRequest};
 use packhorse_catalog::{Mode, RequestId};
 use packhorse_engine::command::{Alarm, CatalogReport, NetworkReply, Reply};
-use packhorse_engine::context::{Context, ShardCurrency};
+use packhorse_engine::context::{Context, ShardReadLease};
 use packhorse_engine::mail::{
     Body, ClusterMail, Due, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
 };
@@ -69,7 +69,7 @@ impl Cluster {
         } else {
             Mode::Single
         };
-        cx.currency = ShardCurrency::new(mode);
+        cx.read_lease = ShardReadLease::new(mode);
         cx.log.set_mode(&cx.catalog, mode, cx.now.mono_ms());
 
         if cx.shard() == REGISTRY && mode == Mode::Log && self.legacy.is_upgrading() {
@@ -146,7 +146,7 @@ impl Cluster {
             ClusterMail::WantClaims(node) => cx.log.want_claims_of(node),
             ClusterMail::Decided(id, decision) => cx.on_decided(id, decision),
             ClusterMail::InForce { mark, next } => driver::pass_mark(cx, mark, next),
-            ClusterMail::Currency(mode, deadlines) => cx.set_currency(mode, deadlines),
+            ClusterMail::ReadLease(mode, deadlines) => cx.set_read_lease(mode, deadlines),
             ClusterMail::RoutingHold(hold) => cx.set_routing_hold(hold),
             ClusterMail::Alarm(code, Some(text)) => {
                 self.alarms.insert(code, text);
@@ -366,7 +366,7 @@ impl Cluster {
         });
         raised
             .chain(driver::alarm(cx))
-            .chain(namesakes::alarm(cx))
+            .chain(duplicate_names::alarm(cx))
             .chain(quorum_queues::alarm(cx, topology))
     }
 

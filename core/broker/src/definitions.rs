@@ -110,7 +110,7 @@ pub(crate) struct Reconciler<'a> {
 
 impl Reconciler<'_> {
     pub(crate) fn on_event(&mut self, event: ServiceEvent) {
-        self.topology.follow_currency(self.cx);
+        self.topology.follow_read_lease(self.cx);
         if self.state.has_started {
             self.state.hosts.follow_log(self.cx);
         }
@@ -122,7 +122,7 @@ impl Reconciler<'_> {
                 self.topology.share_route(self.cx, kind, &name)
             }
             ServiceEvent::Defined(kind, name) => self.reconcile(&Key { kind, name }),
-            ServiceEvent::CurrencyChanged | ServiceEvent::LogChanged if can_propose(self.cx) => {
+            ServiceEvent::ReadLeaseChanged | ServiceEvent::LogChanged if can_propose(self.cx) => {
                 while let Some(key) = self.state.unregistered.pop_first() {
                     self.reconcile(&key);
                 }
@@ -161,9 +161,9 @@ impl Reconciler<'_> {
                 self.topology.record_outside_cluster(self.cx, id, exists);
             }
 
-            DefinitionsMail::SetSettings(id, own, choosers) => {
+            DefinitionsMail::SetSettings(id, own, authors) => {
                 if self.queues.get(id).is_some() {
-                    self.topology.change_settings(self.cx, id, own, choosers);
+                    self.topology.change_settings(self.cx, id, own, authors);
                     self.cx
                         .send_when_durable(REGISTRY, DefinitionsMail::SettingsSet(id).into());
                 }
@@ -234,7 +234,7 @@ impl Reconciler<'_> {
 
     fn on_host_defined(&mut self, host: &str) {
         if self.state.hosts.has_ended(self.cx, host) {
-            self.topology.make_defunct_private(self.cx, host);
+            self.topology.make_terminating_private(self.cx, host);
 
             let queues = self.topology.directory().queues();
             let in_host = queues.filter(|queue| Host::of(queue.name.as_str()).name() == host);
@@ -513,8 +513,8 @@ impl Reconciler<'_> {
         let becomes_declared = wanted.is_some() && actual.is_none();
         let wanted = wanted.unwrap_or_default();
         if becomes_declared || wanted != actual.unwrap_or_default() {
-            let (own, choosers) = wanted;
-            let step = DefinitionsMail::SetSettings(queue.id, own, choosers);
+            let (own, authors) = wanted;
+            let step = DefinitionsMail::SetSettings(queue.id, own, authors);
             self.cx
                 .outbox
                 .send(self.cx.outbox.owner(queue.id), step.into());

@@ -19,6 +19,7 @@ mod cluster;
 mod definitions;
 mod frontend;
 mod node;
+mod released_names;
 mod replay;
 mod shard;
 
@@ -27,8 +28,8 @@ pub use packhorse_access::Verdict;
 pub use packhorse_catalog::log::{LogEvent, LogRequest};
 pub use packhorse_engine::command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport,
-    Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage,
-    TxPage, TxPart, TxReport,
+    Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart,
+    TxReport, TxStatistics,
 };
 pub use packhorse_engine::command::{
     AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply,
@@ -58,7 +59,7 @@ pub use packhorse_engine::command::{
     SourcedValue,
 };
 pub use packhorse_engine::command::{
-    QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue,
+    QueueFilter, QueueOrder, QueueStatistics, Survey, SurveyQuery, SurveyedQueue,
 };
 pub use packhorse_engine::command::{
     ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
@@ -103,7 +104,8 @@ pub use packhorse_session::cluster::fuzz_xa_starts;
 #[doc(hidden)]
 pub use packhorse_session::services::scheduled_message;
 pub use packhorse_txn::state::State as TxState;
-pub use packhorse_txn::{Act, Audit, Part, Stats, View};
+pub use packhorse_txn::{Audit, OperatorAction, Part, Stats, View};
+pub use released_names::*;
 #[doc(hidden)]
 pub use replay::fuzz as fuzz_replay;
 pub use shard::{ConnectionMove, Recovery, Shard};

@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Given the number of waiting messages, returns how many to deliver now.
-type Postman = Box<dyn FnMut(usize) -> usize>;
+type MailPacer = Box<dyn FnMut(usize) -> usize>;
 
 /// The shards of a node, driven in turn by one thread.
 pub struct Node<S> {
     shards: Vec<Shard<S>>,
     /// Delays the mail, if set.
-    postman: Option<Postman>,
+    pacer: Option<MailPacer>,
     /// Delayed mail for each pair of shards, at the index `sender * shards + receiver`.
     waiting: Vec<VecDeque<Box<Mail>>>,
     /// Whether each shard has had mail since its turn ended. In production, mail wakes the shard's
@@ -61,7 +61,7 @@ impl<S: Store> Node<S> {
         Node {
             mailed: vec![false; shards.len()],
             shards,
-            postman: None,
+            pacer: None,
             waiting,
             scratch: Vec::new(),
             moves: Vec::new(),
@@ -79,11 +79,11 @@ impl<S: Store> Node<S> {
         self
     }
 
-    /// Delays mail between shards, as threads do. At the start of each turn, `postman` gets the
+    /// Delays mail between shards, as threads do. At the start of each turn, `pacer` gets the
     /// number of messages that wait between each pair of shards, and returns how many to deliver,
     /// in order. It must not return 0 forever.
-    pub fn delay_mail(&mut self, postman: impl FnMut(usize) -> usize + 'static) {
-        self.postman = Some(Box::new(postman));
+    pub fn delay_mail(&mut self, pacer: impl FnMut(usize) -> usize + 'static) {
+        self.pacer = Some(Box::new(pacer));
     }
 
     /// Gives each input to its shard, and ends the turn of every shard. Mail is delivered until
@@ -132,7 +132,7 @@ impl<S: Store> Node<S> {
 
     /// Delivers the delayed mail that is due.
     fn deliver_delayed(&mut self, now: Now, out: &mut Vec<(ShardId, Effect)>) {
-        let Some(postman) = &mut self.postman else {
+        let Some(pacer) = &mut self.pacer else {
             return;
         };
 
@@ -142,7 +142,7 @@ impl<S: Store> Node<S> {
                 continue;
             }
             let to = ShardId((pair % self.shards.len()) as u16);
-            let count = postman(waiting.len()).min(waiting.len());
+            let count = pacer(waiting.len()).min(waiting.len());
             due.extend(waiting.drain(..count).map(|mail| (to, mail)));
         }
 
@@ -168,7 +168,7 @@ impl<S: Store> Node<S> {
         }
 
         for (to, mail) in mailed {
-            if self.postman.is_some() {
+            if self.pacer.is_some() {
                 let pair = usize::from(from.0) * self.shards.len() + usize::from(to.0);
                 self.waiting[pair].push_back(mail);
             } else {
@@ -224,7 +224,7 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn mail_that_takes_its_time_is_handed_over_as_the_postman_says() {
+    fn mail_that_takes_its_time_is_handed_over_as_the_pacer_says() {
         let memory = Memory::new(2, true);
         let config = Config {
             shards: 2,
@@ -238,10 +238,10 @@ mod tests {
         let mut node = Node::new(config, Seed::fixed(1), handles, now);
         // Nothing comes at first, then one piece of mail in each turn.
         let comes = Rc::new(Cell::new(false));
-        let postman = comes.clone();
+        let pacer = comes.clone();
         node.delay_mail(move |waiting| {
             assert!(waiting > 0, "it is asked for something");
-            usize::from(postman.get())
+            usize::from(pacer.get())
         });
         let mut effects = Vec::new();
         let commands = (1..=8).map(|n| {

@@ -1,6 +1,6 @@
 //! Takes retained messages to a queue: replays, restores, and the handovers of a drain.
 //!
-//! Each is a *job* on the registry of the node that receives the messages. It reads its lists by
+//! Each is a job on the registry of the node that receives the messages. It reads its lists by
 //! calls, also on its own node, and mails the messages to the target's shard. That shard stores the
 //! job's cursors in the same batch, so a crash neither repeats nor skips a message.
 
@@ -160,7 +160,7 @@ impl Replayer<'_> {
                     .iter()
                     .filter_map(|list| handover::offer(cx, self.topology, deleted, list));
                 let offers = offers.take(handover::MAX_OFFERS).collect();
-                state.drain.begin_round(cx, &state.jobs, offers);
+                state.drain.begin_poll(cx, &state.jobs, offers);
             }
             ReplayMail::Lists(ListsFor::Cleanup, lists) => {
                 // A handover may be about to create the list of a deleted queue.

@@ -615,8 +615,8 @@ impl<S: Store> Shard<S> {
             self.connections.next_deadline(),
             queues.next_deadline(),
             self.owners.cx.notices_deadline(),
-            self.owners.cx.currency.next_deadline(),
-            transactions.home().next_deadline(),
+            self.owners.cx.read_lease.next_deadline(),
+            transactions.coordinator().next_deadline(),
             lanes.next_deadline(),
             peers.next_deadline(),
             self.owners.cluster.next_deadline(&self.owners.cx),
@@ -728,7 +728,7 @@ impl<S: Store> Shard<S> {
             &queues.table_sizes(),
             &topology.table_sizes(),
             &cx.storage.table_sizes(),
-            &[("delayed confirms", cx.tallies.table_size())],
+            &[("delayed confirms", cx.pending_answers.table_size())],
         ]
         .concat()
     }

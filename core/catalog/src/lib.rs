@@ -33,7 +33,7 @@ pub use declarations::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, H
 pub use ignored_arguments::IgnoredArguments;
 pub use kind::Kind;
 pub use participant::{
-    Currency, Decision, LogPhase, MAX_SLOWNESS_MS, Participant, REQUEST_TIMEOUT_MS, RequestId,
+    Decision, LogPhase, MAX_SLOWNESS_MS, Participant, REQUEST_TIMEOUT_MS, ReadLease, RequestId,
     Unavailable,
 };
 pub use proposal::{Lease, LogId, Outcome, Proposal};

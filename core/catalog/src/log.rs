@@ -108,6 +108,6 @@ pub struct LogStatus {
     /// Proposals can be expected to commit. While this is false, the node holds commands back.
     pub has_majority: bool,
     /// How long an outage of the log the node's store survives, or 0. Claims last at least this
-    /// long, and so does the currency of a cluster's only member.
+    /// long, and so does the read lease of a cluster's only member.
     pub tolerated_outage_ms: u64,
 }

@@ -3,10 +3,10 @@
 
 mod acknowledgement;
 mod doubt;
-mod entrance;
 mod extension;
 mod fences;
 mod handle;
+mod join_commands;
 mod lease;
 mod others;
 mod pace;
@@ -17,16 +17,16 @@ mod requests;
 mod writer;
 
 pub use handle::LogPhase;
-pub use lease::Currency;
+pub use lease::ReadLease;
 pub use requests::{Decision, REQUEST_TIMEOUT_MS, RequestId, Unavailable};
 
 use crate::log::{Applied, LogEvent, LogRequest, LogStatus};
 use crate::{Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Outcome};
 use acknowledgement::Acknowledger;
-use entrance::Entrance;
 use extension::Extender;
 use fences::Fences;
 use handle::LogHandle;
+use join_commands::JoinCommands;
 use lease::OwnLease;
 use others::OtherLeases;
 use pace::MAX_MEASURED_MS;
@@ -66,7 +66,7 @@ pub struct Participant {
     grace_ms: u64,
     requests: Requests,
     fences: Fences,
-    entrance: Entrance,
+    join_commands: JoinCommands,
     /// No proposal leaves before this version of the catalog is durable.
     required_version: u64,
     /// Since when the node has been unable to propose commands.
@@ -94,7 +94,7 @@ impl Participant {
             grace_ms: 0,
             requests: Requests::default(),
             fences: Fences::default(),
-            entrance: Entrance::new(own.node, name),
+            join_commands: JoinCommands::new(own.node, name),
             required_version: 0,
             unavailable_since_ms: None,
             is_stale: false,
@@ -135,14 +135,14 @@ impl Participant {
     }
 
     /// Returns until when this node may rely on its catalog.
-    pub fn currency(&self) -> Currency {
+    pub fn read_lease(&self) -> ReadLease {
         match self.mode {
-            Mode::Log => self.lease.currency(),
-            Mode::Upgrading if self.is_stale => Currency {
+            Mode::Log => self.lease.read_lease(),
+            Mode::Upgrading if self.is_stale => ReadLease {
                 current_until_ms: 0,
-                ..Currency::UNLIMITED
+                ..ReadLease::UNLIMITED
             },
-            _ => Currency::UNLIMITED,
+            _ => ReadLease::UNLIMITED,
         }
     }
 
@@ -260,7 +260,7 @@ impl Participant {
         self.log.set_phase(LogPhase::Opening);
         self.log.send(LogRequest::Open {
             node: self.own.node,
-            name: self.entrance.name().to_owned(),
+            name: self.join_commands.name().to_owned(),
             is_restored,
             applied: Applied {
                 log_id: catalog.state().log_id(),
@@ -280,7 +280,7 @@ impl Participant {
     /// Adds a command to this node's first proposal, so that the log has it before its state
     /// replaces the catalog. Must be called before the log's first snapshot.
     pub fn contribute(&mut self, command: Command) {
-        self.entrance.contribute(command);
+        self.join_commands.contribute(command);
     }
 
     /// Founds a log from the catalog's state, changed by `command`.
@@ -296,7 +296,7 @@ impl Participant {
             },
             _ => Lease::DEFAULT,
         };
-        let command = command.add_node(self.own.node, self.entrance.name());
+        let command = command.add_node(self.own.node, self.join_commands.name());
         let state = catalog.state().refounded(log_id, &command, lease);
 
         self.switch(catalog, LogRequest::Found(state.encode().into()), now_ms);
@@ -525,7 +525,7 @@ impl Participant {
             self.fences.on_log_read(began_ms);
         }
 
-        let is_current = now_ms < self.currency().current_until_ms;
+        let is_current = now_ms < self.read_lease().current_until_ms;
         self.extender
             .begin_if_due(state, self.own, is_current, now_ms);
     }
@@ -540,14 +540,14 @@ impl Participant {
             .is_none_or(|next| next == lease);
 
         // Once the claims have run out, their expiry may be on its way. Only a proposal voids that.
-        let holds_claims = now_ms < self.currency().claims_until_ms;
+        let holds_claims = now_ms < self.read_lease().claims_until_ms;
         is_in_log && can_read && keeps_lease && holds_claims
     }
 
     fn is_available(&self, now_ms: u64) -> bool {
         self.has_entered()
             && self.status().has_majority
-            && now_ms < self.currency().current_until_ms
+            && now_ms < self.read_lease().current_until_ms
     }
 
     fn reader(&mut self) -> Reader<'_> {
@@ -562,7 +562,7 @@ impl Participant {
             others: &mut self.others,
             requests: &mut self.requests,
             fences: &mut self.fences,
-            entrance: &mut self.entrance,
+            join_commands: &mut self.join_commands,
             has_news: &mut self.has_news,
         }
     }
@@ -578,7 +578,7 @@ impl Participant {
             grace_ms: self.grace_ms,
             others: &self.others,
             fences: &self.fences,
-            entrance: &self.entrance,
+            join_commands: &self.join_commands,
             log: &mut self.log,
             proposer: &mut self.proposer,
             lease: &mut self.lease,
@@ -648,7 +648,7 @@ impl Participant {
         }
 
         // A proposal that was long on its way may grant claims that the node has already given up.
-        let may_grant = now_ms < self.currency().claims_until_ms
+        let may_grant = now_ms < self.read_lease().claims_until_ms
             || self.is_stopping
             || !catalog.state().is_member(self.own.node);
         let acknowledger = Acknowledger {
@@ -676,7 +676,7 @@ impl Participant {
             self.requests.next_deadline(now_ms),
             self.unavailable_since_ms
                 .map(|since_ms| since_ms + self.outage_ms()),
-            Some(self.currency().current_until_ms),
+            Some(self.read_lease().current_until_ms),
         ];
         own.into_iter()
             .flatten()

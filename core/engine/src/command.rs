@@ -52,13 +52,13 @@ pub use routing::{
 };
 pub use settings::{SettingsCommand, SettingsReport};
 pub use spans::{Span, SpanEvent, Spans};
-pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
+pub use survey::{QueueFilter, QueueOrder, QueueStatistics, Survey, SurveyQuery, SurveyedQueue};
 pub use topics::{
     SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
 };
 pub use trace::{TraceQuery, TraceReply, UnroutableReport};
 pub use transactions::{
-    By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport,
+    By, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport, TxStatistics,
 };
 pub use users::{StoredUsers, UserCommand};
 
@@ -169,7 +169,7 @@ pub enum Command {
     Clients(ClientCommand),
     /// Looks for a transaction or branch (per shard). Answered by [`Reply::Transactions`].
     TxFind(TxnId),
-    /// Lists XA branches in xid order. Runs on shard 0, their home. Answered by
+    /// Lists XA branches in xid order. Runs on shard 0, their coordinator. Answered by
     /// [`Reply::Transactions`].
     TxList {
         /// Only xids after this one.
@@ -468,8 +468,8 @@ pub struct ShardReport {
     pub memory_bytes: u64,
     /// The store's statistics. All shards share the store, so these must not be summed.
     pub store: StoreStatus,
-    /// Statistics of the transactions whose home is this shard.
-    pub transactions: TxFigures,
+    /// Statistics of the transactions whose coordinator is this shard.
+    pub transactions: TxStatistics,
     /// Up to [`QUEUES_IN_DOUBT`] queues with in-doubt messages, those with the most first.
     pub in_doubt: Vec<QueueInDoubt>,
     /// Producers that wait for a full destination or disk.

@@ -3,23 +3,23 @@
 mod advisories;
 mod catalog;
 mod cluster;
-mod currency;
 mod homes;
 mod in_transit;
 mod notices;
+mod pending_answers;
 mod producers;
+mod read_lease;
 mod rights;
-mod tallies;
 mod tracer;
 mod unroutable;
 
 pub use catalog::Continuations;
-pub use currency::ShardCurrency;
 pub use in_transit::{InTransit, TransitRecord};
 pub(crate) use notices::Notice;
 pub use notices::Notices;
+pub use pending_answers::{CREDIT_TAG, PendingAnswers};
 pub use producers::ProducerConnection;
-pub use tallies::{CREDIT_TAG, Tallies};
+pub use read_lease::ShardReadLease;
 pub use unroutable::{DeadEnd, UnroutableMessage};
 
 use crate::config::Config;
@@ -57,7 +57,7 @@ pub struct Context {
     /// Registry only: what waits for the decisions of `log`.
     pub continuations: Continuations,
     /// Until when this node may rely on its catalog.
-    pub currency: ShardCurrency,
+    pub read_lease: ShardReadLease,
     /// Registry only, during an upgrade: the users whose definition differs between nodes.
     pub disputed_users: SortedSet<String>,
     /// During an upgrade: the durable subscriptions whose filters differ between nodes.
@@ -75,7 +75,7 @@ pub struct Context {
     /// The queues whose home is another node.
     pub remote_homes: homes::RemoteHomes,
     /// The confirms of this shard's producers that wait for several queues.
-    pub tallies: Tallies,
+    pub pending_answers: PendingAnswers,
     /// Identifies this run to other brokers. It is the same on all shards.
     pub incarnation: u64,
     /// The secret seed of [`Context::random`], and the number of values that it has generated.

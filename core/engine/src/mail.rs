@@ -38,16 +38,16 @@ pub use cluster::{
     Path, RoutingHold, Service, ServiceEvent, hex, parse_hex,
 };
 pub use declarations::{
-    Applicant, ApplicantKey, ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction,
-    QueueCounts, Requester,
+    ConsumerRole, Declaration, ExchangeChange, HostLimits, PendingConsumer, PendingConsumerKey,
+    QueueAction, QueueCounts, Requester,
 };
 pub use definitions::{
     Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, FinalCount, Holding,
     Inquiry, ROLLBACK_COMMANDS, StoredGeneration, UsageRules,
 };
 pub use link::{
-    Answer, DecidedBy, Deliver, LetterIds, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
-    ProducerSignal, TxnAnswer, TxnHandle,
+    Answer, DecidedBy, Deliver, ExtraCredit, LetterIds, LinkName, LinkRef, LinkRole, OpenStep,
+    Pause, ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub use network::{
     AbandonCause, Abandonment, Acknowledgement, BridgeKey, BridgeRemoval, Defined, DialPlan,
@@ -96,14 +96,14 @@ use packhorse_store::{Loaded, TxnPart};
 use packhorse_txn::{Audit, Code, Control, ReplyTo, SessionInput};
 use std::sync::Arc;
 
-/// The shard that creates queues and is the home of XA branches and client sessions.
+/// The shard that creates queues and is the coordinator of XA branches and client sessions.
 pub const REGISTRY: ShardId = ShardId(0);
 
 /// The pseudo-connection of the producers that publish the rows of the database's outbox table.
 pub const STORE_OUTBOX: ConnectionId = ConnectionId(u64::MAX - 2);
 
-/// An input for the home of a transaction.
-pub type HomeInput = packhorse_txn::Input<TxnPart>;
+/// An input for the coordinator of a transaction.
+pub type CoordinatorInput = packhorse_txn::Input<TxnPart>;
 
 /// A reply or mail whose sending is postponed, usually until a batch is durable.
 #[derive(Debug)]
@@ -202,14 +202,14 @@ pub enum TopologyMail {
     /// The deletion is durable.
     Deleted(QueueId),
     /// The cluster has deleted the queue. Its name is free, but it still has contents.
-    Defunct(QueueId),
+    Terminating(QueueId),
     /// From the registry: the queue has this generation, or is provisional again.
     Generation(QueueId, Option<StoredGeneration>),
     /// An operator has declared or updated the queue.
     OwnSettings {
         id: QueueId,
         own: PolicyPatch,
-        choosers: Choosers,
+        authors: SettingAuthors,
     },
     /// From the queue's shard: its record has new settings.
     Changed {
@@ -287,7 +287,7 @@ pub enum TransactionsMail {
     /// The reply to a commit, which must wait until each of these queues has forwarded its messages
     /// to its home node. The queues are handled from last to first.
     AfterHomeNodes(Box<(Vec<QueueId>, TxnAnswer)>),
-    Home(HomeInput),
+    Coordinator(CoordinatorInput),
     /// To the registry's table of client sessions.
     Session(SessionInput),
     /// To the registry: one shard has carried out [`LinksMail::CloseOthers`].
@@ -326,7 +326,7 @@ pub enum LinksMail {
     Placement(PlacementMail),
     /// A connection of another shard has received a dead letter.
     LetterReceived(LetterIds),
-    /// To a transaction's home.
+    /// To a transaction's coordinator.
     TxnDependency(packhorse_model::TxnId, Box<TxnDependency>),
     /// A queue was put on an anycast address.
     Reauthorize(QueueName),
@@ -351,7 +351,7 @@ pub enum LinksMail {
     /// To the registry: an XA request that must be checked against the owners of branches.
     Restricted {
         user: Principal,
-        input: Box<HomeInput>,
+        input: Box<CoordinatorInput>,
     },
     Opening {
         link: LinkRef,
@@ -390,7 +390,7 @@ pub enum LinksMail {
     /// To the registry: an XA request whose meaning depends on the state of the branch.
     ImplicitXa {
         user: Principal,
-        input: Box<HomeInput>,
+        input: Box<CoordinatorInput>,
         replays: bool,
     },
     QueueDeleted(QueueId, QueueName),
@@ -412,7 +412,7 @@ pub enum AdminMail {
     /// A queue of this shard was deleted, which ends its purges and moves. The list has the command
     /// id of each interrupted purge, and the number of messages that it had removed.
     QueueDeleted(QueueId, Vec<(u64, u64)>),
-    /// The home has answered an operator's decision.
+    /// The coordinator has answered an operator's decision.
     Decided {
         question: u32,
         code: Code,
@@ -498,4 +498,4 @@ pub enum FrontendMail {
 
 /// For each setting that names a dead-letter or expiry queue, the user who set it. An empty name
 /// stands for the broker itself. A setting without an entry was set by the queue's creator.
-pub(crate) type Choosers = SortedMap<&'static str, Arc<str>>;
+pub(crate) type SettingAuthors = SortedMap<&'static str, Arc<str>>;

@@ -6,7 +6,8 @@
 use crate::command::Reply;
 use crate::io::{Effect, Level, Mail};
 use crate::mail::{
-    AGENT_COMMANDS, AgentMail, Answer, Body, HomeInput, LinkRef, LinksMail, REGISTRY, TxnAnswer,
+    AGENT_COMMANDS, AgentMail, Answer, Body, CoordinatorInput, LinkRef, LinksMail, REGISTRY,
+    TxnAnswer,
 };
 use packhorse_model::{ConnectionId, QueueId, ShardId};
 use std::collections::VecDeque;
@@ -17,9 +18,9 @@ pub struct Outbox {
     shard: ShardId,
     shards: u16,
     effects: Vec<Effect>,
-    /// Inputs for the homes of transactions. They are delivered first, because a home must learn of
-    /// a failed operation before it handles a commit.
-    home_inputs: VecDeque<HomeInput>,
+    /// Inputs for the coordinators of transactions. They are delivered first, because a coordinator
+    /// must learn of a failed operation before it handles a commit.
+    coordinator_inputs: VecDeque<CoordinatorInput>,
     /// Mail for this shard's own modules, delivered after each input of the shard.
     events: VecDeque<Body>,
     /// Answers for this shard's links, delivered together at the end of the turn.
@@ -35,7 +36,7 @@ impl Outbox {
             shard,
             shards,
             effects: Vec::new(),
-            home_inputs: VecDeque::new(),
+            coordinator_inputs: VecDeque::new(),
             events: VecDeque::new(),
             answers: Vec::new(),
             txn_answers: VecDeque::new(),
@@ -144,13 +145,14 @@ impl Outbox {
         }
     }
 
-    /// Queues an input for the home of a transaction. This shard's `Transactions` routes it there.
-    pub fn tell_home(&mut self, input: HomeInput) {
-        self.home_inputs.push_back(input);
+    /// Queues an input for the coordinator of a transaction. This shard's `Transactions` routes it
+    /// there.
+    pub fn tell_coordinator(&mut self, input: CoordinatorInput) {
+        self.coordinator_inputs.push_back(input);
     }
 
-    pub(crate) fn next_home_input(&mut self) -> Option<HomeInput> {
-        self.home_inputs.pop_front()
+    pub(crate) fn next_coordinator_input(&mut self) -> Option<CoordinatorInput> {
+        self.coordinator_inputs.pop_front()
     }
 
     /// Takes the oldest local event.
@@ -158,7 +160,7 @@ impl Outbox {
         self.events.pop_front()
     }
 
-    /// Takes the oldest answer of a transaction's home.
+    /// Takes the oldest answer of a transaction's coordinator.
     pub fn next_txn_answer(&mut self) -> Option<TxnAnswer> {
         self.txn_answers.pop_front()
     }
@@ -174,9 +176,9 @@ impl Outbox {
         self.answers = buffer;
     }
 
-    /// Returns whether local events or inputs for the transactions' home are waiting.
+    /// Returns whether local events or inputs for the transactions' coordinator are waiting.
     pub fn has_events(&self) -> bool {
-        !self.events.is_empty() || !self.home_inputs.is_empty()
+        !self.events.is_empty() || !self.coordinator_inputs.is_empty()
     }
 
     /// Returns whether answers for links or transactions are waiting.

@@ -10,7 +10,6 @@ mod capacity;
 mod clock;
 mod contents;
 mod copies;
-mod defunct;
 mod deletions;
 mod driver;
 mod duplicates;
@@ -35,6 +34,7 @@ mod spans;
 mod staged;
 mod subscribers;
 mod temporary;
+mod terminating;
 mod topics;
 mod unchecked_ids;
 mod waiting;
@@ -64,7 +64,6 @@ use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use clock::ClockWatch;
 use copies::{CheckedTarget, Copier};
-use defunct::{Evictions, EvictionsMut, Evictor};
 use deletions::PostponedDeletions;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
@@ -85,6 +84,7 @@ use retired::Retired;
 use slots::Admission;
 use subscribers::Consumers;
 use temporary::Temporaries;
+use terminating::{Evictions, EvictionsMut, Evictor};
 use topics::{TopicView, Topics, TopicsMut};
 use unchecked_ids::UncheckedIds;
 use watch::Watches;
@@ -303,8 +303,8 @@ impl QueueSet {
     }
 
     /// Resumes the removal of a queue that the cluster has deleted.
-    pub fn recover_defunct(&mut self, cx: &mut Context, topology: &mut Topology, meta: &Meta) {
-        defunct::recover(self, cx, topology, meta);
+    pub fn recover_terminating(&mut self, cx: &mut Context, topology: &mut Topology, meta: &Meta) {
+        terminating::recover(self, cx, topology, meta);
     }
 
     /// Returns a queue of this shard, unless its deletion has begun.
@@ -314,7 +314,7 @@ impl QueueSet {
     }
 
     /// As [`QueueSet::get`], but also finds a deleted queue that still has prepared work.
-    pub fn get_even_if_defunct(&self, id: QueueId) -> Option<&Queue> {
+    pub fn get_even_if_terminating(&self, id: QueueId) -> Option<&Queue> {
         self.driver.slots.get(id)
     }
 
@@ -323,14 +323,14 @@ impl QueueSet {
         let slots = &self.driver.slots;
         let live = slots
             .iter()
-            .filter(|(slot, _)| slots.admission(*slot) != Admission::Defunct);
+            .filter(|(slot, _)| slots.admission(*slot) != Admission::Terminating);
         live.map(|(_, queue)| queue)
     }
 
     /// Returns the deleted queues that still have prepared work or future dead letters.
-    pub fn defunct(&self) -> impl Iterator<Item = &Queue> {
+    pub fn terminating(&self) -> impl Iterator<Item = &Queue> {
         self.evictions
-            .defunct()
+            .terminating()
             .filter_map(|id| self.driver.slots.get(id))
     }
 
@@ -606,7 +606,7 @@ impl QueueSet {
         };
 
         cx.report_deletion(&mut self.driver.slots[slot], reason, why);
-        if self.driver.slots.admission(slot) != Admission::Defunct {
+        if self.driver.slots.admission(slot) != Admission::Terminating {
             self.disconnect(cx, slot);
         }
 
@@ -1152,7 +1152,7 @@ impl QueueSet {
     pub fn on_loaded(&mut self, cx: &mut Context, loaded: &Loaded) {
         let buffer = cx.storage.on_loaded(loaded);
         if let Some(slot) = self.driver.slots.find(loaded.load.queue) {
-            self.memory.claim_loaded(cx, slot, loaded);
+            self.memory.note_loaded_bytes(cx, slot, loaded);
             self.driver
                 .apply(cx, slot, Input::Loaded { buffer, loaded });
         }

@@ -18,7 +18,7 @@ pub use bodies::Peeker;
 pub(crate) use cache::BodyCache;
 pub use large::Client;
 pub use spools::SpoolId;
-pub(crate) use working_set::CacheClaim;
+pub(crate) use working_set::CacheEstimate;
 
 use crate::config::Config;
 use crate::mail::{Answer, LinkRef, Payload, Receipt, STORE_OUTBOX};

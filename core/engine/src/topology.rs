@@ -53,8 +53,8 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep,
-    Principal, QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, StoredGeneration,
+    Answer, Body, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep, Principal,
+    QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, SettingAuthors, StoredGeneration,
     TopicsMail, TopologyMail,
 };
 use crate::options::Options;
@@ -116,7 +116,7 @@ pub struct Topology {
     creating: SortedMap<Address, QueueId>,
     generations: SortedMap<QueueId, StoredGeneration>,
     /// The deleted queues that have given up their name, but still have contents.
-    defunct: SortedSet<QueueId>,
+    terminating: SortedSet<QueueId>,
     waiters: SortedMap<Address, WaitersByUser>,
 }
 
@@ -163,7 +163,7 @@ impl Topology {
             transient_count: 0,
             creating: SortedMap::new(),
             generations: SortedMap::new(),
-            defunct: SortedSet::new(),
+            terminating: SortedSet::new(),
             waiters: SortedMap::new(),
         }
     }
@@ -251,7 +251,12 @@ impl Topology {
         }
 
         self.check_creation(cx, user, address.kind(), name)?;
-        self.begin_creation(cx, user, address, own.map(|own| (own, Choosers::default())));
+        self.begin_creation(
+            cx,
+            user,
+            address,
+            own.map(|own| (own, SettingAuthors::default())),
+        );
         Ok(true)
     }
 
@@ -279,7 +284,7 @@ impl Topology {
         cx: &mut Context,
         user: Option<&Arc<str>>,
         address: &Address,
-        declared: Option<(PolicyPatch, Choosers)>,
+        declared: Option<(PolicyPatch, SettingAuthors)>,
     ) -> QueueId {
         let name = address.name();
         let mut id = self.allocate_id(address.kind());
@@ -304,13 +309,13 @@ impl Topology {
             settings,
             reserved: FIRST_RESERVE,
         });
-        if let Some((own, choosers)) = declared {
-            self.record_own_settings(cx, id, own, choosers);
+        if let Some((own, authors)) = declared {
+            self.record_own_settings(cx, id, own, authors);
         }
 
         // A dead-letter queue that the broker creates counts toward the queue limit of the user who
         // configured it, although that limit never prevents its creation.
-        if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
+        if let Some(user) = user.or_else(|| self.author_of_target(name)).cloned() {
             self.creators.record(cx, id, user);
         }
 
@@ -437,10 +442,10 @@ impl Topology {
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
             TopologyMail::Deleted(id) => self.remove(cx, id),
-            TopologyMail::Defunct(id) => self.on_defunct(cx, id),
+            TopologyMail::Terminating(id) => self.on_terminating(cx, id),
             TopologyMail::Generation(id, generation) => self.set_generation(cx, id, generation),
-            TopologyMail::OwnSettings { id, own, choosers } => {
-                self.set_own_settings(cx, id, own, choosers)
+            TopologyMail::OwnSettings { id, own, authors } => {
+                self.set_own_settings(cx, id, own, authors)
             }
             TopologyMail::Changed { id, settings } => self.directory.change(id, settings),
         }
@@ -453,7 +458,7 @@ impl Topology {
         cx: &mut Context,
         id: QueueId,
         own: PolicyPatch,
-        choosers: Choosers,
+        authors: SettingAuthors,
     ) {
         if let Some(queue) = self.directory.by_id(id) {
             let values = own
@@ -479,7 +484,7 @@ impl Topology {
             })
         });
         self.directory.change(id, settings);
-        self.record_own_settings(cx, id, own, choosers);
+        self.record_own_settings(cx, id, own, authors);
     }
 
     /// Tells all shards that a new queue of this shard is ready for use.
@@ -546,23 +551,23 @@ impl Topology {
             }
         }
 
-        let was_defunct = self.defunct.remove(&id);
-        if !was_defunct {
+        let was_terminating = self.terminating.remove(&id);
+        if !was_terminating {
             self.on_name_freed(cx, id, queue.name);
         }
     }
 
-    fn on_defunct(&mut self, cx: &mut Context, id: QueueId) {
+    fn on_terminating(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(name) = self.free_name(cx, id) {
-            Topology::pass_on(cx, id, TopologyMail::Defunct);
+            Topology::pass_on(cx, id, TopologyMail::Terminating);
             self.on_name_freed(cx, id, name);
         }
     }
 
-    /// Takes the name from a defunct queue and returns it, unless that was done before.
+    /// Takes the name from a terminating queue and returns it, unless that was done before.
     pub(crate) fn free_name(&mut self, cx: &mut Context, id: QueueId) -> Option<QueueName> {
         let name = self.directory.by_id(id)?.name.clone();
-        if !self.defunct.insert(id) {
+        if !self.terminating.insert(id) {
             return None;
         }
 

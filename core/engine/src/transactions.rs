@@ -1,60 +1,61 @@
-//! Runs this shard's transaction coordinator, which is called a *home*
-//! (`docs/decisions/0012-home-of-a-transaction.md`). The home of a local transaction is on the
-//! shard where it began, and the home of an XA branch is on the registry shard.
+//! Runs this shard's transaction coordinator
+//! (`docs/decisions/0012-transaction-coordinator.md`). The coordinator of a local transaction is on
+//! the shard where it began, and the coordinator of an XA branch is on the registry shard.
 //!
 //! `packhorse_txn` makes the decisions. This module routes its inputs and effects between
-//! connections, homes and queues, which may all be on different shards.
+//! connections, coordinators and queues, which may all be on different shards.
 
 mod records;
 mod sessions;
 
 use crate::context::Context;
 use crate::mail::{
-    AdminMail, Body, DecidedBy, Due, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer,
-    TxnHandle,
+    AdminMail, Body, CoordinatorInput, DecidedBy, Due, REGISTRY, Request, TransactionsMail,
+    TxnAnswer, TxnHandle,
 };
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
 use packhorse_txn::{
-    Control, Decision, Effect, Home, Input, NoWork, Part, Resolution, SessionInput, Turn, Work,
+    Control, Coordinator, Decision, Effect, Input, NoWork, Part, Resolution, SessionInput, Turn,
+    Work,
 };
 use sessions::ClientSessions;
 
-/// The sender address of operators' requests to the home. No real connection has this id, so the
-/// replies to operators can be told from those to clients.
+/// The sender address of operators' requests to the coordinator. No real connection has this id, so
+/// the replies to operators can be told from those to clients.
 pub const OPERATORS: Control = Control {
     connection: ConnectionId(u64::MAX),
     number: 0,
     shard: REGISTRY,
 };
 
-/// The transactions whose home is this shard, and the work for other homes.
+/// The transactions whose coordinator is this shard, and the work for other coordinators.
 #[derive(Debug)]
 pub struct Transactions {
-    home: Home<TxnPart>,
+    coordinator: Coordinator<TxnPart>,
     sessions: ClientSessions,
-    /// The ticket of the home's latest record, until that is durable.
+    /// The ticket of the coordinator's latest record, until that is durable.
     unflushed: Option<Ticket>,
-    /// Operations of transactions whose home is on another shard. They are collected to save mail,
-    /// and are sent before any other input for such a home.
+    /// Operations of transactions whose coordinator is on another shard. They are collected to save
+    /// mail, and are sent before any other input for such a coordinator.
     remote_work: Vec<Work>,
-    /// The connections of this shard that have used transactions. When one closes, the homes must
-    /// be told, so that they roll back its open work.
+    /// The connections of this shard that have used transactions. When one closes, the coordinators
+    /// must be told, so that they roll back its open work.
     involved: SortedSet<ConnectionId>,
     /// For each XA branch, the connections to notify of its outcome. They keep the deliveries that
     /// they consumed in the branch until then.
     watchers: SortedMap<TxnId, Vec<(Control, TxnHandle)>>,
-    /// Reused buffer for the home's effects.
+    /// Reused buffer for the coordinator's effects.
     effects: Vec<Effect<TxnPart>>,
 }
 
 impl Transactions {
-    /// Creates a shard's home for this run of the broker.
+    /// Creates a shard's coordinator for this run of the broker.
     pub fn new(cx: &Context, run: u64) -> Transactions {
         let broker = cx.storage.broker_id();
         Transactions {
-            home: Home::new(cx.config.transactions.home(cx.shard(), run, broker)),
+            coordinator: Coordinator::new(cx.config.transactions.home(cx.shard(), run, broker)),
             sessions: ClientSessions::new(broker),
             unflushed: None,
             remote_work: Vec::new(),
@@ -64,9 +65,9 @@ impl Transactions {
         }
     }
 
-    /// Returns the home of this shard's transactions.
-    pub fn home(&self) -> &Home<TxnPart> {
-        &self.home
+    /// Returns the coordinator of this shard's transactions.
+    pub fn coordinator(&self) -> &Coordinator<TxnPart> {
+        &self.coordinator
     }
 
     /// Restores an XA branch, a remembered outcome or a client session from the store at startup.
@@ -114,18 +115,18 @@ impl Transactions {
         self.submit(cx, queues, Input::Recovered(Box::new(branch)));
     }
 
-    /// Passes an input from this shard to the home of its transaction, directly or by mail.
-    pub fn submit(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
+    /// Passes an input from this shard to the coordinator of its transaction, directly or by mail.
+    pub fn submit(&mut self, cx: &mut Context, queues: &mut QueueSet, input: CoordinatorInput) {
         if let Input::Declare { to, .. } | Input::Xa { to, .. } | Input::Recover { to, .. } = &input
         {
             self.involved.insert(to.control.connection);
         }
 
-        // Inputs that are already in the outbox must reach their homes first.
+        // Inputs that are already in the outbox must reach their coordinators first.
         self.run(cx, queues);
 
         // A connection can have local transactions here and XA branches on the registry, so both
-        // homes must learn that it is lost.
+        // coordinators must learn that it is lost.
         let is_loss = matches!(
             input,
             Input::ConnectionLost { .. }
@@ -133,15 +134,15 @@ impl Transactions {
                 | Input::ConnectionInterrupted { .. }
         );
         if is_loss && cx.shard() != REGISTRY {
-            self.mail_home(cx, REGISTRY, input.clone());
+            self.mail_coordinator(cx, REGISTRY, input.clone());
         }
 
         self.route(cx, queues, input);
         self.run(cx, queues);
     }
 
-    /// Begins a local transaction for the broker's own use. Its home is on this shard, so the reply
-    /// is returned at once instead of being sent.
+    /// Begins a local transaction for the broker's own use. Its coordinator is on this shard, so
+    /// the reply is returned at once instead of being sent.
     pub fn begin_own(
         &mut self,
         cx: &mut Context,
@@ -155,7 +156,8 @@ impl Transactions {
             to,
             client: client.into(),
         };
-        self.home.handle(declare, &turn(cx), &mut self.effects);
+        self.coordinator
+            .handle(declare, &turn(cx), &mut self.effects);
 
         // Take the reply out of the effects, so that it is not sent to a connection.
         let is_own_reply = |effect: &mut Effect<TxnPart>| matches!(effect, Effect::Reply { to: recipient, .. } if *recipient == to);
@@ -163,13 +165,14 @@ impl Transactions {
         self.run_effects(cx, queues);
 
         let Some(Effect::Reply { reply, .. }) = answer else {
-            unreachable!("a home answers a declare at once")
+            unreachable!("a coordinator answers a declare at once")
         };
         reply
     }
 
-    /// Sends all pending inputs and work to their homes. Call this before mailing a request of
-    /// `connection` without [`Transactions::submit`], so that the request does not overtake them.
+    /// Sends all pending inputs and work to their coordinators. Call this before mailing a request
+    /// of `connection` without [`Transactions::submit`], so that the request does not overtake
+    /// them.
     pub fn prepare_request(
         &mut self,
         cx: &mut Context,
@@ -183,42 +186,49 @@ impl Transactions {
 
     /// Handles the inputs that queues and the table of client sessions have left in the outbox.
     pub fn run(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        while let Some(input) = cx.outbox.next_home_input() {
+        while let Some(input) = cx.outbox.next_coordinator_input() {
             self.route(cx, queues, input);
         }
     }
 
-    /// Gives an input to this shard's home, or mails it to the shard whose home is responsible.
-    fn route(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
-        let home = match &input {
+    /// Gives an input to this shard's coordinator, or mails it to the responsible shard's.
+    fn route(&mut self, cx: &mut Context, queues: &mut QueueSet, input: CoordinatorInput) {
+        let coordinator = match &input {
             Input::Discharge { txn, .. }
             | Input::Failed { txn, .. }
             | Input::Gathered { txn, .. }
-            | Input::Admitted { txn, .. } => home_of(cx, *txn),
+            | Input::Admitted { txn, .. } => coordinator_of(cx, *txn),
             Input::Xa { .. } | Input::Recover { .. } | Input::Operate { .. } => REGISTRY,
             _ => cx.shard(),
         };
 
-        if home == cx.shard() {
-            self.home.handle(input, &turn(cx), &mut self.effects);
+        if coordinator == cx.shard() {
+            self.coordinator.handle(input, &turn(cx), &mut self.effects);
             self.run_effects(cx, queues);
         } else {
-            self.mail_home(cx, home, input);
+            self.mail_coordinator(cx, coordinator, input);
         }
     }
 
-    fn mail_home(&mut self, cx: &mut Context, home: ShardId, input: HomeInput) {
+    fn mail_coordinator(
+        &mut self,
+        cx: &mut Context,
+        coordinator: ShardId,
+        input: CoordinatorInput,
+    ) {
         // Send the collected work first. The input may be a queue's reply about that work, or a
-        // request to end its transaction, and the home must know of the work by then.
+        // request to end its transaction, and the coordinator must know of the work by then.
         self.flush_remote_work(cx);
-        cx.outbox
-            .send(home, Body::Transactions(TransactionsMail::Home(input)));
+        cx.outbox.send(
+            coordinator,
+            Body::Transactions(TransactionsMail::Coordinator(input)),
+        );
     }
 
     /// Handles mail for the transactions.
     pub fn on_mail(&mut self, cx: &mut Context, queues: &mut QueueSet, mail: TransactionsMail) {
         match mail {
-            TransactionsMail::Home(input) => self.route(cx, queues, input),
+            TransactionsMail::Coordinator(input) => self.route(cx, queues, input),
             TransactionsMail::AfterHomeNodes(reply) => {
                 let (queue_ids, answer) = *reply;
                 answer_after_home_nodes(cx, queue_ids, answer)
@@ -242,7 +252,7 @@ impl Transactions {
     /// rolls back. Call this before ending the work in the branch: a branch that can no longer be
     /// watched is reported as rolled back.
     pub fn watch(&mut self, cx: &mut Context, txn: TxnId, control: Control, handle: TxnHandle) {
-        if cx.shard() != home_of(cx, txn) {
+        if cx.shard() != coordinator_of(cx, txn) {
             cx.outbox.send(
                 txn.home,
                 Body::Transactions(TransactionsMail::Watch {
@@ -251,13 +261,13 @@ impl Transactions {
                     handle,
                 }),
             );
-        } else if self.home.watch(txn) {
+        } else if self.coordinator.watch(txn) {
             self.watchers
                 .entry(txn)
                 .or_default()
                 .push((control, handle));
         } else {
-            let by = match self.home.rollback_of(txn) {
+            let by = match self.coordinator.rollback_of(txn) {
                 Resolution::Interrupted => DecidedBy::Interruption,
                 Resolution::Lost => DecidedBy::EarlierLoss,
                 _ => DecidedBy::Earlier,
@@ -296,10 +306,10 @@ impl Transactions {
         }
     }
 
-    /// Tells the home of `txn` that the operations counted in `part` are about to be staged in
-    /// `queue`. On success the caller must stage exactly these operations.
+    /// Tells the coordinator of `txn` that the operations counted in `part` are about to be staged
+    /// in `queue`. On success the caller must stage exactly these operations.
     ///
-    /// If the home is on another shard, this always succeeds, and a refusal arrives later as
+    /// If the coordinator is on another shard, this always succeeds, and a refusal arrives later as
     /// [`TxnAnswer::Refused`].
     #[inline]
     pub fn add_work(
@@ -311,7 +321,7 @@ impl Transactions {
         queue: QueueId,
         part: Part,
     ) -> Result<(), NoWork> {
-        let is_remote = home_of(cx, txn) != cx.shard();
+        let is_remote = coordinator_of(cx, txn) != cx.shard();
         let work = Work {
             txn,
             control,
@@ -328,13 +338,13 @@ impl Transactions {
                 }
                 _ => self.remote_work.push(work),
             }
-        } else if !self.home.takes(&work, cx.now.mono_us) {
+        } else if !self.coordinator.takes(&work, cx.now.mono_us) {
             return self.add_work_with_effects(cx, queues, work);
         }
         Ok(())
     }
 
-    /// The slow path of [`Transactions::add_work`], for work that the local home may refuse.
+    /// The slow path of [`Transactions::add_work`], for work that the local coordinator may refuse.
     #[cold]
     fn add_work_with_effects(
         &mut self,
@@ -342,7 +352,7 @@ impl Transactions {
         queues: &mut QueueSet,
         work: Work,
     ) -> Result<(), NoWork> {
-        self.home
+        self.coordinator
             .handle(Input::Work(work), &turn(cx), &mut self.effects);
         let refusal = self
             .effects
@@ -356,17 +366,17 @@ impl Transactions {
         }
     }
 
-    /// Sends the collected work to its homes on other shards.
+    /// Sends the collected work to its coordinators on other shards.
     pub fn flush_remote_work(&mut self, cx: &mut Context) {
         for work in self.remote_work.drain(..) {
             cx.outbox.send(
                 work.txn.home,
-                Body::Transactions(TransactionsMail::Home(Input::Work(work))),
+                Body::Transactions(TransactionsMail::Coordinator(Input::Work(work))),
             );
         }
     }
 
-    /// Tells the home that all tickets through `up_to` are durable.
+    /// Tells the coordinator that all tickets through `up_to` are durable.
     pub fn on_durable(&mut self, cx: &mut Context, queues: &mut QueueSet, up_to: Ticket) {
         let Some(latest_record) = self.unflushed else {
             return;
@@ -382,7 +392,7 @@ impl Transactions {
     /// Rolls back transactions that have timed out.
     pub fn tick(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         if self
-            .home
+            .coordinator
             .next_deadline()
             .is_some_and(|at| at <= cx.now.mono_us)
         {
@@ -393,9 +403,9 @@ impl Transactions {
     /// Tells the connections that watch a branch about its outcome.
     #[inline]
     fn notify_watchers(&mut self, cx: &mut Context) {
-        for (txn, resolution) in self.home.take_outcomes() {
+        for (txn, resolution) in self.coordinator.take_outcomes() {
             let committed = resolution == Resolution::Commit;
-            let by = if self.home.was_overruled(txn) {
+            let by = if self.coordinator.was_overruled(txn) {
                 DecidedBy::Broker
             } else if resolution == Resolution::Interrupted {
                 DecidedBy::Interruption
@@ -413,14 +423,14 @@ impl Transactions {
         }
     }
 
-    /// Carries out the effects that the home has produced.
+    /// Carries out the effects that the coordinator has produced.
     fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         // Notify the watchers first, so that a client's deliveries are settled before it gets the
         // reply to its commit or rollback.
         self.notify_watchers(cx);
 
         // The reply to a commit waits for the queues that forward their messages to another node.
-        // The home emits a transaction's `Apply` effects before its `Reply`, so this list is
+        // The coordinator emits a transaction's `Apply` effects before its `Reply`, so this list is
         // complete when the reply comes up.
         let mut forwarding = Vec::new();
         for effect in self.effects.drain(..) {
@@ -557,9 +567,9 @@ fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: T
     }
 }
 
-/// Returns the shard that is the home of `txn`. If the id names a shard that does not exist, this
-/// shard is returned, whose home then treats the transaction as unknown.
-fn home_of(cx: &Context, txn: TxnId) -> ShardId {
+/// Returns the shard that is the coordinator of `txn`. If the id names a shard that does not exist,
+/// this shard is returned, whose coordinator then treats the transaction as unknown.
+fn coordinator_of(cx: &Context, txn: TxnId) -> ShardId {
     if txn.home.0 < cx.config.shards {
         txn.home
     } else {

@@ -12,8 +12,7 @@
 //! address, so each of its messages names a destination. A *pump* takes a consumer's deliveries
 //! from its queue and passes them to a *sink*, which encodes them.
 //!
-//! A *barrier* is a request that the broker answers once all earlier work is durable. A *turn* is
-//! one pass of the shard's event loop.
+//! A *barrier* is a request that the broker answers once all earlier work is durable.
 //!
 //! A *drain* asks a queue to deliver what it has now, and to report when nothing is left. A *halt*
 //! asks it to stop delivering to a link, and to confirm that no delivery is still on its way.

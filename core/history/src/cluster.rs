@@ -32,7 +32,7 @@ struct Progress {
 
 /// A period without faults, in which waiting is bounded.
 #[derive(Clone, Copy, Debug)]
-struct Calm {
+struct QuietPeriod {
     since: u64,
     limit: u64,
 }
@@ -58,7 +58,7 @@ pub struct ClusterOracle {
     progress: SortedMap<(u32, String), Progress>,
     /// For each group and client id, the periods in which a connection is known to have owned it.
     owners: SortedMap<String, Vec<(Range<u64>, u32)>>,
-    calm: Option<Calm>,
+    quiet_period: Option<QuietPeriod>,
     defined: SortedSet<String>,
     checks: ClusterChecks,
     violations: Vec<String>,
@@ -177,24 +177,24 @@ impl ClusterOracle {
     }
 
     /// Begins a period in which a message may wait for at most `limit`.
-    pub fn begin_calm(&mut self, now: u64, limit: u64) {
-        self.calm = Some(Calm { since: now, limit });
+    pub fn begin_quiet_period(&mut self, now: u64, limit: u64) {
+        self.quiet_period = Some(QuietPeriod { since: now, limit });
     }
 
     /// Ends that period, and checks the messages that still wait.
-    pub fn end_calm(&mut self, now: u64) {
+    pub fn end_quiet_period(&mut self, now: u64) {
         for number in 0..self.messages.len() as u64 {
             if self.is_waiting(number) {
                 self.check_wait(number, now);
             }
         }
-        self.calm = None;
+        self.quiet_period = None;
     }
 
     /// Checks how long a message without a group has waited for its first delivery. Only the time
     /// within the current period without faults counts.
     fn check_wait(&mut self, number: u64, now: u64) {
-        let Some(Calm { since, limit }) = self.calm else {
+        let Some(QuietPeriod { since, limit }) = self.quiet_period else {
             return;
         };
 

@@ -1,6 +1,6 @@
 //! The oracle of a topic workload, in which one send is owed to several subscriptions.
 //!
-//! Messages are numbered in the order of sending, and sent in *groups*: a transaction, or a single
+//! Messages are numbered in the order of sending, and sent in groups: a transaction, or a single
 //! message.
 
 use packhorse_model::{SortedMap, SortedSet};

@@ -1,4 +1,4 @@
-//! A checkpoint stores the state that replaying the log up to one *covered* block would give. This
+//! A checkpoint stores the state that replaying the log up to one covered block would give. This
 //! module has its format and builds it from the live index
 //! (`docs/formats/journal.md`, "Checkpoints").
 //!

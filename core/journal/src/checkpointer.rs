@@ -118,7 +118,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Job {
+struct RunningCheckpoint {
     slot: Slot,
     stage: Stage,
     running: bool,
@@ -129,7 +129,7 @@ struct Job {
     held: SortedSet<u32>,
 }
 
-impl Job {
+impl RunningCheckpoint {
     /// Completes the last section with the remaining relocations and the table of segments.
     fn end_walk(
         &mut self,
@@ -175,7 +175,7 @@ pub(crate) struct Checkpointer {
     preallocated: [bool; 2],
     /// The next checkpoint is due at once, to free segments.
     requested: bool,
-    job: Option<Job>,
+    job: Option<RunningCheckpoint>,
     /// Since the last checkpoint began: the bytes of blocks, and whether any of them held a batch.
     bytes: u64,
     changed: bool,
@@ -360,7 +360,7 @@ impl Checkpointer {
 
         let number = self.number;
         let salt = self.rng.next() as u32;
-        self.job = Some(Job {
+        self.job = Some(RunningCheckpoint {
             slot,
             stage: if self.exist[slot as usize] {
                 Stage::Slices
@@ -481,7 +481,7 @@ impl Checkpointer {
             Stage::Slices => Stage::Sync,
             Stage::Sync => Stage::Header,
             Stage::Header => {
-                let Job {
+                let RunningCheckpoint {
                     slot, header, held, ..
                 } = self.job.take().expect("it was just used");
                 self.last_bytes = header.length;

@@ -25,7 +25,7 @@ use crate::bytes_io::Malformed;
 use crate::lanes::Lanes;
 use crate::page::Paged;
 use crate::record::{Record, Records};
-use crate::tally::Tally;
+use crate::segment_counts::SegmentCounts;
 use crate::transactions::{ApplyError, Transactions};
 use crate::values::Values;
 use bytes::Bytes;
@@ -345,14 +345,14 @@ pub(crate) struct Index {
     recent_settings: Arc<QueueSettings>,
     /// The ids of all queues, for iteration in order.
     ids: SortedSet<QueueId>,
-    /// The ids of the companions among them.
-    companions: SortedSet<QueueId>,
+    /// The ids of the retention queues among them.
+    retention_queues: SortedSet<QueueId>,
     next_queue: u64,
     /// Reference counts of the files of large messages.
     references: SortedMap<LargeId, u32>,
     /// For each segment, the bodies in it that entries (including volatile ones) and transactions
     /// refer to.
-    live: Tally,
+    live: SegmentCounts,
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,
@@ -530,7 +530,7 @@ impl Index {
                 }
             }
 
-            // Only recovery acts on these: see `Fold::restart` and `Scan`.
+            // Only recovery acts on these: see `ReplayState::restart` and `Scan`.
             Record::Start { .. } | Record::Stop => {}
             // The log has already added the page with `place_pages`.
             Record::Page { .. } => {}
@@ -862,14 +862,14 @@ impl Index {
     /// Removes a queue with its entries. Its lanes and transactions stay.
     pub(crate) fn take_queue(&mut self, id: QueueId) -> Option<Box<QueueIndex>> {
         self.ids.remove(&id);
-        self.companions.remove(&id);
+        self.retention_queues.remove(&id);
         self.queues.remove(&id)
     }
 
     pub(crate) fn insert_queue(&mut self, id: QueueId, queue: Box<QueueIndex>) {
         self.ids.insert(id);
-        if id.is_companion() {
-            self.companions.insert(id);
+        if id.is_retention_queue() {
+            self.retention_queues.insert(id);
         }
         self.queues.insert(id, queue);
     }

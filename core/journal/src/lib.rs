@@ -25,9 +25,6 @@
 //!
 //! - A *run* lasts from one start of the store to its shutdown or crash.
 //! - A *place* is a segment and an offset in it.
-//! - The *supply* prepares segment files before the log needs them.
-//! - A *fold* is the state that results from replaying a checkpoint and the log after it.
-//! - A *cut* is the first segment of a run. It declares where the valid log of earlier runs ends.
 //! - A *cold* segment holds the copies that compaction makes, and is not part of the log.
 
 mod block;
@@ -36,7 +33,6 @@ mod checkpoint;
 mod checkpointer;
 mod compaction;
 mod error;
-mod fold;
 mod head;
 mod index;
 mod io;
@@ -47,17 +43,18 @@ mod load;
 mod log;
 mod options;
 mod page;
+mod preallocator;
 mod record;
 mod recover;
 pub mod repair;
+mod replay_state;
 mod scrub;
 mod segment;
+mod segment_counts;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;
 mod space;
-mod supply;
-mod tally;
 mod transactions;
 mod values;
 mod watched;

@@ -26,11 +26,11 @@ use crate::index::{Index, Lookup, Request};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Volume};
 use crate::large::{self, LargeFiles};
 use crate::page::{Extent, Outline, PageKey};
+use crate::preallocator::{Preallocator, PreallocatorTask, Segment};
 use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
 use crate::space::{Space, SpaceMonitor};
-use crate::supply::{Segment, Supply, SupplyTask};
 use blocks::{Block, BlockPlan, Writer};
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
@@ -67,7 +67,7 @@ pub(crate) struct InitialState {
     pub(crate) chain: u32,
     pub(crate) active: Segment,
     pub(crate) segments: SortedMap<u32, SegmentInfo>,
-    pub(crate) supply: Supply,
+    pub(crate) preallocator: Preallocator,
     pub(crate) monitor: Option<SpaceMonitor>,
     pub(crate) attic: Vec<FileName>,
     pub(crate) checkpoints: Checkpointer,
@@ -104,7 +104,7 @@ pub struct Log {
     // Writing.
     writer: Writer,
     segments: Segments,
-    supply: Supply,
+    preallocator: Preallocator,
     large: LargeFiles,
 
     // Reading.
@@ -132,13 +132,13 @@ pub struct Log {
 /// Requests of shards.
 impl Log {
     pub(crate) fn new(initial: InitialState) -> Log {
-        let segment_bytes = initial.supply.segment_bytes();
+        let segment_bytes = initial.preallocator.segment_bytes();
         Log {
             writer: Writer::new(&initial),
             shards: Shards::new(initial.recovered, initial.pages),
             index: initial.index,
             segments: Segments::new(initial.active, initial.segments),
-            supply: initial.supply,
+            preallocator: initial.preallocator,
             large: LargeFiles::default(),
             reads: Reads::default(),
             loads: Loads::default(),
@@ -315,7 +315,7 @@ impl Log {
         let now_us = now.mono_us;
         let outcome = match work {
             Work::Block { number } => result.map(|_| self.on_flushed(number, now_us)),
-            Work::Supply(task) => self.on_supply_io(task, result, now_us),
+            Work::Preallocator(task) => self.on_preallocator_io(task, result, now_us),
             Work::Checkpoint => self.on_checkpoint_io(result, now_us),
             Work::Compaction => self.on_compaction_io(result, now_us),
             Work::Large { id, is_unlink } => self.on_large_io(id, is_unlink, result, now_us),
@@ -397,11 +397,11 @@ impl Log {
                     self.checkpoints.next_deadline()
                 };
                 let deadlines = [
-                    self.supply.next_deadline(),
+                    self.preallocator.next_deadline(),
                     self.large.next_deadline(),
                     checkpoint,
                     self.refresher.next_deadline(),
-                    self.next_review_us(),
+                    self.next_cleanup_us(),
                     self.compactor.next_deadline(),
                     self.space.next_deadline(),
                 ];
@@ -482,7 +482,7 @@ impl Log {
                 &mut self.index,
                 &plan,
                 self.segments.active().free_bytes(),
-                self.supply.max_block_bytes(),
+                self.preallocator.max_block_bytes(),
             )
         } else {
             PageBatch::default()
@@ -527,7 +527,7 @@ impl Log {
             None
         };
         self.writer
-            .plan(self.supply.max_block_bytes(), preferred_bytes)
+            .plan(self.preallocator.max_block_bytes(), preferred_bytes)
     }
 
     /// Accounts for a new block, and wakes the side lane if the block gives it work.
@@ -540,11 +540,12 @@ impl Log {
         self.maintain_pages(now_us);
         if plan.batches > 0 {
             self.reclaimer.on_batch(now_us);
-            self.review_soon(now_us);
-            self.supply.pause_fill(now_us);
+            self.cleanup_soon(now_us);
+            self.preallocator.pause_fill(now_us);
         }
 
-        let needs_next_segment = self.segments.active().is_half_full() && self.supply.is_idle();
+        let needs_next_segment =
+            self.segments.active().is_half_full() && self.preallocator.is_idle();
         self.side_due |= needs_next_segment || self.checkpoints.is_due(now_us);
     }
 
@@ -573,7 +574,10 @@ impl Log {
     fn is_roll_due(&self, bytes: u64) -> bool {
         self.segments.wants_roll()
             && !self.writer.is_closing()
-            && self.supply.ready_bytes().is_some_and(|free| free >= bytes)
+            && self
+                .preallocator
+                .ready_bytes()
+                .is_some_and(|free| free >= bytes)
     }
 
     /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if
@@ -586,7 +590,7 @@ impl Log {
         let was_requested = self.segments.wants_roll();
         if !self
             .segments
-            .roll(self.writer.last_block() + 1, bytes, &mut self.supply)
+            .roll(self.writer.last_block() + 1, bytes, &mut self.preallocator)
         {
             self.side_due = true;
             return false;
@@ -597,7 +601,7 @@ impl Log {
             self.side_due = true;
         }
 
-        self.review_soon(now_us);
+        self.cleanup_soon(now_us);
         true
     }
 
@@ -643,7 +647,7 @@ impl Log {
     /// Passes the result of a read to whatever waits for it.
     fn on_read(&mut self, read: Read, result: IoResult, now_us: u64) -> Result<(), IoError> {
         if let Purpose::Page { .. } = read.purpose {
-            self.review_soon(now_us);
+            self.cleanup_soon(now_us);
         }
 
         // An I/O error may be transient, so the read is repeated once. A wrong checksum would only
@@ -740,7 +744,7 @@ impl Log {
 
 /// The side lane: everything that is neither a block nor a read for a shard.
 impl Log {
-    /// Starts the page refresh and the review of segments, if they are due.
+    /// Starts the page refresh and the cleanup of segments, if they are due.
     fn run_maintenance(&mut self, now_us: u64) {
         self.refresher.begin_round_if_due(&mut self.index, now_us);
         if !self.writer.is_closing() {
@@ -754,8 +758,8 @@ impl Log {
             }
         }
 
-        if self.reclaimer.begin_review(now_us) && !self.writer.is_closing() {
-            self.side_due |= self.with_reclaimer(|reclaimer, cx| reclaimer.review(cx, now_us));
+        if self.reclaimer.begin_cleanup(now_us) && !self.writer.is_closing() {
+            self.side_due |= self.with_reclaimer(|reclaimer, cx| reclaimer.cleanup(cx, now_us));
         }
     }
 
@@ -768,11 +772,11 @@ impl Log {
             return Some((Work::Measure, DiskOp::Measure));
         }
 
-        let is_wanted_early = self.compactor.wants_segment() || self.supply.is_full();
+        let is_wanted_early = self.compactor.wants_segment() || self.preallocator.is_full();
         if let Some(bytes) = self.segments.wanted_bytes(is_wanted_early)
             && !self.with_reclaimer(|_, cx| cx.must_reclaim_first(now_us))
         {
-            self.supply
+            self.preallocator
                 .prepare(bytes, self.writer.last_block() + 1, now_us);
         }
 
@@ -788,17 +792,17 @@ impl Log {
 
         // A stream of large messages must not keep the reserve from being refilled.
         if self.space.is_monitored()
-            && let Some((task, op)) = self.supply.next_urgent_io(now_us)
+            && let Some((task, op)) = self.preallocator.next_urgent_io(now_us)
         {
-            return Some((Work::Supply(task), op));
+            return Some((Work::Preallocator(task), op));
         }
 
         if let Some(io) = self.next_large_io(now_us) {
             return Some(io);
         }
 
-        if let Some((task, op)) = self.supply.next_io(now_us) {
-            return Some((Work::Supply(task), op));
+        if let Some((task, op)) = self.preallocator.next_io(now_us) {
+            return Some((Work::Preallocator(task), op));
         }
 
         let progress = self.with_compactor(|compactor, cx| compactor.advance(cx, now_us));
@@ -834,30 +838,30 @@ impl Log {
         Some((Work::Remove, DiskOp::Unlink { name }))
     }
 
-    /// Passes a result to the supply. Unblocks the flush lane if the next segment is now ready, and
-    /// tells the shards if the disk has become full or has space again.
-    fn on_supply_io(
+    /// Passes a result to the preallocator. Unblocks the flush lane if the next segment is now
+    /// ready, and tells the shards if the disk has become full or has space again.
+    fn on_preallocator_io(
         &mut self,
-        task: SupplyTask,
+        task: PreallocatorTask,
         result: IoResult,
         now_us: u64,
     ) -> Result<(), IoError> {
-        let outcome = self.supply.on_io(task, result, now_us);
-        if task == SupplyTask::Recycling {
-            self.review_soon(now_us);
+        let outcome = self.preallocator.on_io(task, result, now_us);
+        if task == PreallocatorTask::Recycling {
+            self.cleanup_soon(now_us);
         }
 
-        if self.supply.is_ready() {
+        if self.preallocator.is_ready() {
             self.segments.unblock();
         }
 
-        // Whether the disk is full is known only once the supply has failed or succeeded.
-        if self.supply.is_full() || self.supply.is_ready() {
+        // Whether the disk is full is known only once the preallocator has failed or succeeded.
+        if self.preallocator.is_full() || self.preallocator.is_ready() {
             // A segment that only compaction wants is no reason to stop producers.
             let is_needed = self.segments.is_blocked() || self.segments.active().is_half_full();
             self.space.set_full(
                 Allocation::Segment,
-                self.supply.is_full() && is_needed,
+                self.preallocator.is_full() && is_needed,
                 &mut self.shards,
             );
         }
@@ -878,7 +882,7 @@ impl Log {
         let events = self.large.on_io(file, result, now_us)?;
 
         if no_space {
-            self.supply.release_for_large_files(now_us);
+            self.preallocator.release_for_large_files(now_us);
         }
 
         // On a monitored disk, the next measurement reports a waiting file as low space, because
@@ -901,7 +905,7 @@ impl Log {
 
     /// Begins a checkpoint if one is due, and returns the running checkpoint's next operation.
     fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
-        let needs_space = self.segments.is_blocked() && self.supply.is_full();
+        let needs_space = self.segments.is_blocked() && self.preallocator.is_full();
         let is_due = self.checkpoints.is_due(now.mono_us)
             || (self.writer.is_closed() && self.checkpoints.is_due_at_shutdown(now.mono_us))
             || (needs_space
@@ -911,7 +915,11 @@ impl Log {
 
         // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or
         // the checkpoint would copy the entries that are about to be paged.
-        if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
+        if is_due
+            && !self.index.is_behind()
+            && !self.pages_due()
+            && !self.preallocator.is_reclaiming()
+        {
             let position = self.writer.position(self.segments.active().end(), now);
             self.checkpoints
                 .begin(position, &mut self.index, now.mono_us);
@@ -931,13 +939,13 @@ impl Log {
             self.with_reclaimer(|reclaimer, cx| reclaimer.on_checkpoint(older, cx, now_us));
         }
 
-        if no_space && self.supply.release_spare(now_us) {
+        if no_space && self.preallocator.release_spare(now_us) {
             self.checkpoints.retry();
         }
 
         if !self.checkpoints.is_running() {
             self.space.measure_soon();
-            self.review_soon(now_us);
+            self.cleanup_soon(now_us);
         }
         Ok(())
     }
@@ -950,7 +958,7 @@ impl Log {
             compactor,
             index,
             segments,
-            supply,
+            preallocator,
             writer,
             space,
             ..
@@ -960,7 +968,7 @@ impl Log {
             &mut CompactionContext {
                 index,
                 segments,
-                supply,
+                preallocator,
                 writer,
                 space,
             },
@@ -983,7 +991,7 @@ impl Log {
                 self.compactor
                     .pause(&self.reclaimer, self.space.is_tight(), now_us);
             }
-            Progress::Ended => self.review_soon(now_us),
+            Progress::Ended => self.cleanup_soon(now_us),
         }
         None
     }
@@ -996,16 +1004,16 @@ impl Log {
 
         let mut available = None;
         if let Some(volume) = volume {
-            self.supply.set_free_bytes(volume.free_bytes);
+            self.preallocator.set_free_bytes(volume.free_bytes);
             available = Some(self.available_bytes());
         }
 
         self.space
-            .on_measured(available, now_us, &mut self.supply, &mut self.shards);
+            .on_measured(available, now_us, &mut self.preallocator, &mut self.shards);
 
         let trimmed_bytes = self.refresher.trimmed_bytes(&self.index);
         // Segments on their way to the pool count neither as empty nor as available.
-        if !self.supply.is_reclaiming() {
+        if !self.preallocator.is_reclaiming() {
             self.space.report_shortfall(
                 &self.index,
                 &self.segments,
@@ -1028,17 +1036,17 @@ impl Log {
             return 0;
         }
 
-        let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
+        let free = self.preallocator.bytes_beyond_reserve() + self.segments.active().free_bytes();
         let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
         free.saturating_sub(unwritten)
     }
 
-    pub(crate) fn next_review_us(&self) -> Option<u64> {
+    pub(crate) fn next_cleanup_us(&self) -> Option<u64> {
         self.reclaimer.next_deadline()
     }
 
-    /// Schedules a review, because something has changed that it should see.
-    fn review_soon(&mut self, now_us: u64) {
+    /// Schedules a cleanup, because something has changed that it should see.
+    fn cleanup_soon(&mut self, now_us: u64) {
         self.side_due |= self.reclaimer.schedule_soon(now_us);
     }
 
@@ -1049,7 +1057,7 @@ impl Log {
         let mut cx = ReclaimContext {
             index: &mut self.index,
             segments: &mut self.segments,
-            supply: &mut self.supply,
+            preallocator: &mut self.preallocator,
             checkpoints: &mut self.checkpoints,
             compactor: &mut self.compactor,
             retention: &mut self.retention,
@@ -1171,7 +1179,7 @@ impl Log {
         let (_, active_bytes) = self.index.occupancy(active);
         let (_, previous_bytes) = self.index.occupancy(active - 1);
 
-        active_bytes + previous_bytes >= LAG_BYTES.min(self.supply.segment_bytes() / 2)
+        active_bytes + previous_bytes >= LAG_BYTES.min(self.preallocator.segment_bytes() / 2)
     }
 
     /// Returns how much more the log can take.
@@ -1181,7 +1189,7 @@ impl Log {
 
     /// Returns the free space, if the disk reports it.
     pub fn disk_space(&self) -> Option<Space> {
-        self.space.report(&self.supply)
+        self.space.report(&self.preallocator)
     }
 
     /// Returns statistics for operators.

@@ -913,7 +913,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
 #[inline(never)]
 fn read_retain(mut reader: Reader<'_>) -> Result<Box<Retain>, Malformed> {
     let to = QueueId(reader.u64()?);
-    if !to.is_companion() {
+    if !to.is_retention_queue() {
         return Err(Malformed);
     }
 

@@ -1,5 +1,5 @@
 //! Recovery: finds or creates the store, loads the newest checkpoint, replays the log after it,
-//! distinguishes a torn tail from damage, and writes the *cut*, a new segment that declares where
+//! distinguishes a torn tail from damage, and writes the run's first segment, which declares where
 //! the valid log of earlier runs ends.
 //!
 //! This is the only part of the running journal that blocks. Its rules
@@ -7,7 +7,7 @@
 //!
 //! * A block counts only if its number and its chained checksum continue those of the previous
 //!   block.
-//! * Blocks beyond the cut of a later start are void.
+//! * Blocks beyond the truncation point of a later start are void.
 //! * An unreadable block is a torn tail if nothing proves that it was confirmed, and damage
 //!   otherwise.
 //! * Nothing is ever appended after a torn tail.
@@ -26,17 +26,17 @@ use crate::bytes_io::Rng;
 use crate::checkpoint::{Header, HeldSegment};
 use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::index::{Index, Place};
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError};
 use crate::log::{InitialState, Log};
 use crate::options::Options;
 use crate::page::{Extent, Paging};
+use crate::preallocator::{Preallocator, Segment};
 use crate::record::{RunEnd, start_meta};
+use crate::replay_state::ReplayState;
 use crate::segment::{SegmentHeader, decode_store, encode_store};
 use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
-use crate::supply::{Segment, Supply};
 use crate::transactions::ApplyError;
 use bytes::Bytes;
 use packhorse_model::{LargeId, Now, SortedMap};
@@ -183,7 +183,7 @@ pub fn recover_after(
         checkpoint,
         tail_at,
         log_head,
-        mut fold,
+        mut replay_state,
         end,
     } = replay(&mut disk, store, options.remember, CHECKED_BYTES)?;
     let LogEnd {
@@ -208,9 +208,14 @@ pub fn recover_after(
         RunEnd::Crash(time.map_or(0, |(broker_ms, _)| broker_ms))
     };
     let meta = start_meta(run, RESERVE, previous_end);
-    apply_start(&mut disk, &mut fold, &meta, safeguards.paged)
-        .map_err(|error| apply_error(error, found.next_id, 0, number, &fold))?;
-    verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
+    apply_start(&mut disk, &mut replay_state, &meta, safeguards.paged)
+        .map_err(|error| apply_error(error, found.next_id, 0, number, &replay_state))?;
+    verify::check_large_files(
+        &mut disk,
+        &replay_state,
+        store,
+        safeguards.verify_large_files,
+    )?;
 
     // Everything is verified. Only from here on may a file be reused or deleted.
     disk.restore_names()?;
@@ -218,7 +223,7 @@ pub fn recover_after(
     let options = &volume.map_or_else(|| options.clone(), |volume| fit_to_volume(options, volume));
     let monitor =
         volume.map(|volume| SpaceMonitor::new(options, volume, safeguards.min_free_bytes));
-    let mut supply = Supply::new(
+    let mut preallocator = Preallocator::new(
         store,
         run,
         rng.next(),
@@ -228,17 +233,17 @@ pub fn recover_after(
         found.next_pool,
     );
 
-    supply.set_covered_block(found.covers());
+    preallocator.set_covered_block(found.covers());
     if let Some(volume) = volume {
         let is_new_journal = run == inherited_runs + 1;
         if is_new_journal {
             space::check_volume(volume, options.segment_bytes)?;
         }
-        supply.set_free_bytes(volume.free_bytes);
+        preallocator.set_free_bytes(volume.free_bytes);
     }
 
     for (name, size) in found.spares.iter() {
-        supply.adopt_spare(*name, *size);
+        preallocator.adopt_spare(*name, *size);
     }
 
     let usage = SegmentUsage {
@@ -249,17 +254,18 @@ pub fn recover_after(
         tail_ends: &ends,
         next_block: number,
     };
-    // Recycle unused segments before the cut is written, because it may need their space. An
-    // earlier cut must stay until the new one replaces it, even if it is empty.
-    let is_recycled_early =
-        |segment: &FoundSegment| volume.is_some() && !usage.is_used(segment) && !segment.header.cut;
+    // Recycle unused segments before the first segment is written, because it may need their space.
+    // An earlier run's first segment must stay until the new one replaces it, even if it is empty.
+    let is_recycled_early = |segment: &FoundSegment| {
+        volume.is_some() && !usage.is_used(segment) && !segment.header.starts_run
+    };
     if let Some(monitor) = &monitor {
         for segment in &found.segments {
             if is_recycled_early(segment) {
-                supply.recycle(segment.header.id, segment.size);
+                preallocator.recycle(segment.header.id, segment.size);
             }
         }
-        found.recycle_unused(&mut supply);
+        found.recycle_unused(&mut preallocator);
 
         let is_log_end_certain = log_head.is_some() && torn.is_none();
         let tail = found.segments[tail_at..]
@@ -270,10 +276,16 @@ pub fn recover_after(
                 used: end.offset,
                 is_end_certain: is_log_end_certain || end.block < number,
             });
-        space::make_space(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
+        space::make_space(
+            &mut disk,
+            &mut preallocator,
+            monitor,
+            options.segment_bytes,
+            tail,
+        )?;
     }
 
-    // Write the cut. It voids this block number and all later ones in the older segments.
+    // Write the first segment. It voids this block number and all later ones in the older segments.
     let header = BlockHeader {
         run,
         number,
@@ -285,9 +297,10 @@ pub fn recover_after(
         count: 1,
         previous: chain,
     };
-    let (active, chain) = write_cut(&mut disk, &mut supply, store, &header, &meta)?;
+    let (active, chain) = write_first_segment(&mut disk, &mut preallocator, store, &header, &meta)?;
 
-    // Keep the segments that are in use. With the cut durable, all others can be recycled.
+    // Keep the segments that are in use. With the first segment durable, all others can be
+    // recycled.
     let mut segments = SortedMap::new();
     segments.insert(
         active.id,
@@ -304,7 +317,7 @@ pub fn recover_after(
             let end = usage.end_block(at, id);
             segments.insert(id, SegmentInfo { size, salt, end });
         } else if !is_recycled_early(segment) {
-            supply.recycle(id, size);
+            preallocator.recycle(id, size);
         }
     }
     let bytes = segments.values().map(|info| info.size).sum();
@@ -317,9 +330,9 @@ pub fn recover_after(
         .map(|segment| segment.header.size)
         .sum();
 
-    found.recycle_unused(&mut supply);
-    supply.end_recycling();
-    let orphans = set_aside_orphans(&mut disk, &fold)?;
+    found.recycle_unused(&mut preallocator);
+    preallocator.end_recycling();
+    let orphans = set_aside_orphans(&mut disk, &replay_state)?;
     let attic = disk
         .list(Dir::Attic)?
         .into_iter()
@@ -336,19 +349,20 @@ pub fn recover_after(
 
     // Turn the replayed state into the live index and the lists that the shards load.
     let mut index = empty_index(options, safeguards);
-    fold.summarize = safeguards.paged;
+    replay_state.summarize = safeguards.paged;
     let pages = if safeguards.paged {
         Some(
-            fold.pages()
+            replay_state
+                .pages()
                 .map(|(queue, page)| page.outline(queue))
                 .collect(),
         )
     } else {
         None
     };
-    let queues = fold.names().len() as u64;
-    let suspects = fold.suspects();
-    let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
+    let queues = replay_state.names().len() as u64;
+    let suspects = replay_state.suspects();
+    let (recovered, messages) = replay_state.finish(&mut index, options.shards, started_at_ms);
 
     let corrected = corrected
         .iter()
@@ -385,7 +399,7 @@ pub fn recover_after(
         chain,
         active,
         segments,
-        supply,
+        preallocator,
         monitor,
         attic,
         checkpoints,
@@ -472,14 +486,14 @@ fn empty_index(options: &Options, safeguards: Safeguards) -> Index {
 /// entries.
 fn apply_start(
     disk: &mut Disk<'_>,
-    fold: &mut Fold,
+    replay_state: &mut ReplayState,
     meta: &[u8],
     accepts_pages: bool,
 ) -> Result<(), ApplyError> {
     let read = &mut |extent| disk.read_page(extent);
-    fold.apply_with(meta, Place::default(), read)?;
+    replay_state.apply_with(meta, Place::default(), read)?;
     if !accepts_pages {
-        fold.list_pages(read)?;
+        replay_state.list_pages(read)?;
     }
     Ok(())
 }
@@ -489,19 +503,24 @@ fn apply_start(
 ///
 /// Each step is durable before the next begins, so a crash between them is harmless:
 ///
-/// 1. The segment's header declares the cut. Leftovers of a torn tail stay void from then on.
+/// 1. The segment's header declares the truncation point. Leftovers of a torn tail stay void from
+///    then on.
 /// 2. The Start block continues the chain from the last valid block.
 /// 3. `HEAD` comes last, because it must never name a block that is not on the disk.
-fn write_cut(
+fn write_first_segment(
     disk: &mut Disk<'_>,
-    supply: &mut Supply,
+    preallocator: &mut Preallocator,
     store: [u8; 16],
     header: &BlockHeader,
     meta: &[u8],
 ) -> Result<(Segment, u32), JournalError> {
-    let is_cut = true;
-    let (mut active, steps) =
-        supply.plan(header.padded(), header.number, is_cut, Some(FIRST_BYTES));
+    let starts_run = true;
+    let (mut active, steps) = preallocator.plan(
+        header.padded(),
+        header.number,
+        starts_run,
+        Some(FIRST_BYTES),
+    );
     for step in steps {
         disk.run(step)?;
     }
@@ -668,19 +687,19 @@ struct FoundSegment {
     is_cold: bool,
 }
 
-fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalError {
+fn damaged(name: FileName, offset: u64, what: String, replay_state: &ReplayState) -> JournalError {
     JournalError::Damaged {
         segment: name.to_string(),
         offset,
         what,
-        queues: fold.names(),
+        queues: replay_state.names(),
     }
 }
 
 /// Moves the files of large messages that no entry refers to into the attic, where an operator can
 /// inspect them.
-fn set_aside_orphans(disk: &mut Disk<'_>, fold: &Fold) -> Result<u64, JournalError> {
-    let wanted = fold.large();
+fn set_aside_orphans(disk: &mut Disk<'_>, replay_state: &ReplayState) -> Result<u64, JournalError> {
+    let wanted = replay_state.large();
     let mut orphans = 0;
     for (name, _) in disk.list(Dir::Large)? {
         if let FileName::Large(id) = name

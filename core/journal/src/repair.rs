@@ -16,10 +16,10 @@ mod staging;
 mod walk;
 
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::index::Stored;
 use crate::io::{BlockingDisk, FileName};
 use crate::recover::{Replayed, replay_as_start};
+use crate::replay_state::ReplayState;
 use bytes::Bytes;
 use layout::Layout;
 use packhorse_model::{Map, QueueId, QueueName, Xid};
@@ -49,7 +49,7 @@ pub struct Message<'a> {
 pub struct Inspection<'a> {
     source: Source<'a>,
     layout: Layout,
-    fold: Fold,
+    replay_state: ReplayState,
     /// Broker time and wall time of the last block, in ms.
     time: Option<(u64, i64)>,
     /// The operations of branches that no walk has visited, by queue.
@@ -73,7 +73,7 @@ impl<'a> Inspection<'a> {
 
         let strict = replay_strictly(&mut source, &layout, &mut findings);
         let Replayed {
-            mut fold,
+            mut replay_state,
             time,
             torn,
             corrected,
@@ -94,20 +94,23 @@ impl<'a> Inspection<'a> {
             ));
         }
 
-        replay::end_run(&mut fold, &mut source, &layout)?;
-        findings.queues = fold.queue_ids().filter(|id| !fold.is_hidden(*id)).count() as u64;
-        findings.branches = fold.branches_in_doubt();
-        source.progress.total_messages = fold.message_count();
+        replay::end_run(&mut replay_state, &mut source, &layout)?;
+        findings.queues = replay_state
+            .queue_ids()
+            .filter(|id| !replay_state.is_hidden(*id))
+            .count() as u64;
+        findings.branches = replay_state.branches_in_doubt();
+        source.progress.total_messages = replay_state.message_count();
 
         let mut work: Map<QueueId, Vec<_>> = Map::default();
-        for (op, stored) in fold.branch_ops() {
+        for (op, stored) in replay_state.branch_ops() {
             work.entry(op.queue).or_default().push((op, stored));
         }
 
         Ok(Inspection {
             source,
             layout,
-            fold,
+            replay_state,
             time,
             work,
             findings,
@@ -116,9 +119,9 @@ impl<'a> Inspection<'a> {
 
     /// Returns whether a queue, topic or subscription has this name.
     pub fn has_queue(&self, name: &str) -> bool {
-        self.fold
+        self.replay_state
             .queue_ids()
-            .any(|id| self.fold.queue_name(id).as_str() == name)
+            .any(|id| self.replay_state.queue_name(id).as_str() == name)
     }
 
     /// Checks the content of every message.
@@ -126,7 +129,7 @@ impl<'a> Inspection<'a> {
     /// # Errors
     /// An index page that was readable no longer is.
     pub fn verify(mut self) -> Result<Findings, JournalError> {
-        let queues: Vec<QueueId> = self.fold.queue_ids().collect();
+        let queues: Vec<QueueId> = self.replay_state.queue_ids().collect();
         self.walk(&queues, &mut |_, _| Ok(true))?;
         Ok(self.finish())
     }
@@ -141,12 +144,18 @@ impl<'a> Inspection<'a> {
         only: Option<&str>,
         visit: &mut dyn FnMut(Message<'_>) -> bool,
     ) -> Result<Findings, JournalError> {
-        let is_wanted =
-            |id: &QueueId| only.is_none_or(|name| self.fold.queue_name(*id).as_str() == name);
+        let is_wanted = |id: &QueueId| {
+            only.is_none_or(|name| self.replay_state.queue_name(*id).as_str() == name)
+        };
 
-        for id in self.fold.queue_ids().filter(is_wanted).collect::<Vec<_>>() {
-            let is_complete = self.walk(&[id], &mut |fold, item| {
-                let queue = fold.queue_name(id);
+        for id in self
+            .replay_state
+            .queue_ids()
+            .filter(is_wanted)
+            .collect::<Vec<_>>()
+        {
+            let is_complete = self.walk(&[id], &mut |replay_state, item| {
+                let queue = replay_state.queue_name(id);
                 Ok(match item {
                     Item::Entry(entry, body) => visit(Message {
                         queue,
@@ -157,7 +166,7 @@ impl<'a> Inspection<'a> {
                     Item::Work(op, body) => walk::added_entry(&op).is_none_or(|entry| {
                         visit(Message {
                             queue,
-                            branch: fold.xid(op.txn),
+                            branch: replay_state.xid(op.txn),
                             entry: &entry,
                             body: body.as_ref(),
                         })
@@ -200,7 +209,7 @@ fn replay_strictly(
 
     // A start does not read every page, and only the tolerant replay can rebuild a damaged one.
     let read = &mut |extent| layout.read_page(source, extent);
-    if !replayed.fold.take_damaged_pages(read).is_empty() {
+    if !replayed.replay_state.take_damaged_pages(read).is_empty() {
         return None;
     }
     Some(replayed)

@@ -31,8 +31,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) run: u32,
     /// Whether recovery created the segment, which voids the blocks from `first` on in older
     /// segments.
-    pub(crate) cut: bool,
-    /// A lower bound for the number of the segment's first block. Exact if `cut` is set.
+    pub(crate) starts_run: bool,
+    /// A lower bound for the number of the segment's first block. Exact if `starts_run` is set.
     pub(crate) first: u64,
     /// The file size in bytes.
     pub(crate) size: u64,
@@ -59,7 +59,7 @@ impl SegmentHeader {
         let mut out = Vec::with_capacity(UNIT as usize);
         out.extend_from_slice(SEGMENT_MAGIC);
         put_u32(&mut out, VERSION);
-        put_u32(&mut out, u32::from(self.cut));
+        put_u32(&mut out, u32::from(self.starts_run));
         out.extend_from_slice(&self.store);
         put_u32(&mut out, self.id);
         put_u32(&mut out, self.salt);
@@ -111,7 +111,7 @@ impl SegmentHeader {
             id,
             salt,
             run,
-            cut: flags & 1 != 0,
+            starts_run: flags & 1 != 0,
             first,
             size,
             covers,
@@ -162,7 +162,7 @@ mod tests {
             id: 9,
             salt: 1,
             run: 2,
-            cut: true,
+            starts_run: true,
             first: 3,
             size: 4,
             covers: 1,

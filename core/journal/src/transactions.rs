@@ -713,7 +713,7 @@ impl Transactions {
 /// Counts a prepared part's sends and acknowledgements of non-persistent messages. They are not
 /// stored, so their number is the part's total less the stored operations.
 fn non_persistent_operations(part: &Recorded) -> u64 {
-    let total = part.figures.adds + part.figures.removes;
+    let total = part.totals.adds + part.totals.removes;
     let in_earlier_records = part.ahead.ops;
     let in_this_record = part
         .works

@@ -1,7 +1,7 @@
 //! The protocol that moves messages from a queue of one broker to a queue of another, exactly once.
 //!
 //! A *lane* has a [`Source`] and a [`Target`]. Each attach begins a higher *epoch*, in which
-//! messages are *numbered* from 0. The target stores them strictly in order, so one number, the
+//! messages are numbered from 0. The target stores them strictly in order, so one number, the
 //! *floor*, says which it has.
 //!
 //! Both ends return [`Action`]s, and their host must keep one rule: **a frame is sent only when

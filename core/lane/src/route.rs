@@ -34,18 +34,18 @@ wire_struct! {
     /// A broker that a message has reached.
     struct Visit {
         broker: Tag,
-        /// The broker's distance from the message's home.
+        /// The broker's distance from the message's origin.
         hops: u8,
     }
 }
 
 wire_struct! {
-    /// The history of a message that has left its *home*, the queue that it was published to.
+    /// The history of a message that has left its origin, the queue that it was published to.
     pub struct Route {
-        home_broker: BrokerId,
-        home_queue: QueueId,
+        origin_broker: BrokerId,
+        origin_queue: QueueId,
         transfers: u8,
-        /// The brokers other than its home that the message has reached, oldest first.
+        /// The brokers other than its origin that the message has reached, oldest first.
         visited: Vec<Visit>,
     }
 }
@@ -56,18 +56,18 @@ impl Route {
     pub const MAX_BYTES: usize = 29 + 9 * MAX_VISITS;
 
     /// Returns the route of a message that has never left.
-    pub fn new(home_broker: BrokerId, home_queue: QueueId) -> Route {
+    pub fn new(origin_broker: BrokerId, origin_queue: QueueId) -> Route {
         Route {
-            home_broker,
-            home_queue,
+            origin_broker,
+            origin_queue,
             transfers: 0,
             visited: vec![],
         }
     }
 
     /// Returns whether the message was published to this queue.
-    pub fn is_home(&self, broker: BrokerId, queue: QueueId) -> bool {
-        self.home_broker == broker && self.home_queue == queue
+    pub fn is_origin(&self, broker: BrokerId, queue: QueueId) -> bool {
+        self.origin_broker == broker && self.origin_queue == queue
     }
 
     /// Returns how often the message has moved.
@@ -75,14 +75,14 @@ impl Route {
         self.transfers
     }
 
-    /// Makes another queue the home, where the message regains its position. All distances stay as
-    /// they are.
+    /// Makes another queue the origin, where the message regains its position. All distances stay
+    /// as they are.
     pub fn rebase(&mut self, broker: BrokerId, queue: QueueId) {
-        let former_home = core::mem::replace(&mut self.home_broker, broker);
-        self.home_queue = queue;
+        let former_origin = core::mem::replace(&mut self.origin_broker, broker);
+        self.origin_queue = queue;
 
-        // A home is not listed among the visits, so the former one must be added now.
-        self.extend(former_home, 0);
+        // An origin is not listed among the visits, so the former one must be added now.
+        self.extend(former_origin, 0);
         self.forgive_transfers();
     }
 
@@ -92,7 +92,7 @@ impl Route {
     }
 
     /// Forgets the visits to the other nodes of `broker`'s cluster. They are recognized by having
-    /// the same distance from home as `broker`.
+    /// the same distance from the origin as `broker`.
     pub fn forget_other_nodes(&mut self, broker: BrokerId) {
         let own_hops = self.hops_to(broker);
         self.visited
@@ -100,18 +100,18 @@ impl Route {
         self.forgive_transfers();
     }
 
-    /// Returns the hops from home to `broker`, if the message has been there.
+    /// Returns the hops from the origin to `broker`, if the message has been there.
     pub fn hops_to(&self, broker: BrokerId) -> Option<u8> {
         let tag = Tag::from(broker);
         match self.visited.iter().find(|visit| visit.broker == tag) {
             Some(visit) => Some(visit.hops),
-            None if broker == self.home_broker => Some(0),
+            None if broker == self.origin_broker => Some(0),
             None => None,
         }
     }
 
-    /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there
-    /// before.
+    /// Adds a transfer to `broker`, which is `hops` from the origin unless the message has been
+    /// there before.
     pub fn extend(&mut self, broker: BrokerId, hops: u8) {
         self.transfers = self.transfers.saturating_add(1);
         if self.hops_to(broker).is_some() {

@@ -8,7 +8,7 @@ use core::ops::Range;
 use packhorse_model::{Planted, planted};
 
 /// A durable change at the source. Messages are named by epoch and number, never by their position
-/// in the queue: a message may have come home before its confirm arrives.
+/// in the queue: a message may have returned to its origin before its confirm arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SourceRecord {
     /// This epoch has begun, and must never be proposed again.

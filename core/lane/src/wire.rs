@@ -3,10 +3,11 @@
 
 mod cluster;
 mod codec;
-mod custody;
 mod lane;
 mod message;
+mod order_status;
 mod patterns;
+mod released_names;
 mod session;
 mod topics;
 
@@ -14,14 +15,15 @@ pub use cluster::{
     ClusterFrame, Definition, Envelope, Extension, LeaseFrame, Neighbor, Progress, Segment,
 };
 pub use codec::{Malformed, Trailing, Wire};
-pub use custody::CustodyReport;
 pub use lane::{
     Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget,
 };
 pub use message::Transfer;
+pub use order_status::OrderReport;
 pub use patterns::Patterns;
+pub use released_names::*;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
-pub use topics::{Audience, Interest, NamedSubscription, Standing, TopicFrame};
+pub use topics::{Interest, NamedSubscription, Standing, SubscriberSet, TopicFrame};
 
 use crate::wire_enum;
 use alloc::vec::Vec;
@@ -66,13 +68,13 @@ wire_enum! {
         6 => ToSource { source: QueueId, target: QueueId, body: ToSource },
         /// For the topics of the broker.
         7 => Topic(frame: TopicFrame),
-        /// From a queue to its namesake on another node, since [`CATALOG_VERSION`].
-        8 => Custody { source: QueueId, target: QueueId, report: CustodyReport },
+        /// From a queue to the one of the same name on another node, since [`CATALOG_VERSION`].
+        8 => OrderStatus { source: QueueId, target: QueueId, report: OrderReport },
         /// From a queue's former home to the present one: duplicate ids with their ages in
         /// milliseconds, the oldest first.
         9 => DuplicateIds { target: QueueId, ids: Vec<([u8; 16], u64)> },
-        /// From a queue to its namesake on another node, since [`LOG_VERSION`]: how many consumers
-        /// want turns, and their priority in two's complement.
+        /// From a queue to the one of the same name on another node, since [`LOG_VERSION`]: how
+        /// many consumers want turns, and their priority in two's complement.
         10 => Consumers { source: QueueId, target: QueueId, count: u32, priority: u32 },
         /// Asks for an `Echo` with the same fields at once, since [`PACING_VERSION`].
         11 => Probe { shard: u16, offset: u64 },

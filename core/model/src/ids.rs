@@ -50,12 +50,12 @@ pub enum QueueKind {
 const KIND_SHIFT: u32 = 60;
 /// The bit that marks an ordinary queue as the consumer queue of a virtual topic.
 const VIRTUAL_BIT: u64 = 1 << 59;
-/// The position of the two bits of a [`Companion`] in the id of a queue that is not transient.
-const COMPANION_SHIFT: u32 = 57;
+/// The position of the two bits of a [`RetentionQueue`] in the id of a queue that is not transient.
+const RETENTION_QUEUE_SHIFT: u32 = 57;
 
-/// A queue that exists only in the store, for the retained messages of another queue: its *source*.
+/// A queue that exists only in the store, for the retained messages of its source queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Companion {
+pub enum RetentionQueue {
     /// The messages that the source's settings retain.
     History = 1,
     /// The messages whose removal an operator can undo.
@@ -64,9 +64,13 @@ pub enum Companion {
     Index = 3,
 }
 
-impl Companion {
-    /// All companions.
-    pub const ALL: [Companion; 3] = [Companion::History, Companion::Undo, Companion::Index];
+impl RetentionQueue {
+    /// All retention queues.
+    pub const ALL: [RetentionQueue; 3] = [
+        RetentionQueue::History,
+        RetentionQueue::Undo,
+        RetentionQueue::Index,
+    ];
 }
 
 impl QueueId {
@@ -116,33 +120,33 @@ impl QueueId {
         self.serial() != self.0
     }
 
-    /// Returns the id of a companion of this queue, which must not be transient. It is higher than
-    /// this id, and belongs to the same shard.
+    /// Returns the id of a retention queue of this queue, which must not be transient. It is higher
+    /// than this id, and belongs to the same shard.
     #[must_use]
-    pub fn companion(self, companion: Companion) -> QueueId {
-        QueueId(self.0 | (companion as u64) << COMPANION_SHIFT)
+    pub fn retention_queue(self, retention_queue: RetentionQueue) -> QueueId {
+        QueueId(self.0 | (retention_queue as u64) << RETENTION_QUEUE_SHIFT)
     }
 
-    /// Returns whether this is the id of a [`Companion`].
+    /// Returns whether this is the id of a [`RetentionQueue`].
     #[inline]
-    pub fn is_companion(self) -> bool {
+    pub fn is_retention_queue(self) -> bool {
         self.source() != self
     }
 
-    /// Returns the source of a [`Companion`], and any other id unchanged.
+    /// Returns the source of a [`RetentionQueue`], and any other id unchanged.
     #[inline]
     #[must_use]
     pub fn source(self) -> QueueId {
         if self.is_transient() {
             self
         } else {
-            QueueId(self.0 & !(3 << COMPANION_SHIFT))
+            QueueId(self.0 & !(3 << RETENTION_QUEUE_SHIFT))
         }
     }
 
     /// Returns whether the id uses up a number of the series that a store remembers.
     pub fn uses_stored_serial(self) -> bool {
-        !self.is_transient() && !self.is_companion()
+        !self.is_transient() && !self.is_retention_queue()
     }
 
     /// Returns the id without its kind. All kinds draw from one series of numbers.

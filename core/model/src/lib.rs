@@ -24,6 +24,7 @@ mod planted;
 mod policy;
 mod producer;
 mod recent;
+mod released_names;
 mod settings;
 pub mod sorted;
 mod temporary;
@@ -40,7 +41,9 @@ pub use address::{
 pub use attribution::{ProducerKey, ProducerRecord};
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;
-pub use ids::{Companion, ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};
+pub use ids::{
+    ConnectionId, EntryKey, LargeId, QueueId, QueueKind, RetentionQueue, Sequence, ShardId,
+};
 pub use lane::{LaneId, LaneRole, Origin};
 pub use map::{IdMap, Map, Seed};
 pub use outcome::Outcome;
@@ -51,6 +54,7 @@ pub use planted::{Planted, planted};
 pub use policy::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueType, SettingKind};
 pub use producer::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId};
 pub use recent::Recent;
+pub use released_names::*;
 pub use settings::{OnFull, QueueLimits, QueueSettings};
 pub use sorted::{SortedMap, SortedSet, sort_by, sort_by_key};
 pub use temporary::Temporary;

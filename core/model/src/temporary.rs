@@ -15,10 +15,10 @@ pub struct Temporary {
 
 impl Temporary {
     /// Makes a name. Whoever knows it may send to it, so `nonce` must be unpredictable.
-    pub fn name(is_topic: bool, home: BrokerId, nonce: u128) -> QueueName {
+    pub fn name(is_topic: bool, creating_node: BrokerId, nonce: u128) -> QueueName {
         let kind = if is_topic { "topic" } else { "queue" };
-        let home = u128::from_be_bytes(home.0);
-        QueueName::new(&format!("$temp.{kind}.{home:032x}.{nonce:032x}"))
+        let creating_node = u128::from_be_bytes(creating_node.0);
+        QueueName::new(&format!("$temp.{kind}.{creating_node:032x}.{nonce:032x}"))
             .expect("the name is short and printable")
     }
 
@@ -31,15 +31,18 @@ impl Temporary {
             _ => return None,
         };
 
-        let (home, nonce) = rest.split_once('.')?;
-        if home.len() != 32 || nonce.len() != 32 || u128::from_str_radix(nonce, 16).is_err() {
+        let (creating_node, nonce) = rest.split_once('.')?;
+        if creating_node.len() != 32
+            || nonce.len() != 32
+            || u128::from_str_radix(nonce, 16).is_err()
+        {
             return None;
         }
 
-        let home = u128::from_str_radix(home, 16).ok()?;
+        let creating_node = u128::from_str_radix(creating_node, 16).ok()?;
         Some(Temporary {
             is_topic,
-            home: BrokerId(home.to_be_bytes()),
+            home: BrokerId(creating_node.to_be_bytes()),
         })
     }
 }
@@ -58,11 +61,14 @@ mod tests {
     #[test]
     fn only_generated_names_are_temporary() {
         for is_topic in [false, true] {
-            let home = BrokerId([7; 16]);
-            let name = Temporary::name(is_topic, home, 1);
+            let creating_node = BrokerId([7; 16]);
+            let name = Temporary::name(is_topic, creating_node, 1);
             assert_eq!(
                 Temporary::parse(name.as_str()),
-                Some(Temporary { is_topic, home })
+                Some(Temporary {
+                    is_topic,
+                    home: creating_node
+                })
             );
             assert_eq!(Temporary::parse(&format!("{name}0")), None);
         }

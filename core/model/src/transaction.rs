@@ -1,4 +1,4 @@
-//! Ids of transactions, names of commits, and what a transaction's home says to queues.
+//! Ids of transactions, names of commits, and what a transaction's coordinator says to queues.
 
 use crate::ShardId;
 use core::fmt;
@@ -8,7 +8,7 @@ use core::fmt;
 pub struct TxnId {
     /// The run of the broker in which the transaction began.
     pub run: u64,
-    /// Ascends from 1 for each run and home shard.
+    /// Ascends from 1 for each run and coordinator shard.
     pub number: u64,
     /// The shard on which the transaction began. Shard 0 owns prepared branches, also after a
     /// restart.
@@ -34,10 +34,10 @@ impl TxnId {
     pub fn from_bytes(bytes: &[u8]) -> Option<TxnId> {
         let bytes: &[u8; Self::BYTES] = bytes.try_into().ok()?;
         let (run, rest) = bytes.split_first_chunk::<8>()?;
-        let (home, rest) = rest.split_first_chunk::<2>()?;
+        let (coordinator, rest) = rest.split_first_chunk::<2>()?;
         Some(TxnId {
             run: u64::from_be_bytes(*run),
-            home: ShardId(u16::from_be_bytes(*home)),
+            home: ShardId(u16::from_be_bytes(*coordinator)),
             number: u64::from_be_bytes(rest.try_into().ok()?),
         })
     }

@@ -1,8 +1,8 @@
 //! The lanes of this shard's queues. Both ends of a lane live with their queue, wherever the
 //! connection is.
 //!
-//! Frames and changes of a queue only update state and put the queue on the agenda. At the end of
-//! the turn each such queue is *visited*, which derives all that is to be sent from that state. An
+//! Frames and changes of a queue only update state and schedule a visit of the queue. At the end of
+//! the turn each such queue is visited, which derives all that is to be sent from that state. An
 //! idle queue is never visited.
 //!
 //! # Terms
@@ -16,7 +16,6 @@
 //!   *moving* from when it is sent until the target confirms it.
 //! - Messages are *pushed* if they are sent without demand.
 
-mod agenda;
 mod credit;
 mod deleted;
 mod fairness;
@@ -28,7 +27,6 @@ mod incoming;
 mod inlet;
 mod interests;
 mod last_credit;
-mod leftovers;
 mod matching;
 mod ordering;
 mod outgoing;
@@ -48,13 +46,14 @@ mod stranded;
 mod topics;
 mod transit;
 mod turns;
+mod unconsumed;
 mod untracked;
+mod visit_schedule;
 
 pub use homes::node_name;
 pub use reports::outgoing_lane_id;
 pub(crate) use shutdown::HAND_OVER_MS;
 
-use agenda::Agenda;
 use forwarders::Forwarders;
 use inlet::Inlet;
 use outlet::Outlets;
@@ -73,6 +72,7 @@ use packhorse_store::{LaneOp, Meta, Op, RecoveredLane};
 use queue_lanes::QueueLanes;
 use std::sync::Arc;
 use topics::TopicExchange;
+use visit_schedule::VisitSchedule;
 
 /// Limits on the work of one turn.
 const VISITS_PER_TURN: usize = 512;
@@ -97,7 +97,7 @@ pub struct Lanes {
 #[derive(Debug, Default)]
 struct Shared {
     outlets: Outlets,
-    agenda: Agenda,
+    visit_schedule: VisitSchedule,
     forwarders: Forwarders,
     holds: holds::Holds,
     homes: homes::Homes,
@@ -161,13 +161,13 @@ impl Env<'_> {
     }
 
     fn revisit(&mut self) {
-        self.shared.agenda.push(self.id);
+        self.shared.visit_schedule.push(self.id);
     }
 
     /// Schedules a visit of the queue at a monotonic time, unless that time has come.
     fn revisit_at(&mut self, at_ms: u64) {
         if self.now_ms() < at_ms {
-            self.shared.agenda.push_at(self.id, at_ms);
+            self.shared.visit_schedule.push_at(self.id, at_ms);
         }
     }
 
@@ -256,7 +256,7 @@ impl Lanes {
             && cx.owns(lane.queue)
         {
             cx.in_transit.recover(lane, meta);
-            self.shared.agenda.push(lane.queue);
+            self.shared.visit_schedule.push(lane.queue);
         }
     }
 
@@ -292,7 +292,7 @@ impl Lanes {
             LanesMail::Reauthorize(queue) => {
                 if self.by_queue.contains_key(&queue) {
                     self.shared.generation += 1;
-                    self.shared.agenda.push(queue);
+                    self.shared.visit_schedule.push(queue);
                 }
             }
             LanesMail::Draining(draining) => {
@@ -328,7 +328,7 @@ impl Lanes {
             LanesMail::PairingsChanged(ids) => {
                 // Even without peers, a queue may have waited for its generation to ask for a home.
                 for id in ids.iter().filter(|id| self.by_queue.contains_key(*id)) {
-                    self.shared.agenda.push(*id);
+                    self.shared.visit_schedule.push(*id);
                 }
                 self.renew_pairings(cx, ids);
             }
@@ -391,7 +391,7 @@ impl Lanes {
     fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
         cx.has_peers |= !session.plain;
         for queue in queues.iter() {
-            self.shared.agenda.push(queue.id());
+            self.shared.visit_schedule.push(queue.id());
         }
         self.shared.outlets.insert(session);
         self.review();
@@ -405,7 +405,7 @@ impl Lanes {
 
     fn revisit_all(&mut self) {
         for id in self.by_queue.keys() {
-            self.shared.agenda.push(*id);
+            self.shared.visit_schedule.push(*id);
         }
     }
 
@@ -438,7 +438,7 @@ impl Lanes {
         });
     }
 
-    /// Acts on the lanes of a queue, and puts it on the agenda.
+    /// Acts on the lanes of a queue, and schedules its visit.
     fn at(
         &mut self,
         host: &mut Host<'_>,
@@ -458,7 +458,7 @@ impl Lanes {
         env.revisit();
     }
 
-    /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been
+    /// Visits the scheduled queues, and sends the turn's frames. Local consumers have been
     /// served before.
     #[inline]
     pub fn end_turn(&mut self, cx: &mut Context, topology: &Topology, queues: &mut QueueSet) {
@@ -467,7 +467,7 @@ impl Lanes {
             && cx.network.cluster.is_none()
             && self.by_queue.is_empty()
             && self.shared.outlets.is_empty()
-            && self.shared.agenda.len() == 0;
+            && self.shared.visit_schedule.len() == 0;
         if is_standalone {
             drop(queues.take_changed());
         } else {
@@ -498,20 +498,22 @@ impl Lanes {
         }
     }
 
-    /// Puts the changed queues on the agenda. If the pressure on the store has changed, also adds
+    /// Schedules visits of the changed queues. If the pressure on the store has changed, also adds
     /// those whose credit was withheld because of it.
     #[inline]
     fn schedule_changed_queues(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         let Shared {
-            agenda, starved, ..
+            visit_schedule,
+            starved,
+            ..
         } = &mut self.shared;
         for id in queues.take_changed() {
-            agenda.push(id);
+            visit_schedule.push(id);
         }
         if self.pressure != cx.storage.pressure() {
             self.pressure = cx.storage.pressure();
             for id in std::mem::take(starved) {
-                agenda.push(id);
+                visit_schedule.push(id);
             }
         }
     }
@@ -523,22 +525,24 @@ impl Lanes {
         self.schedule_changed_queues(cx, queues);
         cx.storage.seal_volatile();
 
-        // A queue that returns to the agenda during these visits waits for the next turn.
-        let mut due = self.shared.agenda.count_due(cx.now.mono_ms());
+        // A queue that is scheduled again during these visits waits for the next turn.
+        let mut due = self.shared.visit_schedule.count_due(cx.now.mono_ms());
         for _ in 0..VISITS_PER_TURN {
             let Shared {
-                outlets, agenda, ..
+                outlets,
+                visit_schedule,
+                ..
             } = &mut self.shared;
             let mut next = outlets.pop_waiting();
             if next.is_none() && due > 0 {
                 due -= 1;
-                next = agenda.pop();
+                next = visit_schedule.pop();
             }
             let Some(id) = next else {
                 break;
             };
 
-            agenda.cancel_timer(id);
+            visit_schedule.cancel_timer(id);
             let queue_lanes = self.by_queue.entry(id).or_default();
             queue_lanes.visit(&mut Env {
                 id,
@@ -563,12 +567,12 @@ impl Lanes {
     pub fn next_deadline(&self) -> Option<u64> {
         let Shared {
             outlets,
-            agenda,
+            visit_schedule,
             forwarders,
             ..
         } = &self.shared;
         let due_ms = [
-            agenda.next_due_ms(),
+            visit_schedule.next_due_ms(),
             forwarders.next_due_ms(),
             self.topics.next_due_ms(),
         ];
@@ -595,8 +599,8 @@ impl Lanes {
                     .sum(),
             ),
             (
-                "lane agenda",
-                self.shared.agenda.len() + self.shared.starved.len(),
+                "lane visit schedule",
+                self.shared.visit_schedule.len() + self.shared.starved.len(),
             ),
             ("propagation waiters", self.topics.propagation.len()),
         ]

@@ -14,12 +14,12 @@ mod connection;
 mod control;
 mod dials;
 mod drain;
-mod facts;
 mod founding;
 mod frames;
 mod hand_over;
 mod handshake;
 mod join;
+mod node_flags;
 mod placement;
 mod proposals;
 mod readiness;
@@ -65,7 +65,7 @@ pub struct Peers {
     bridges: Bridges,
     dials: Dials,
     join: Join,
-    facts: facts::Facts,
+    node_flags: node_flags::NodeFlags,
     readiness: readiness::Readiness,
     removal: removal::Removal,
     remote_bridges: remote_bridges::RemoteBridges,
@@ -441,7 +441,7 @@ impl Peers {
 
         // The log needs the sessions to other nodes until it is closed.
         let carries_log = !is_bridge && connection.stage == Stage::Up && cx.log.is_open();
-        let has_left = !is_bridge && self.facts.has(facts::FORGOTTEN);
+        let has_left = !is_bridge && self.node_flags.has(node_flags::FORGOTTEN);
         let must_end = (self.stopping && !carries_log) || is_dropped || has_left;
 
         match connection.stage {

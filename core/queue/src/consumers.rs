@@ -3,7 +3,7 @@
 //! Credit is a running total (see [`crate::Input::Credit`]). Only [`Consumers::change`] alters it,
 //! so that the sums over all consumers stay correct.
 //!
-//! A consumer can *refuse* an entry, with the outcome "undeliverable here". An entry that any
+//! A consumer can refuse an entry, with the outcome "undeliverable here". An entry that any
 //! consumer has refused is *restricted*.
 
 mod demand;
@@ -15,7 +15,7 @@ pub use pace::Pace;
 use crate::exclusions::Exclusions;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
-use crate::lanes::Guests;
+use crate::lanes::RemoteEntries;
 use crate::list::{List, Place};
 use crate::retention::Actor;
 use alloc::boxed::Box;
@@ -116,7 +116,7 @@ pub(crate) struct Consumers {
     /// The number of consumers that have `refused_below`.
     with_refusals: usize,
     /// Set while messages from other brokers take turns with the queue's backlog.
-    pub(crate) guests: Option<Box<Guests>>,
+    pub(crate) interleaving: Option<Box<RemoteEntries>>,
     /// The deliveries that are left, while the consumers [take turns](crate::LocalTurns) with those
     /// of other brokers.
     pub(crate) allowance: Option<u64>,
@@ -133,7 +133,7 @@ impl Empty for Consumers {
         withheld_credit: 0,
         refusing_credit: 0,
         with_refusals: 0,
-        guests: None,
+        interleaving: None,
         allowance: None,
     };
 }

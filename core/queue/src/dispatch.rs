@@ -13,7 +13,7 @@ use crate::footprint::Lazy;
 use crate::history::NONE;
 use crate::indexed::Preferred;
 use crate::input::{Deliver, DeliveryKey, Effect};
-use crate::lanes::{Guests, Verdict};
+use crate::lanes::{RemoteEntries, Verdict};
 use crate::list::Place;
 use crate::marks::{Marks, SingleMark};
 use crate::planted;
@@ -46,7 +46,7 @@ pub(crate) enum Progress {
 }
 
 /// Gives ready entries to consumers. An entry waits for its dispatch mark, and while a
-/// [suspect](crate::suspects) is on probation.
+/// [suspect](crate::suspects) is in isolation.
 pub(crate) struct Dispatcher<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
     marks: &'a mut Marks,
@@ -135,15 +135,16 @@ impl<'a, 't> Dispatcher<'a, 't> {
             let level = remaining_levels.ilog2() as u8;
             remaining_levels &= !(1 << level);
             let Some((sequence, place)) = self.cx.entries.candidate(index, level) else {
-                let Some(barrier) = self.cx.entries.base.list(level).pages.barrier() else {
+                let Some(paged_boundary) = self.cx.entries.base.list(level).pages.paged_boundary()
+                else {
                     continue;
                 };
                 // This level's next entry may be paged, and lower levels must not overtake it.
-                self.cx.entries.want_page(level, barrier);
+                self.cx.entries.want_page(level, paged_boundary);
                 return Offer::Nothing;
             };
 
-            if self.cx.entries.consumers().guests.is_some() {
+            if self.cx.entries.consumers().interleaving.is_some() {
                 return self.offer_interleaved(index, level, place);
             }
             let place = planted::swap_messages(self.cx.entries, level, sequence, place);
@@ -165,14 +166,16 @@ impl<'a, 't> Dispatcher<'a, 't> {
         }
     }
 
-    /// Offers a [guest](Guests) if it is a guest's turn, and otherwise the entry at `first`.
+    /// Offers a [remote entry](RemoteEntries) if it is a remote entry's turn, and otherwise the
+    /// entry at `first`.
     #[cold]
     fn offer_interleaved(&mut self, index: u32, level: u8, first: Place) -> Offer {
         let selector = "";
-        let guest = Guests::choose(self.cx.entries, selector, level, &mut |_, _| Verdict::Take);
-        let offer = self.offer_entry(index, level, guest.unwrap_or(first));
+        let remote_entry =
+            RemoteEntries::choose(self.cx.entries, selector, level, &mut |_, _| Verdict::Take);
+        let offer = self.offer_entry(index, level, remote_entry.unwrap_or(first));
         if offer == Offer::Given {
-            Guests::on_delivered(self.cx.entries, selector, guest.is_some());
+            RemoteEntries::on_delivered(self.cx.entries, selector, remote_entry.is_some());
         }
         offer
     }
@@ -192,10 +195,10 @@ impl<'a, 't> Dispatcher<'a, 't> {
             .suspects
             .is_suspect(&self.cx.entries.base, sequence, packed.history);
 
-        if self.suspects.has_probation()
+        if self.suspects.has_isolation()
             && self
                 .suspects
-                .waits_for_probation(&mut self.cx, &slot, is_suspect)
+                .waits_for_isolation(&mut self.cx, &slot, is_suspect)
         {
             return Offer::Nothing;
         }
@@ -227,7 +230,7 @@ impl<'a, 't> Dispatcher<'a, 't> {
 
         let is_unsettled = give(&mut self.cx, index, level, place);
         if is_suspect && is_unsettled {
-            self.suspects.begin_probation(&mut self.cx, &slot);
+            self.suspects.begin_isolation(&mut self.cx, &slot);
         }
 
         // Prepare the following deliveries, so that they need not wait.

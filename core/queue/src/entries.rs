@@ -23,7 +23,7 @@ use crate::paging::SequenceSet;
 use crate::rejected::RejectedEntries;
 use crate::retention::Retention;
 use crate::returns::ReturnOrder;
-use crate::settle::Past;
+use crate::settle::EarlierDeliveries;
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -89,7 +89,7 @@ impl Empty for Levels {
 
 /// The collections that are empty while messages simply flow. They share one allocation.
 #[derive(Debug, Default)]
-struct Rare {
+struct RareCollections {
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     held: VecDeque<Hold>,
     /// The level and the sequence number of each entry whose body cannot be read.
@@ -107,8 +107,8 @@ struct Rare {
     retention: Retention,
 }
 
-impl Empty for Rare {
-    const EMPTY: &'static Rare = &Rare {
+impl Empty for RareCollections {
+    const EMPTY: &'static RareCollections = &RareCollections {
         held: VecDeque::new(),
         damaged: SortedSet::new(),
         discards: Discards::NONE,
@@ -124,11 +124,11 @@ impl Empty for Rare {
     };
 }
 
-impl Rare {
+impl RareCollections {
     /// Returns whether the allocation can be freed. In an empty queue, `return_order` and
     /// `top_priority` name only entries that are gone, and so do not count.
     fn is_unused(&self, is_queue_empty: bool) -> bool {
-        let Rare {
+        let RareCollections {
             held,
             damaged,
             discards,
@@ -220,7 +220,7 @@ pub struct Entries {
     /// One bit for each level that exists.
     level_bits: u16,
     histories: Lazy<Histories>,
-    rare: Lazy<Rare>,
+    rare: Lazy<RareCollections>,
     /// The sequence number of the next entry.
     next: Sequence,
     /// Sequence numbers below this one are durably reserved, so no later start assigns them.
@@ -413,12 +413,12 @@ impl Entries {
 
     /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
     #[cold]
-    pub fn past(&self, key: DeliveryKey) -> Past {
+    pub fn past(&self, key: DeliveryKey) -> EarlierDeliveries {
         let Some(history) = self
             .slot_at(key.level, key.sequence)
             .and_then(|slot| self.history_of(slot))
         else {
-            return Past::default();
+            return EarlierDeliveries::default();
         };
 
         let delay_ms = if history.attempts > 0 {
@@ -426,7 +426,7 @@ impl Entries {
         } else {
             0
         };
-        Past {
+        EarlierDeliveries {
             attempts: history.attempts,
             delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
         }

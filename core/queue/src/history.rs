@@ -44,7 +44,7 @@ pub(crate) struct History {
     pub(crate) doubt: Doubt,
     /// For a suspect, the consecutive broker crashes right after its delivery.
     pub(crate) crashes: u8,
-    /// For a suspect, the broker crashes after it had passed its probation.
+    /// For a suspect, the broker crashes after it had passed its isolation period.
     pub(crate) passed: u8,
     /// For a suspect, when its mark became durable, in wrapping seconds.
     pub(crate) marked_s: u16,

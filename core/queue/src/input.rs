@@ -278,9 +278,9 @@ pub enum Input<'a> {
         /// Length of the message's content.
         bytes: u64,
     },
-    /// Closes a transaction's part, and requests it for the record that the home shard writes.
-    /// [`Effect::Gathered`] follows once all operations have arrived, and those that were written
-    /// ahead are durable.
+    /// Closes a transaction's part, and requests it for the record that the coordinator shard
+    /// writes. [`Effect::Gathered`] follows once all operations have arrived, and those that were
+    /// written ahead are durable.
     Gather {
         /// The transaction.
         txn: TxnId,
@@ -290,7 +290,7 @@ pub enum Input<'a> {
         /// [`Purpose::Commit`] and [`Purpose::Decide`] assign sequence numbers.
         purpose: Purpose,
     },
-    /// Applies the decision of a transaction's home shard.
+    /// Applies the decision of a transaction's coordinator shard.
     ///
     /// [`crate::Queue::dispatch`] carries out a commit or rollback in slices, and delivers nothing
     /// between the first and the last. A commit first waits until the entries with lower sequence
@@ -310,7 +310,8 @@ pub enum Input<'a> {
         /// a rollback none.
         buffers: &'a [u64],
     },
-    /// Drops operations that the transaction's home shard has refused, including those in flight.
+    /// Drops operations that the transaction's coordinator shard has refused, including those in
+    /// flight.
     ///
     /// A part that is still open consists only of such operations, and is rolled back. A closed
     /// part is unchanged. Answer: [`Answer::Settled`], which says whether a part was rolled back.

@@ -9,11 +9,10 @@
 //! - An epoch's *floor* is the lowest number that the receiver still accepts.
 //! - An entry is *reclaimed* when it is taken back from a lane. That happens *in doubt* if the peer
 //!   may have the message too.
-//! - A message *comes home* when it returns to the queue in which it was published.
 
 mod arrive;
 mod cursor;
-mod guests;
+mod interleaving;
 mod leave;
 mod resolve;
 
@@ -21,8 +20,8 @@ pub(crate) use arrive::Arrivals;
 pub use arrive::{Arrival, Arrived};
 pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
-pub use guests::Interleaving;
-pub(crate) use guests::{Guests, Verdict};
+pub use interleaving::Interleaving;
+pub(crate) use interleaving::{RemoteEntries, Verdict};
 pub use leave::{Departed, Departure};
 pub(crate) use leave::{Departures, has_delayed_non_persistent};
 pub use resolve::{Reclaim, Resolved};

@@ -13,7 +13,7 @@
 //! 3. `limits`, `entries` and `indexed`: the three layers of a queue's state.
 //! 4. `queue`: the public methods, which call the owner of each feature
 //!    (`docs/decisions/0044-queue-owners.md`).
-//! 5. `intake`, `round`, `dispatch` and `settle`: the path of a message.
+//! 5. `intake`, `dispatch_pass`, `dispatch` and `settle`: the path of a message.
 //!
 //! # Terms
 //!
@@ -52,6 +52,7 @@ mod counts;
 pub mod coverage;
 mod discard;
 mod dispatch;
+mod dispatch_pass;
 mod duplicates;
 mod entries;
 pub mod entry;
@@ -77,10 +78,10 @@ mod pending;
 mod planted;
 mod queue;
 mod rejected;
+mod released_names;
 pub mod relocate;
 mod retention;
 mod returns;
-mod round;
 mod settle;
 mod slot;
 mod subscribers;
@@ -109,11 +110,12 @@ pub use operator::{MoveKind, Removals};
 pub use options::{ConsumerOptions, Passive};
 pub use paging::Window;
 pub use queue::Queue;
+pub use released_names::*;
 pub use retention::{
     Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, RetentionMut,
     RetentionRef, Section, mark_ttl, with_marked_ttl,
 };
-pub use settle::Past;
+pub use settle::EarlierDeliveries;
 pub use timers::{BACKOFF_KIND, Backoff};
 pub use transactions::PartItem;
 pub use turns::{Contenders, LocalTurns};

@@ -75,9 +75,9 @@ impl Usage {
     }
 }
 
-/// The *ceiling* of a queue is its limits times this factor. Credit stops at the limits; messages
-/// that arrive anyway are stored up to the ceiling.
-const CEILING_FACTOR: u64 = 2;
+/// A queue's hard limit is its configured limit times this factor. Credit stops at the latter;
+/// messages that arrive anyway are stored up to the hard limit.
+const HARD_LIMIT_FACTOR: u64 = 2;
 
 /// The limits in force. `u64::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
@@ -104,8 +104,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    fn ceiling(self) -> Limits {
-        let raise = |limit: u64| limit.saturating_mul(CEILING_FACTOR);
+    fn hard_limit(self) -> Limits {
+        let raise = |limit: u64| limit.saturating_mul(HARD_LIMIT_FACTOR);
         Limits {
             messages: raise(self.messages),
             bytes: raise(self.bytes),
@@ -209,21 +209,23 @@ impl Capacity {
         self.limits.on_full
     }
 
-    /// Returns the limit whose *ceiling*, which is twice the limit, the queue would exceed with one
+    /// Returns which hard limit (twice the configured one) the queue would exceed with one
     /// more message of `length` bytes.
-    pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
-        self.limits.ceiling().exceeded_by(self.occupancy(), length)
+    pub fn exceeds_hard_limit(&self, length: u64) -> Option<Limit> {
+        self.limits
+            .hard_limit()
+            .exceeded_by(self.occupancy(), length)
     }
 
     /// Returns whether a message of `length` bytes is by itself larger than twice the byte limit.
     pub fn never_fits(&self, length: u64) -> bool {
-        length > self.limits.ceiling().bytes
+        length > self.limits.hard_limit().bytes
     }
 
     /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None`
     /// means no limit.
-    pub fn free_below_ceiling(&self) -> (Option<u64>, Option<u64>) {
-        self.limits.ceiling().remaining(self.occupancy())
+    pub fn free_below_hard_limit(&self) -> (Option<u64>, Option<u64>) {
+        self.limits.hard_limit().remaining(self.occupancy())
     }
 
     /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means

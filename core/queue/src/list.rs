@@ -370,24 +370,24 @@ impl List {
         also_shown: impl Fn(&Slot) -> bool,
     ) -> Option<Seen> {
         let mut place = self.lower_bound(*from);
-        let barrier = self
+        let paged_boundary = self
             .pages
-            .barrier_from(*from)
-            .filter(|barrier| *barrier < below);
+            .paged_boundary_from(*from)
+            .filter(|paged_boundary| *paged_boundary < below);
 
         loop {
             let Some(chunk) = self.chunks.get(place.chunk) else {
-                return Some(barrier.map_or(Seen::End, Seen::Paged));
+                return Some(paged_boundary.map_or(Seen::End, Seen::Paged));
             };
             let Some(slot) = chunk.slots.get(place.slot) else {
                 place = Place::start_of(place.chunk + 1);
                 continue;
             };
 
-            if let Some(barrier) = barrier
-                && barrier <= slot.sequence
+            if let Some(paged_boundary) = paged_boundary
+                && paged_boundary <= slot.sequence
             {
-                return Some(Seen::Paged(barrier));
+                return Some(Seen::Paged(paged_boundary));
             }
             if slot.sequence >= below {
                 return Some(Seen::Pending);
@@ -440,7 +440,7 @@ impl List {
 
     /// Returns whether an entry is ready, or a page may have one.
     pub(crate) fn may_have_ready(&self) -> bool {
-        self.ready > 0 || self.pages.barrier().is_some()
+        self.ready > 0 || self.pages.paged_boundary().is_some()
     }
 
     /// Ready entries in memory.
@@ -518,8 +518,8 @@ impl List {
         let place = self.find(sequence).expect("a ready entry is in its list");
         if self
             .pages
-            .barrier()
-            .is_some_and(|barrier| barrier < sequence)
+            .paged_boundary()
+            .is_some_and(|paged_boundary| paged_boundary < sequence)
         {
             return None;
         }
@@ -532,7 +532,7 @@ impl List {
         // In a steady flow, the cursor is already at that entry.
         if self.returned.is_empty()
             && self.restricted.is_empty()
-            && self.pages.barrier().is_none()
+            && self.pages.paged_boundary().is_none()
             && let Some(slot) = self.get(self.hint)
             && slot.sequence == self.fresh
             && slot.packed.state() == State::Available
@@ -545,7 +545,7 @@ impl List {
 
     /// Whether there is a ready entry that anyone may get.
     pub(crate) fn unrestricted_ready(&self) -> bool {
-        self.ready > self.restricted.len() as u64 || self.pages.barrier().is_some()
+        self.ready > self.restricted.len() as u64 || self.pages.paged_boundary().is_some()
     }
 
     /// Ready entries at or above `from` that some consumer must not get.
@@ -569,10 +569,10 @@ impl List {
         loop {
             match self.chunks[place.chunk].slots.get(place.slot) {
                 Some(slot) if slot.packed.state() == State::Available => {
-                    if let Some(barrier) = self.pages.barrier()
-                        && barrier < slot.sequence
+                    if let Some(paged_boundary) = self.pages.paged_boundary()
+                        && paged_boundary < slot.sequence
                     {
-                        self.fresh = self.fresh.max(barrier);
+                        self.fresh = self.fresh.max(paged_boundary);
                         return None;
                     }
                     self.fresh = slot.sequence;

@@ -4,8 +4,7 @@
 //! reader that reaches a page which may have a ready entry asks for it and waits, so no entry is
 //! overtaken.
 //!
-//! A *reader* is a consumer, browser, lane or search. The position at which it must wait is a
-//! *barrier*.
+//! A consumer, browser, lane or search must wait at the boundary to the paged entries.
 
 mod page_in;
 mod page_out;
@@ -187,8 +186,10 @@ impl Pager {
     /// Returns the first position of the highest level that may be a ready entry of unknown priority.
     pub(crate) fn first_unread(&self, entries: &Entries) -> Option<Sequence> {
         let list = entries.reader().list(HIGHEST_LEVEL)?;
-        let barrier = list.pages.barrier_from(self.unread.start)?;
-        self.unread.contains(&barrier).then_some(barrier)
+        let paged_boundary = list.pages.paged_boundary_from(self.unread.start)?;
+        self.unread
+            .contains(&paged_boundary)
+            .then_some(paged_boundary)
     }
 
     pub(crate) fn pin(&mut self, token: u64, sequence: Sequence) {

@@ -8,6 +8,7 @@ use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
 use crate::discard::Discards;
+use crate::dispatch_pass::DispatchPass;
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
@@ -31,8 +32,7 @@ use crate::paging::Window;
 use crate::rejected;
 use crate::relocate::{Cause, Relocations};
 use crate::retention::{Actor, Remover, RetentionMut, RetentionRef};
-use crate::round::Round;
-use crate::settle::{Past, Settlement};
+use crate::settle::{EarlierDeliveries, Settlement};
 use crate::slot::Slot;
 use crate::subscribers::Subscribers;
 use crate::suspects::Suspects;
@@ -662,7 +662,7 @@ impl Queue {
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
 
-        let round = Round {
+        let dispatch_pass = DispatchPass {
             cx: Context::new(&mut self.entries, turn, out),
             contents,
             marks: &mut self.marks,
@@ -675,7 +675,7 @@ impl Queue {
             has_pending_work: &mut self.has_pending_work,
             paused: self.paused,
         };
-        round.run(budget)
+        dispatch_pass.run(budget)
     }
 
     // Polling.
@@ -1311,11 +1311,11 @@ impl Queue {
         self.entries.base.capacity.drops()
     }
 
-    /// Returns the limit whose *ceiling*, which is twice the limit, the queue would exceed with one
+    /// Returns which hard limit (twice the configured one) the queue would exceed with one
     /// more message of `length` bytes.
     #[inline]
-    pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
-        self.entries.base.capacity.exceeds_ceiling(length)
+    pub fn exceeds_hard_limit(&self, length: u64) -> Option<Limit> {
+        self.entries.base.capacity.exceeds_hard_limit(length)
     }
 
     /// Returns whether a message of `length` bytes is by itself larger than twice the byte limit.
@@ -1327,8 +1327,8 @@ impl Queue {
     /// Returns how many more messages, and how many more bytes, fit within twice the limits. `None`
     /// means no limit.
     #[inline]
-    pub fn free_below_ceiling(&self) -> (Option<u64>, Option<u64>) {
-        self.entries.base.capacity.free_below_ceiling()
+    pub fn free_below_hard_limit(&self) -> (Option<u64>, Option<u64>) {
+        self.entries.base.capacity.free_below_hard_limit()
     }
 
     /// Returns how many more messages, and how many more bytes, fit within the limits. `None` means
@@ -1733,7 +1733,7 @@ impl Queue {
 
     /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
     #[inline]
-    pub fn past(&self, key: DeliveryKey) -> Past {
+    pub fn past(&self, key: DeliveryKey) -> EarlierDeliveries {
         self.entries.base.past(key)
     }
 
@@ -1797,7 +1797,7 @@ impl Queue {
     // Queries: entries on their way to other queues.
 
     /// Returns whether the dead-letter queue refused the last entry that it was offered.
-    pub fn jammed(&self) -> bool {
+    pub fn dead_letter_queue_full(&self) -> bool {
         self.relocations.dead_letter_queue().is_full()
     }
 
@@ -1828,7 +1828,7 @@ impl Queue {
     }
 
     /// Returns whether an entry is being offered to another queue, or waits for capacity there.
-    pub fn is_doomed(&self, sequence: Sequence) -> bool {
+    pub fn is_relocating(&self, sequence: Sequence) -> bool {
         (0..10).any(|level| self.relocations.contains(level, sequence))
     }
 

@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use fetched::FetchedFrom;
 use packhorse_model::{
-    BrokerId, Companion, Content, EntryKey, Head, Overlay, QueueId, QueueKind, Sequence,
+    BrokerId, Content, EntryKey, Head, Overlay, QueueId, QueueKind, RetentionQueue, Sequence,
     is_system_queue,
 };
 use packhorse_store::{Op, Retain};
@@ -46,9 +46,9 @@ impl Section {
 
     /// Returns the stored queue that holds this section of `queue`.
     pub fn of(self, queue: QueueId) -> QueueId {
-        queue.companion(match self {
-            Section::History => Companion::History,
-            Section::Undo => Companion::Undo,
+        queue.retention_queue(match self {
+            Section::History => RetentionQueue::History,
+            Section::Undo => RetentionQueue::Undo,
         })
     }
 }

@@ -5,7 +5,7 @@
 
 mod retain;
 
-pub use retain::Past;
+pub use retain::EarlierDeliveries;
 
 use crate::context::Context;
 use crate::entry::{Event, State};
@@ -311,7 +311,7 @@ impl Settlement<'_, '_> {
         Some(place)
     }
 
-    /// Detaches an entry from its consumer, and ends its probation if it has one.
+    /// Detaches an entry from its consumer, and ends its isolation period if it has one.
     #[inline(always)]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.cx.entries.slot(level, place);
@@ -320,8 +320,8 @@ impl Settlement<'_, '_> {
         let (consumers, histories) = self.cx.entries.split_consumers();
         consumers.detach(histories, index, self.cx.turn.broker_ms);
 
-        if self.suspects.has_probation() {
-            self.suspects.end_probation(level, sequence);
+        if self.suspects.has_isolation() {
+            self.suspects.end_isolation(level, sequence);
         }
     }
 

@@ -3,12 +3,12 @@
 //!
 //! A *suspect* is an entry that may have been in delivery during a crash. Until one of its
 //! deliveries has ended, it is delivered only under a durable mark that names it. From these marks,
-//! the store decides which entries to *blame* for the next crash.
+//! the store decides which entries to blame for the next crash.
 //!
 //! Each crash narrows the search:
 //!
-//! 1. Entries that were blamed once are delivered in small groups. A group is on *probation*: all
-//!    other entries wait until it is settled, or has *passed* by outlasting a timeout.
+//! 1. Entries that were blamed once are delivered in small groups. Each is isolated: all other
+//!    entries wait until it is settled, or passes by outlasting a timeout.
 //! 2. So the second crash is blamed on one group, whose entries are then delivered one at a time.
 //! 3. So the third crash is blamed on one entry, which is dead-lettered.
 
@@ -29,24 +29,31 @@ use packhorse_store::{Blame, Op, PASSED};
 /// Crashes in a row after which an entry goes to the dead-letter queue.
 pub const CRASHES: u32 = 3;
 
-/// How long unsettled suspects on probation may block other entries, in microseconds. After that
-/// they have *passed*. A client that settles in large batches gets its suspects at this pace.
-pub const PROBATION_US: u64 = 100_000;
+/// How long unsettled suspects in isolation may block other entries, in microseconds. After that
+/// they have passed. A client that settles in large batches gets its suspects at this pace.
+pub const ISOLATION_US: u64 = 100_000;
 
-/// As [`PROBATION_US`], for a suspect that had passed before the last crash, and so may take longer
+/// As [`ISOLATION_US`], for a suspect that had passed before the last crash, and so may take longer
 /// to cause one.
-pub const LONG_PROBATION_US: u64 = 400_000;
+pub const LONG_ISOLATION_US: u64 = 400_000;
 
-/// The time that the probations of all consumers with credit share, in microseconds. Each consumer
-/// thus gets its turn even if all others are unresponsive. Invariant I9 allows one second, and the
-/// rest of that is left for flushes.
+/// See [`ISOLATION_US`].
+#[deprecated(note = "use `ISOLATION_US`")]
+pub const PROBATION_US: u64 = ISOLATION_US;
+/// See [`LONG_ISOLATION_US`].
+#[deprecated(note = "use `LONG_ISOLATION_US`")]
+pub const LONG_PROBATION_US: u64 = LONG_ISOLATION_US;
+
+/// The time that the isolation periods of all consumers with credit share, in microseconds. Each
+/// consumer thus gets its turn even if all others are unresponsive. Invariant I9 allows one second,
+/// and the rest of that is left for flushes.
 pub const ROUND_US: u64 = 600_000;
 
 /// A suspect that had passed before this many consecutive crashes passes no more. Any crash within
 /// ten seconds of its delivery is then blamed on it.
 pub const PASSES: u32 = 2;
 
-/// Maximum suspects on probation together. With a thousand suspects, searching the groups then
+/// Maximum suspects in isolation together. With a thousand suspects, searching the groups then
 /// takes about as long as searching one group.
 pub const GROUP: usize = 32;
 
@@ -76,16 +83,16 @@ struct CrashRecord {
     passed: u8,
 }
 
-/// An unsettled suspect that has not passed its probation.
+/// An unsettled suspect that has not passed its isolation period.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Probation {
+struct Isolation {
     level: u8,
     sequence: Sequence,
     /// The broker time of its delivery.
     delivered_ms: u64,
 }
 
-/// The state of a queue's probations. The data of each suspect is in its history.
+/// The state of a queue's isolation periods. The data of each suspect is in its history.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     /// All suspects have lower sequence numbers than this.
@@ -94,9 +101,9 @@ pub(crate) struct Suspects {
     to_quarantine: Vec<(u8, Sequence)>,
     /// The latest group of blamed suspects that was marked.
     group: Vec<(u8, Sequence)>,
-    /// The members of that group that are on probation now.
-    probations: Vec<Probation>,
-    /// When the current probation times out, in monotonic microseconds.
+    /// The members of that group that are in isolation now.
+    probations: Vec<Isolation>,
+    /// When the current isolation period times out, in monotonic microseconds.
     until_us: u64,
     /// `until_us` has come. The suspects pass only when another entry is about to be delivered,
     /// because until then no other entry could cause a crash.
@@ -120,28 +127,28 @@ impl Suspects {
         self.below > 0
     }
 
-    /// Returns whether a probation blocks all other entries.
-    pub(crate) fn has_probation(&self) -> bool {
+    /// Returns whether an isolation period blocks all other entries.
+    pub(crate) fn has_isolation(&self) -> bool {
         !self.probations.is_empty()
     }
 
-    /// Returns whether an entry is in the current group, whose probation does not block it.
+    /// Returns whether an entry is in the current group, whose isolation period does not block it.
     fn is_in_group(&self, slot: &Slot) -> bool {
         self.group.contains(&(slot.packed.level(), slot.sequence))
     }
 
-    /// Returns when the current probation times out, in monotonic microseconds.
+    /// Returns when the current isolation period times out, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        if self.has_probation() && !self.has_timed_out {
+        if self.has_isolation() && !self.has_timed_out {
             Some(self.until_us)
         } else {
             None
         }
     }
 
-    /// Ends the probation of an entry whose delivery has ended.
+    /// Ends the isolation period of an entry whose delivery has ended.
     #[cold]
-    pub(crate) fn end_probation(&mut self, level: u8, sequence: Sequence) {
+    pub(crate) fn end_isolation(&mut self, level: u8, sequence: Sequence) {
         self.probations
             .retain(|other| other.level != level || other.sequence != sequence);
     }
@@ -168,7 +175,7 @@ impl Suspects {
         }
     }
 
-    /// Checks the probation's timeout, and dead-letters the suspects that were blamed for
+    /// Checks the isolation period's timeout, and dead-letters the suspects that were blamed for
     /// [`CRASHES`] crashes. In a dead-letter queue they stay, because there is nowhere further to
     /// go.
     #[cold]
@@ -197,10 +204,10 @@ impl Suspects {
         }
     }
 
-    /// Returns whether the next entry must wait for others on probation. If their time is over,
+    /// Returns whether the next entry must wait for others in isolation. If their time is over,
     /// they pass now.
     #[cold]
-    pub(crate) fn waits_for_probation(
+    pub(crate) fn waits_for_isolation(
         &mut self,
         cx: &mut Context<'_, '_>,
         slot: &Slot,
@@ -212,10 +219,10 @@ impl Suspects {
         if self.has_timed_out {
             self.pass(cx.entries, cx.turn);
         }
-        self.has_probation()
+        self.has_isolation()
     }
 
-    /// Records that the suspects on probation have passed, so that the next crash is blamed on
+    /// Records that the suspects in isolation have passed, so that the next crash is blamed on
     /// others. Later marks are in this batch or a later one, so the record is durable before their
     /// entries are delivered.
     fn pass(&mut self, entries: &IndexedEntries, turn: &mut Turn<'_>) {
@@ -223,13 +230,13 @@ impl Suspects {
         probations.sort_unstable();
 
         let mut passed = Vec::new();
-        for probation in probations {
+        for isolation in probations {
             let slot = entries
                 .base
-                .slot_at(probation.level, probation.sequence)
+                .slot_at(isolation.level, isolation.sequence)
                 .expect("what a consumer holds is in its list");
             if u32::from(entries.history(slot.packed.history).passed) < PASSES {
-                passed.push((probation.sequence, probation.delivered_ms));
+                passed.push((isolation.sequence, isolation.delivered_ms));
             }
         }
 
@@ -248,8 +255,8 @@ impl Suspects {
             return true;
         }
 
-        if self.has_probation() || (was_blamed && self.is_marking_group(cx.entries)) {
-            // A new mark must wait for the current probation, or for the group that is being
+        if self.has_isolation() || (was_blamed && self.is_marking_group(cx.entries)) {
+            // A new mark must wait for the current isolation period, or for the group that is being
             // marked.
             return false;
         }
@@ -367,28 +374,28 @@ impl Suspects {
         }
     }
 
-    /// Puts a suspect that was just delivered on probation, if it has been blamed before.
+    /// Isolates a suspect that was just delivered, if it has been blamed before.
     #[cold]
-    pub(crate) fn begin_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
+    pub(crate) fn begin_isolation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
         let history = cx.entries.history(slot.packed.history);
         if history.crashes == 0 {
             return;
         }
 
-        let probation_us = if history.passed == 1 {
-            LONG_PROBATION_US
+        let isolation_us = if history.passed == 1 {
+            LONG_ISOLATION_US
         } else {
-            PROBATION_US
+            ISOLATION_US
         };
         let other_consumers = cx.entries.consumers().others(history.consumer).count() as u64;
         let share_us = ROUND_US / (1 + other_consumers);
 
-        self.probations.push(Probation {
+        self.probations.push(Isolation {
             level: slot.packed.level(),
             sequence: slot.sequence,
             delivered_ms: cx.turn.broker_ms,
         });
-        self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
+        self.until_us = cx.turn.now.mono_us + isolation_us.min(share_us);
         self.has_timed_out = false;
     }
 }

@@ -1,16 +1,16 @@
 //! A queue's share of transactions. The sends and settlements of each wait in a *part* until the
-//! transaction's home shard has decided.
+//! transaction's coordinator shard has decided.
 //!
 //! A sent message counts as staged at once, but enters its list only at the commit. A settled entry
 //! stays in its list. `ending` carries out commits and rollbacks.
 //!
 //! A part goes through these steps:
 //!
-//! 1. It is *open*, and collects *adds* (sends) and *removes* (settlements). A large part is
+//! 1. It is open, and collects adds (sends) and removes (settlements). A large part is
 //!    *written ahead* to the store, which frees its bodies.
-//! 2. The home shard *gathers* it for the transaction's record, which *closes* it.
-//! 3. In XA it is *prepared*, and later gathered again for the decision.
-//! 4. It is *decided*, and waits as an `Ending` until dispatches have carried it out.
+//! 2. The coordinator shard gathers it for the transaction's record, which closes it.
+//! 3. In XA it is prepared, and later gathered again for the decision.
+//! 4. It is decided, and waits as an `Ending` until dispatches have carried it out.
 
 mod ending;
 mod part;
@@ -358,8 +358,8 @@ impl Transactions {
     }
 }
 
-/// Stages the operations of transactions, hands their parts to their home shards, and carries out
-/// the decisions.
+/// Stages the operations of transactions, hands their parts to their coordinator shards, and
+/// carries out the decisions.
 pub(crate) struct Parts<'a, 't> {
     pub(crate) transactions: &'a mut Transactions,
     pub(crate) cx: Context<'a, 't>,
@@ -578,7 +578,8 @@ impl<'t> Parts<'_, 't> {
         self.try_gather(txn);
     }
 
-    /// Registers the home shard's request for a part, and answers it if the part is complete.
+    /// Registers the coordinator shard's request for a part, and answers it if the part is
+    /// complete.
     #[cold]
     pub(crate) fn gather(&mut self, txn: TxnId, operations: u64, purpose: Purpose) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {

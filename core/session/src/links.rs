@@ -75,7 +75,7 @@ use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_engine::config::Config;
-use packhorse_engine::context::{Context, Tallies};
+use packhorse_engine::context::{Context, PendingAnswers};
 use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Level};
@@ -420,8 +420,8 @@ impl<'a> Broker<'a> {
 
     /// Returns the table that combines the answers of several queues to one message.
     #[inline]
-    pub fn tallies(&mut self) -> &mut Tallies {
-        &mut self.cx.tallies
+    pub fn pending_answers(&mut self) -> &mut PendingAnswers {
+        &mut self.cx.pending_answers
     }
 
     /// Returns the broker's settings.

@@ -22,7 +22,7 @@ mod route_removals;
 mod scheduler;
 mod statistics;
 
-pub(crate) use job::Job;
+pub(crate) use job::ScheduledJob;
 pub use job::scheduled_message;
 pub(crate) use job_route::ExchangeRoute;
 pub(crate) use requests::parse_request;
@@ -232,7 +232,7 @@ impl Agent {
         match service {
             Service::Advisories => self.advisories.serve(broker, event),
             Service::Declarations => {
-                if matches!(event, ServiceEvent::CurrencyChanged) && broker.cx.is_current() {
+                if matches!(event, ServiceEvent::ReadLeaseChanged) && broker.cx.is_current() {
                     self.dead_letters.advance(broker);
                     self.delayed.advance(broker);
                 }

@@ -8,6 +8,7 @@
 //! | [`Output`] | The encoded frames that wait for the socket, unless a protocol engine keeps them |
 
 mod admission;
+mod client_process;
 mod download;
 mod heartbeats;
 mod hosts;
@@ -20,7 +21,6 @@ mod publish;
 mod pump;
 mod reading;
 mod split_frame;
-mod survival;
 mod transactions;
 
 pub use admission::{Credentials, Introduction};
@@ -39,6 +39,7 @@ pub use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, U
 
 use crate::links::{Broker, Destination, Event, LinkSpec, Producer, TxnMark, TxnWork};
 use admission::Admission;
+use client_process::ClientProcess;
 use heartbeats::Heartbeats;
 use login::Login;
 use packhorse_engine::error::Error;
@@ -47,7 +48,6 @@ use packhorse_engine::mail::{ClientIdEvent, CloseReason, LinkRef, Principal};
 use packhorse_txn::Cause;
 use reading::Reading;
 use std::sync::Arc;
-use survival::Survival;
 
 /// What is known about the other end of a connection.
 pub struct Peer {
@@ -212,7 +212,7 @@ pub struct Session {
     admission: Admission,
     heartbeats: Heartbeats,
     reading: Reading,
-    survival: Survival,
+    client_process: ClientProcess,
     /// The monotonic time at which the socket was accepted.
     began_ms: u64,
     /// Whether the protocol limits producers by credit.
@@ -270,7 +270,7 @@ impl Session {
             admission: Admission::new(handshake_deadline_ms),
             heartbeats: Heartbeats::default(),
             reading: Reading::default(),
-            survival: Survival::default(),
+            client_process: ClientProcess::default(),
             began_ms: now_ms,
             uses_credit: options.uses_credit,
         }
@@ -334,7 +334,7 @@ impl Session {
                 .map(Notice::Revoked),
             Event::ClientId(event) => {
                 self.peer.has_reconnected |= matches!(event, ClientIdEvent::Reconnected);
-                self.survival.has_survived |= matches!(event, ClientIdEvent::Survived);
+                self.client_process.has_survived |= matches!(event, ClientIdEvent::Survived);
                 if let ClientIdEvent::Recovering { until_ms } = event {
                     self.txns.recovery.extend(*until_ms);
                 }
@@ -382,15 +382,15 @@ impl Session {
 
     /// Recognizes the client's process, if its library has generated `id`. Call it after the login.
     pub fn identify_process(&mut self, broker: &mut Broker<'_>, id: &str) {
-        self.survival.identify(broker, &self.peer, id);
-        self.txns.recovery.process = self.survival.process();
+        self.client_process.identify(broker, &self.peer, id);
+        self.txns.recovery.process = self.client_process.process();
     }
 
     /// Prepares to close the links of a lost connection, and returns the reason to close its
     /// consumers with. `has_failed_over` says that the client has reported a reconnect.
     pub fn on_lost(&mut self, broker: &mut Broker<'_>, has_failed_over: bool) -> CloseReason {
-        self.survival.is_lost = true;
-        if !has_failed_over && !self.survival.has_survived {
+        self.client_process.is_lost = true;
+        if !has_failed_over && !self.client_process.has_survived {
             return CloseReason::Lost;
         }
 
@@ -411,11 +411,11 @@ impl Session {
         match link {
             Link::Opening(link) => broker.cancel_open(link),
             Link::Consumer(pump) => {
-                self.survival.on_consumer_closed(broker);
+                self.client_process.on_consumer_closed(broker);
 
                 // Some protocols end an orderly close as `Stolen`, to flag its deliveries.
                 let may_be_orderly = matches!(reason, CloseReason::Clean | CloseReason::Stolen);
-                if self.survival.is_lost || !may_be_orderly {
+                if self.client_process.is_lost || !may_be_orderly {
                     self.txns.recovery.begin(broker);
                 }
                 pump.close(broker, &mut self.txns, reason);

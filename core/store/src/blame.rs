@@ -7,7 +7,7 @@ use packhorse_model::{Planted, planted};
 pub const BLAME_MS: u64 = 10_000;
 
 /// Flag in the time of an exact mark: the suspect was dispatched at that time and then passed its
-/// probation, during which the queue dispatched nothing else and the broker did not crash.
+/// isolation period, during which the queue dispatched nothing else and the broker did not crash.
 pub const PASSED: u64 = 1 << 63;
 
 /// Returns the delivery count after a delivery that a restart or a lost connection has interrupted,
@@ -35,7 +35,7 @@ pub enum UncleanExit {
 
 /// The crash counts of a suspect, in their stored form. The lower 16 bits count the consecutive
 /// crashes that it was blamed for. The upper 16 bits count the crashes in the same series that
-/// happened after it had passed its probation. Such a crash caps the blame count at one.
+/// happened after it had passed its isolation period. Such a crash caps the blame count at one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blame(pub u32);
 
@@ -46,7 +46,7 @@ impl Blame {
     }
 
     /// Returns the number of crashes that followed the suspect's delivery but came after its
-    /// probation, when other messages were in delivery too.
+    /// isolation period, when other messages were in delivery too.
     pub fn passed(self) -> u32 {
         self.0 >> 16
     }
@@ -70,8 +70,8 @@ impl Blame {
 
         let mut crashes = self.crashes();
         let mut passed = self.passed();
-        let has_passed_probation = marked_ms & PASSED != 0;
-        if has_passed_probation {
+        let has_passed_isolation = marked_ms & PASSED != 0;
+        if has_passed_isolation {
             // Other messages are more likely causes, so this one need not be dispatched alone.
             crashes = crashes.min(1);
             passed += 1;

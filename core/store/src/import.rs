@@ -2,8 +2,8 @@
 //! store has.
 
 use crate::{
-    Ahead, Batch, Body, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LaneOp, Op,
-    OriginRun, Prepare, Recovered, RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane,
+    Ahead, Batch, Body, Commit, Decide, Heuristic, HeuristicOutcome, LaneOp, Op, OriginRun,
+    PartTotals, Prepare, Recovered, RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane,
     RecoveredProducer, RecoveredSession, RecoveredWork, Remember, Stored, TxOps, TxnOp, TxnPart,
 };
 use alloc::boxed::Box;
@@ -342,9 +342,9 @@ impl<T: ImportTarget> Importer<T> {
         // A store derives the non-persistent count from the difference between a part's totals and
         // its operations.
         if volatile > 0 {
-            let totals = Figures {
+            let totals = PartTotals {
                 adds: volatile,
-                ..Figures::default()
+                ..PartTotals::default()
             };
             parts.push((SCRATCH_QUEUE, totals));
         }

@@ -40,6 +40,7 @@ mod migration;
 mod op;
 mod outbox;
 mod page;
+mod released_names;
 mod retain;
 mod runs;
 mod transaction;
@@ -59,10 +60,11 @@ pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};
 pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
+pub use released_names::*;
 pub use retain::{Displaced, Retain, Shortfall};
 pub use runs::{Run, Runs};
 pub use transaction::{
-    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare,
+    Ahead, Commit, Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, PartTotals, Prepare,
     RecoveredBranch, RecoveredOp, RecoveredSession, RecoveredWork, Redelivery, Remember, TxOps,
     TxnOp, TxnPart,
 };

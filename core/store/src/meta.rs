@@ -56,7 +56,7 @@ meta_kinds! {
     /// in the cluster.
     KeptRoute = 24,
     /// A fact about this node's place in its cluster. The key is its name.
-    NodeFact = 29,
+    NodeFlag = 29,
     /// Another node may hold messages that a queue has lent it. The key is the queue id and the
     /// broker id.
     Loan = 28,
@@ -66,7 +66,7 @@ meta_kinds! {
     Publisher = 33,
     /// The topics that a neighbor is interested in.
     Interests = 34,
-    /// The audience of a queue that forwards topic messages to a peer.
+    /// The subscriber set of a queue that forwards topic messages to a peer.
     Forwarder = 35,
     /// The time before which a topic has forgotten its duplicate ids.
     ForgottenIds = 36,
@@ -99,7 +99,7 @@ meta_kinds! {
     /// Which messages a queue had when its node stopped being current.
     LapseMark = 64,
     /// Marks a deleted queue that still has messages or prepared work.
-    Defunct = 65,
+    Terminating = 65,
     /// The progress of an upgrade from a catalog without a log.
     Upgrade = 66,
     /// This node has begun to give up being a queue's home.

@@ -114,7 +114,7 @@ pub enum Op {
         /// The last sequence number.
         last: Sequence,
         /// Broker time of the dispatch, in ms. If [`crate::PASSED`] is set, the suspects have since
-        /// passed their probation.
+        /// passed their isolation period.
         at_ms: u64,
     },
     /// Creates a queue.

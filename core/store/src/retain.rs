@@ -1,5 +1,5 @@
-//! Retained entries: copies that stay in a [`Companion`](packhorse_model::Companion) after their
-//! messages have left a queue (`docs/formats/retention.md`).
+//! Retained entries: copies that stay in a [`RetentionQueue`](packhorse_model::RetentionQueue)
+//! after their messages have left a queue (`docs/formats/retention.md`).
 
 use crate::op::Op;
 use alloc::boxed::Box;
@@ -10,14 +10,14 @@ use packhorse_model::{Head, HeadFlags, Overlay, QueueId, QueueName, QueueSetting
 /// In a retained head, says that the message left before the end of its delivery delay.
 const LEFT_EARLY: HeadFlags = HeadFlags::TTL_IMPLIED;
 
-/// Copies consecutive entries of a queue into one of its companions, under the same sequence
+/// Copies consecutive entries of a queue into one of its retention queues, under the same sequence
 /// numbers. The copies share the content. The originals stay, until a later operation removes them.
 ///
-/// The companion is created if it is missing. An entry is skipped if it is missing, or if the
-/// companion has its sequence number already. The copy of a volatile entry is volatile.
+/// The retention queue is created if it is missing. An entry is skipped if it is missing, or if the
+/// retention queue has its sequence number already. The copy of a volatile entry is volatile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retain {
-    /// The companion. The entries are those of its source.
+    /// The retention queue. The entries are those of its source.
     pub to: QueueId,
     /// The first sequence number.
     pub first: Sequence,
@@ -32,15 +32,15 @@ pub struct Retain {
 }
 
 impl Retain {
-    /// The priority level of every entry in a companion.
+    /// The priority level of every entry in a retention queue.
     pub const LEVEL: u8 = 4;
-    /// The reserved sequence numbers of a new companion, which cover all of its source's.
+    /// The reserved sequence numbers of a new retention queue, which cover all of its source's.
     pub const RESERVED: Sequence = 1 << 62;
 
-    /// Returns the operation that only creates a companion, unless it exists.
-    pub fn create(companion: QueueId) -> Op {
+    /// Returns the operation that only creates a retention queue, unless it exists.
+    pub fn create(retention_queue: QueueId) -> Op {
         Op::Retain(Box::new(Retain {
-            to: companion,
+            to: retention_queue,
             first: 0,
             count: 0,
             left_ms: 0,
@@ -49,9 +49,10 @@ impl Retain {
         }))
     }
 
-    /// Returns the name under which a companion is stored.
-    pub fn name_of(companion: QueueId) -> QueueName {
-        QueueName::new(&format!("$retained.{companion}")).expect("the name is short and printable")
+    /// Returns the name under which a retention queue is stored.
+    pub fn name_of(retention_queue: QueueId) -> QueueName {
+        QueueName::new(&format!("$retained.{retention_queue}"))
+            .expect("the name is short and printable")
     }
 
     /// Returns the settings that mark a stored queue as deleted, while its entries are still being
@@ -64,10 +65,10 @@ impl Retain {
         }
     }
 
-    /// Returns whether a stored queue only serves retention: it is a companion, or has the
+    /// Returns whether a stored queue only serves retention: it is a retention queue, or has the
     /// [`Retain::deletion_mark`].
     pub fn is_hidden(queue: QueueId, settings: &QueueSettings) -> bool {
-        queue.is_companion()
+        queue.is_retention_queue()
             || (settings.delivery_limit == u32::MAX && *settings == Retain::deletion_mark(queue))
     }
 
@@ -157,7 +158,7 @@ pub struct Shortfall {
 /// Retained entries that a store has deleted by itself, because it could write nothing else.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Displaced {
-    /// The companion that had them.
+    /// The retention queue that had them.
     pub companion: QueueId,
     /// Covers their sequence numbers. Batches that were not durable may add others in this range.
     pub sequences: Range<Sequence>,

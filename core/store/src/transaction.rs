@@ -113,7 +113,7 @@ pub struct TxnPart {
     pub numbers: Option<Numbers>,
     /// Messages that were dropped from the part as duplicates. Only used while the part travels
     /// between shards.
-    pub duplicates: Figures,
+    pub duplicates: PartTotals,
     /// The operations that must precede the part's commit in its batch. Only used while the part
     /// travels between shards.
     pub retained: Vec<Retain>,
@@ -176,7 +176,7 @@ pub struct Commit {
 
 /// The operation counts and size of a part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct PartTotals {
     /// Number of messages added.
     pub adds: u64,
     /// Number of messages removed.
@@ -185,7 +185,7 @@ pub struct Figures {
     pub bytes: u64,
 }
 
-impl Figures {
+impl PartTotals {
     /// Returns the number of operations that the queue has received or will receive.
     #[must_use]
     pub fn operations(self) -> u64 {
@@ -193,8 +193,8 @@ impl Figures {
     }
 }
 
-impl AddAssign for Figures {
-    fn add_assign(&mut self, more: Figures) {
+impl AddAssign for PartTotals {
+    fn add_assign(&mut self, more: PartTotals) {
         self.adds += more.adds;
         self.removes += more.removes;
         self.bytes += more.bytes;
@@ -217,7 +217,7 @@ pub struct Prepare {
     pub client: Arc<str>,
     /// The parts, sorted by queue id. Each has the totals for the whole part, including
     /// non-persistent messages.
-    pub parts: Vec<(QueueId, TxnPart, Figures)>,
+    pub parts: Vec<(QueueId, TxnPart, PartTotals)>,
     /// Wall clock, ms.
     pub wall_ms: i64,
     /// Broker time, ms.
@@ -301,7 +301,7 @@ pub struct RecoveredBranch {
     pub at_ms: u64,
     /// The totals of the surviving operations in each in-doubt part. Parts without surviving
     /// operations are omitted.
-    pub parts: Vec<(QueueId, Figures)>,
+    pub parts: Vec<(QueueId, PartTotals)>,
     /// Parts that an operator rolled back.
     pub lost: Vec<LostPart>,
     /// Number of operations that were lost because their messages were not persistent. It refers to
@@ -375,8 +375,8 @@ pub struct RecoveredSession {
 }
 
 /// Limits on how long and how many branch outcomes, client sessions, producers and duplicate ids a
-/// store remembers. The store must never remember a branch outcome that the transaction home has
-/// forgotten.
+/// store remembers. The store must never remember a branch outcome that the transaction coordinator
+/// has forgotten.
 ///
 /// - An item expires when it reaches its age limit. Ages are checked at startup and, against the
 ///   record's time, before a record adds an item.

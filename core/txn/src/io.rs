@@ -1,4 +1,4 @@
-//! The inputs and effects of a [`Home`](crate::Home).
+//! The inputs and effects of a [`Coordinator`](crate::Coordinator).
 //!
 //! Plain data only. An [`Effect`] is at most 64 bytes, and the caller reuses the vector that
 //! collects them.
@@ -36,8 +36,8 @@ pub struct Start {
     pub client: Arc<str>,
 }
 
-/// Reports operations that a transaction performs in a queue. The home must receive it before any
-/// later verb from the same connection.
+/// Reports operations that a transaction performs in a queue. The coordinator must receive it
+/// before any later verb from the same connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Work {
     /// The transaction.
@@ -49,15 +49,15 @@ pub struct Work {
     /// The number and size of the operations.
     pub part: Part,
     /// Whether the operations were already sent to the queue, which must then be notified if the
-    /// home refuses them. If false, they are sent only after the home accepts them.
+    /// coordinator refuses them. If false, they are sent only after the coordinator accepts them.
     pub sent: bool,
 }
 
 /// Selects the page of xids that `recover` returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scan {
-    /// XA flags: `0x0100_0000` starts a scan, 0 continues it, and `0x0080_0000` ends it. The home
-    /// keeps the cursor.
+    /// XA flags: `0x0100_0000` starts a scan, 0 continues it, and `0x0080_0000` ends it. The
+    /// coordinator keeps the cursor.
     Flags(u32),
     /// Continues after this xid, or starts from the beginning. The caller keeps the cursor.
     After(Option<Xid>),
@@ -65,7 +65,7 @@ pub enum Scan {
 
 /// An operator's action on a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Act {
+pub enum OperatorAction {
     /// Commit the branch heuristically.
     Commit,
     /// Roll the branch back heuristically.
@@ -224,7 +224,7 @@ pub struct Audit {
     /// The branch.
     pub xid: Xid,
     /// The operator's action.
-    pub act: Act,
+    pub act: OperatorAction,
     /// The operator's name.
     pub who: String,
     /// The operator's reason.
@@ -233,7 +233,7 @@ pub struct Audit {
     pub wall_ms: i64,
 }
 
-/// An input to [`Home::handle`](crate::Home::handle).
+/// An input to [`Coordinator::handle`](crate::Coordinator::handle).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<P> {
     /// Begins a local transaction. The reply is [`Reply::Declared`] or [`Reply::Refused`].
@@ -351,7 +351,7 @@ pub enum Input<P> {
         /// The branch.
         xid: Xid,
         /// The operator's action.
-        act: Act,
+        act: OperatorAction,
         /// The operator's name.
         who: String,
         /// The operator's reason.
@@ -363,7 +363,7 @@ pub enum Input<P> {
     Tick,
 }
 
-/// A home's reply to a request.
+/// A coordinator's reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The transaction has begun.
@@ -414,7 +414,7 @@ pub enum NoWork {
     Limit(Box<Refusal>),
 }
 
-/// An action that a home asks its shard to perform.
+/// An action that a coordinator asks its shard to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<P> {
     /// Send a reply.
@@ -479,9 +479,9 @@ pub enum Effect<P> {
         /// Whether the part is prepared, committed or rolled back.
         resolution: Resolution,
     },
-    /// Tell a queue to drop operations that the home refused after they had been sent. If the
-    /// transaction has an open part in the queue, that part consists only of such operations and is
-    /// discarded. A part that was already gathered is unchanged.
+    /// Tell a queue to drop operations that the coordinator refused after they had been sent. If
+    /// the transaction has an open part in the queue, that part consists only of such operations
+    /// and is discarded. A part that was already gathered is unchanged.
     Drop {
         /// The transaction.
         txn: TxnId,

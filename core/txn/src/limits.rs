@@ -68,10 +68,10 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Settings of a home.
+/// Settings of a coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The shard that the home runs on.
+    /// The shard that the coordinator runs on.
     pub shard: ShardId,
     /// The store's run number, which increases with every start.
     pub run: u64,

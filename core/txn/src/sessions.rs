@@ -65,7 +65,7 @@ pub enum SessionInput {
         /// numbers are reported as expired.
         next: u64,
     },
-    /// A home asks whether a commit may proceed. The reply is [`SessionEffect::Admitted`].
+    /// A coordinator asks whether a commit may proceed. The reply is [`SessionEffect::Admitted`].
     Admit {
         /// The transaction.
         txn: TxnId,
@@ -106,7 +106,7 @@ pub enum SessionInput {
 /// An action that the session table asks its shard to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionEffect {
-    /// Tell the transaction's home whether the commit is admitted.
+    /// Tell the transaction's coordinator whether the commit is admitted.
     Admitted {
         /// The transaction.
         txn: TxnId,

@@ -178,7 +178,7 @@ impl Verb {
 
 /// The caller's own association with the branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mine {
+pub enum CallerAssociation {
     /// The caller is not associated.
     #[default]
     None,
@@ -193,7 +193,7 @@ pub enum Mine {
 pub struct Facts {
     /// The caller's association. If an unassociated caller sends [`Verb::End`] or [`Verb::Fail`] to
     /// a suspended branch, this is the association that it ends.
-    pub mine: Mine,
+    pub mine: CallerAssociation,
     /// Whether other associations are active. For [`Verb::Lose`], the lost associations do not
     /// count.
     pub others_active: bool,
@@ -216,7 +216,7 @@ pub struct Facts {
 
 /// The action that accompanies a transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum TransitionAction {
     /// No action.
     Nothing,
     /// Create the branch and associate the caller with it.
@@ -243,7 +243,7 @@ pub struct Step {
     /// The next state.
     pub to: State,
     /// The action to perform.
-    pub deed: Deed,
+    pub deed: TransitionAction,
     /// The outcome to remember for the xid.
     pub remember: Option<Completed>,
 }
@@ -260,28 +260,34 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     let stay = |code| Step {
         code: Some(code),
         to: state,
-        deed: Deed::Nothing,
+        deed: TransitionAction::Nothing,
         remember: None,
     };
-    let move_to = |code, to, deed| Step {
+    let move_to = |code, to, action| Step {
         code: Some(code),
         to,
-        deed,
+        deed: action,
         remember: None,
     };
-    let defer = |to, deed| Step {
+    let defer = |to, action| Step {
         code: None,
         to,
-        deed,
+        deed: action,
         remember: None,
     };
-    let complete = |code, deed, outcome| Step {
+    let complete = |code, action, outcome| Step {
         code: Some(code),
         to: S::None,
-        deed,
+        deed: action,
         remember: Some(outcome),
     };
-    let undo = |cause: Cause| complete(cause.code(), Deed::Undo, Completed::RolledBack(cause));
+    let undo = |cause: Cause| {
+        complete(
+            cause.code(),
+            TransitionAction::Undo,
+            Completed::RolledBack(cause),
+        )
+    };
 
     let state_without_caller = if facts.others_active {
         S::Associated
@@ -305,8 +311,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
 
         // The branch does not exist. A verb that is repeated after a lost reply gets the remembered
         // outcome.
-        (S::None, V::Start) if facts.memory_durable => defer(S::Starting, Deed::Begin),
-        (S::None, V::Start) => move_to(Code::Ok, S::Associated, Deed::Begin),
+        (S::None, V::Start) if facts.memory_durable => defer(S::Starting, TransitionAction::Begin),
+        (S::None, V::Start) => move_to(Code::Ok, S::Associated, TransitionAction::Begin),
         (S::None, V::Prepare | V::CommitOnePhase)
             if let Some(Completed::RolledBack(cause)) = facts.memory =>
         {
@@ -324,31 +330,37 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         // `start` on an existing branch.
         (_, V::Start) => stay(Code::Duplicate),
 
-        (S::Associated | S::Idle, V::Join) => move_to(Code::Ok, S::Associated, Deed::Associate),
-        (S::Suspended, V::Resume) => move_to(Code::Ok, S::Associated, Deed::Associate),
+        (S::Associated | S::Idle, V::Join) => {
+            move_to(Code::Ok, S::Associated, TransitionAction::Associate)
+        }
+        (S::Suspended, V::Resume) => move_to(Code::Ok, S::Associated, TransitionAction::Associate),
         (S::RollbackOnly, V::Join | V::Resume) => stay(rollback_cause.code()),
         (_, V::Join | V::Resume) => stay(Code::Protocol),
 
         // `end`, in its three forms.
         (S::Associated | S::Suspended, V::End | V::Suspend | V::Fail)
-            if facts.mine == Mine::None =>
+            if facts.mine == CallerAssociation::None =>
         {
             stay(Code::Protocol)
         }
-        (S::Associated | S::Suspended, V::End) => {
-            move_to(Code::Ok, state_without_caller, Deed::Disassociate)
-        }
-        (S::Associated, V::Suspend) if facts.mine == Mine::Active => {
+        (S::Associated | S::Suspended, V::End) => move_to(
+            Code::Ok,
+            state_without_caller,
+            TransitionAction::Disassociate,
+        ),
+        (S::Associated, V::Suspend) if facts.mine == CallerAssociation::Active => {
             let next = if facts.others_active {
                 S::Associated
             } else {
                 S::Suspended
             };
-            move_to(Code::Ok, next, Deed::Suspend)
+            move_to(Code::Ok, next, TransitionAction::Suspend)
         }
-        (S::Associated | S::Suspended, V::Fail) => move_to(Code::Ok, S::RollbackOnly, Deed::Undo),
+        (S::Associated | S::Suspended, V::Fail) => {
+            move_to(Code::Ok, S::RollbackOnly, TransitionAction::Undo)
+        }
         (S::RollbackOnly, V::End | V::Suspend | V::Fail) => {
-            move_to(rollback_cause.code(), state, Deed::Disassociate)
+            move_to(rollback_cause.code(), state, TransitionAction::Disassociate)
         }
         (_, V::End | V::Suspend | V::Fail) => stay(Code::Protocol),
 
@@ -360,28 +372,40 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         }
         (S::Idle, V::Prepare) if !facts.work => Step {
             remember: None,
-            ..complete(Code::ReadOnly, Deed::Nothing, Completed::Committed)
+            ..complete(
+                Code::ReadOnly,
+                TransitionAction::Nothing,
+                Completed::Committed,
+            )
         },
         (S::Idle, V::CommitOnePhase) if !facts.work => {
-            complete(Code::Ok, Deed::Nothing, Completed::Committed)
+            complete(Code::Ok, TransitionAction::Nothing, Completed::Committed)
         }
-        (S::Idle, V::Prepare) => defer(S::Preparing, Deed::Gather(Purpose::Prepare)),
-        (S::Idle, V::CommitOnePhase) => defer(S::Committing, Deed::Gather(Purpose::Commit)),
-        (S::Idle, V::Rollback) => {
-            complete(Code::Ok, Deed::Undo, Completed::RolledBack(Cause::Asked))
+        (S::Idle, V::Prepare) => defer(S::Preparing, TransitionAction::Gather(Purpose::Prepare)),
+        (S::Idle, V::CommitOnePhase) => {
+            defer(S::Committing, TransitionAction::Gather(Purpose::Commit))
         }
-        (S::RollbackOnly, V::Rollback) => {
-            complete(Code::Ok, Deed::Undo, Completed::RolledBack(rollback_cause))
-        }
+        (S::Idle, V::Rollback) => complete(
+            Code::Ok,
+            TransitionAction::Undo,
+            Completed::RolledBack(Cause::Asked),
+        ),
+        (S::RollbackOnly, V::Rollback) => complete(
+            Code::Ok,
+            TransitionAction::Undo,
+            Completed::RolledBack(rollback_cause),
+        ),
 
         // Deciding a prepared branch.
         (S::Prepared, V::Prepare) => stay(Code::Ok),
         (S::Prepared, V::Commit) if facts.full => stay(Code::Retry),
         (S::Prepared, V::Commit | V::OperatorCommit) => {
-            defer(S::Deciding, Deed::Gather(Purpose::Decide))
+            defer(S::Deciding, TransitionAction::Gather(Purpose::Decide))
         }
-        (S::Prepared, V::Rollback | V::OperatorRollback) => defer(S::Deciding, Deed::Write),
-        (S::Prepared, V::Force) if facts.has_part => defer(S::Deciding, Deed::Write),
+        (S::Prepared, V::Rollback | V::OperatorRollback) => {
+            defer(S::Deciding, TransitionAction::Write)
+        }
+        (S::Prepared, V::Force) if facts.has_part => defer(S::Deciding, TransitionAction::Write),
 
         // A heuristic outcome is reported until it is forgotten.
         (
@@ -391,7 +415,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (
             S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
             V::Forget | V::OperatorForget,
-        ) => defer(S::Forgetting, Deed::Write),
+        ) => defer(S::Forgetting, TransitionAction::Write),
 
         // Force applies only to existing parts of prepared branches. An unprepared part is deleted
         // with its queue, and its branch can then no longer commit.
@@ -400,7 +424,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         // A loss or a timeout undoes an unprepared branch. After a loss, the branch stays only
         // while others are associated with it.
         (S::Associated | S::Suspended | S::Idle, V::Lose) if has_others => {
-            move_to(Code::Ok, S::RollbackOnly, Deed::Undo)
+            move_to(Code::Ok, S::RollbackOnly, TransitionAction::Undo)
         }
         (S::Associated | S::Suspended | S::Idle, V::Lose) => Step {
             code: Some(Code::Ok),
@@ -411,7 +435,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             ..undo(rollback_cause)
         },
         (S::Associated | S::Suspended | S::Idle, V::Timeout) => {
-            move_to(Code::Ok, S::RollbackOnly, Deed::Undo)
+            move_to(Code::Ok, S::RollbackOnly, TransitionAction::Undo)
         }
         (_, V::Lose | V::Timeout) => stay(Code::Ok),
 
@@ -435,3 +459,11 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         ) => stay(Code::Protocol),
     })
 }
+
+/// See [`CallerAssociation`].
+#[deprecated(note = "use `CallerAssociation`")]
+pub type Mine = CallerAssociation;
+
+/// See [`TransitionAction`].
+#[deprecated(note = "use `TransitionAction`")]
+pub type Deed = TransitionAction;

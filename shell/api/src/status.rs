@@ -3,7 +3,7 @@
 use crate::queues::Counts;
 use crate::replicas::ReplicaSetStatus;
 use crate::retention::RetainedSpace;
-use crate::transactions::Figures;
+use crate::transactions::TransactionStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ pub struct Status {
     pub compaction: Option<CompactionStatus>,
     /// Null if the store is a database or the scrub is turned off.
     pub scrub: Option<ScrubStatus>,
-    pub transactions: Figures,
+    pub transactions: TransactionStats,
     /// Null if the store is the journal.
     pub database: Option<DatabaseStatus>,
     /// Null if the store is the journal, and while the database is unavailable.

@@ -207,7 +207,7 @@ pub struct Decided {
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "schema", schema(as = TransactionFigures))]
-pub struct Figures {
+pub struct TransactionStats {
     /// Open local transactions.
     pub local: u64,
     /// XA branches in any state.
@@ -226,3 +226,7 @@ pub struct Figures {
 
 responses!(TransactionPage, Shown, Decided);
 pages!(TransactionPage.transactions: Transaction);
+
+/// See [`TransactionStats`].
+#[deprecated(note = "use `TransactionStats`")]
+pub type Figures = TransactionStats;

@@ -41,7 +41,7 @@ type Reply = Box<dyn FnOnce(Verdict) + Send>;
 pub(crate) type Source = Option<IpAddr>;
 
 /// A submitted attempt.
-pub(crate) struct Job {
+pub(crate) struct LoginCheck {
     /// The connection owns the attempt, so this is dead once the client has left.
     pub(crate) attempt: Weak<Attempt>,
     pub(crate) reply: Reply,
@@ -60,7 +60,7 @@ struct ThrottleKey {
 /// A handle on the checking thread, which ends with its last handle.
 #[derive(Clone)]
 pub struct Checker {
-    jobs: Sender<Job>,
+    jobs: Sender<LoginCheck>,
     has_backlog: Arc<AtomicBool>,
     providers: Vec<Arc<Pool>>,
 }
@@ -108,7 +108,7 @@ impl Checker {
 
     /// Submits an attempt without blocking. Dropping the attempt cancels the check and its reply.
     pub fn check(&self, attempt: Weak<Attempt>, reply: impl FnOnce(Verdict) + Send + 'static) {
-        let job = Job {
+        let job = LoginCheck {
             attempt,
             reply: Box::new(reply),
             arrived: Instant::now(),
@@ -173,8 +173,8 @@ impl Cache {
 struct Worker {
     cache: Cache,
     /// Each stored hash has a lane, so all invented names share one.
-    waiting: FairQueue<Source, String, Job>,
-    throttle: Throttle<ThrottleKey, Job>,
+    waiting: FairQueue<Source, String, LoginCheck>,
+    throttle: Throttle<ThrottleKey, LoginCheck>,
     /// No password is hashed before this time. It lags the clock by up to [`BURST`], which is the
     /// budget for failures.
     paused_until: Instant,
@@ -199,7 +199,7 @@ impl Worker {
         }
     }
 
-    fn run(&mut self, jobs: &Receiver<Job>, has_backlog: &AtomicBool) {
+    fn run(&mut self, jobs: &Receiver<LoginCheck>, has_backlog: &AtomicBool) {
         loop {
             let timeout = self.deadline().map_or(Duration::MAX, |at| {
                 at.saturating_duration_since(Instant::now())
@@ -232,7 +232,7 @@ impl Worker {
     }
 
     /// Decides a new attempt at once if that needs no hash, and otherwise queues it.
-    fn admit(&mut self, job: Job) {
+    fn admit(&mut self, job: LoginCheck) {
         let Some(attempt) = job.attempt.upgrade() else {
             return;
         };
@@ -269,7 +269,7 @@ impl Worker {
         // An attempt may have been abandoned or become decidable while it waited.
         let decide =
             |attempt: &Attempt| decide_without_hash(&self.cache, self.throttle.len(), attempt);
-        let is_free = |job: &Job| {
+        let is_free = |job: &LoginCheck| {
             job.attempt
                 .upgrade()
                 .is_none_or(|attempt| decide(&attempt).is_some())
@@ -309,7 +309,7 @@ impl Worker {
     }
 
     /// Passes a decided attempt to the throttle.
-    fn conclude(&mut self, attempt: &Attempt, is_right: bool, job: Job) {
+    fn conclude(&mut self, attempt: &Attempt, is_right: bool, job: LoginCheck) {
         let key = self.throttle_key(attempt);
         self.throttle.push(key, job.arrived, is_right, job);
     }
@@ -420,7 +420,7 @@ mod tests {
 
         let (sender, verdict) = channel();
         let reply = Box::new(move |verdict| sender.send(verdict).unwrap());
-        worker.admit(Job {
+        worker.admit(LoginCheck {
             attempt: Arc::downgrade(&attempt),
             reply,
             arrived: worker.paused_until,

@@ -1,7 +1,7 @@
 //! Asks an identity provider on threads of its own, so that an outage delays no other kind of
 //! login.
 
-use crate::checker::{Job, Source, source_of};
+use crate::checker::{LoginCheck, Source, source_of};
 use crate::fair::FairQueue;
 use packhorse_access::{Attempt, Error, ErrorKind, Identity, Proof, Provider, Verdict};
 use std::io;
@@ -68,7 +68,7 @@ pub trait BrowserLogin: Send + Sync {
 /// The threads that ask one provider, and the attempts that wait for them.
 pub(crate) struct Pool {
     pub(crate) provider: Arc<dyn IdentityProvider>,
-    waiting: Mutex<FairQueue<Source, (), Job>>,
+    waiting: Mutex<FairQueue<Source, (), LoginCheck>>,
     has_work: Condvar,
     /// Whether an outage was logged and has not ended, so that each outage is logged once.
     is_down: AtomicBool,
@@ -78,7 +78,7 @@ impl Pool {
     /// Starts threads that last as long as the process. Answered attempts go to `throttle`.
     pub(crate) fn start(
         provider: Arc<dyn IdentityProvider>,
-        throttle: &Sender<Job>,
+        throttle: &Sender<LoginCheck>,
     ) -> io::Result<Arc<Pool>> {
         let waiting = Mutex::new(FairQueue::new());
         let pool = Arc::new(Pool {
@@ -103,7 +103,7 @@ impl Pool {
         Ok(pool)
     }
 
-    pub(crate) fn submit(&self, peer: &str, job: Job) {
+    pub(crate) fn submit(&self, peer: &str, job: LoginCheck) {
         let source = source_of(peer);
         let mut waiting = self.waiting.lock().expect(POISONED);
         if waiting.len() >= MAX_WAITING || waiting.len_of(source) >= MAX_WAITING_PER_SOURCE {
@@ -117,7 +117,7 @@ impl Pool {
     }
 
     /// Blocks until an attempt is waiting.
-    fn next_job(&self) -> Job {
+    fn next_job(&self) -> LoginCheck {
         let waiting = self.waiting.lock().expect(POISONED);
         let mut waiting = self
             .has_work
@@ -143,7 +143,7 @@ impl Pool {
     }
 
     /// Asks the provider, stores its answer in the attempt, and passes the job on to the throttle.
-    fn check(&self, job: Job, throttle: &Sender<Job>) {
+    fn check(&self, job: LoginCheck, throttle: &Sender<LoginCheck>) {
         let Some(attempt) = job.attempt.upgrade() else {
             return;
         };

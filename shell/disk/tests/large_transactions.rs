@@ -6,7 +6,7 @@ use packhorse_model::{
     ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Decide, Event, Figures, Numbers, Op, Prepare, Stored, TxOps, TxnOp, TxnPart,
+    Ahead, Batch, Decide, Event, Numbers, Op, PartTotals, Prepare, Stored, TxOps, TxnOp, TxnPart,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -170,7 +170,7 @@ fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
         let xid = Xid::new(1, b"large", b"b").unwrap();
         driver.fill_queue();
 
-        let figures = Figures {
+        let totals = PartTotals {
             adds: MESSAGES,
             removes: MESSAGES,
             bytes: 4 * MESSAGES,
@@ -181,7 +181,7 @@ fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
                 ahead: driver.write_ahead(),
                 ..TxnPart::default()
             },
-            figures,
+            totals,
         )];
         let prepare = Prepare {
             txn: TXN,

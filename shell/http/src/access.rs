@@ -3,9 +3,9 @@
 
 pub(crate) mod browser;
 mod caller;
-pub(crate) mod currency;
 mod guest;
 pub(crate) mod login;
+pub(crate) mod read_lease;
 mod rules;
 pub(crate) mod stale_users;
 mod temporary;
@@ -103,13 +103,15 @@ async fn serve(
     let is_forwarded = head.extensions.get::<FromNode>().is_some();
     let doubt = match route {
         // The node that forwards a request has judged its login.
-        Some(route) if !is_forwarded => currency::await_users(app, &head.method, route).await.err(),
+        Some(route) if !is_forwarded => read_lease::await_users(app, &head.method, route)
+            .await
+            .err(),
         _ => None,
     };
 
     let (principal, scheme) = identify_user(app, channel, &mut head).await?;
     if let Some(doubt) = doubt {
-        currency::restrict(app, &principal, doubt).await?;
+        read_lease::restrict(app, &principal, doubt).await?;
     }
 
     let caller = Caller::new(principal, app.node.accounts(), channel, &head);
@@ -164,7 +166,7 @@ async fn identify_user(
 
     let login = match head.extensions.remove::<Authenticated>() {
         Some(user) => (user.into_principal(), Scheme::Delegated),
-        None => currency::authenticate(app, channel, &head.headers).await?,
+        None => read_lease::authenticate(app, channel, &head.headers).await?,
     };
 
     if let Some(slot) = slot {
@@ -183,7 +185,7 @@ async fn authorize(
 ) -> Result<(), Problem> {
     let access = app.node.access();
     let outcome = check_rule(app, principal, scheme, route, head).await;
-    if currency::is_outdated(app, &access, &outcome).await? {
+    if read_lease::is_outdated(app, &access, &outcome).await? {
         return check_rule(app, principal, scheme, route, head).await;
     }
     outcome

@@ -133,5 +133,5 @@ async fn drops_oldest(app: &App, queue: &str) -> Result<bool, Problem> {
 async fn is_empty(nodes: &Nodes, queue: &str) -> Result<bool, Problem> {
     let survey = ClusterSurvey::take(nodes, QueueFilter::Named(queue.into())).await?;
     let mut parts = survey.nodes.iter().map(|node| node.part(Some(queue)));
-    Ok(parts.all(|part| part.is_some_and(|figures| figures.counters.depth == 0)))
+    Ok(parts.all(|part| part.is_some_and(|statistics| statistics.counters.depth == 0)))
 }

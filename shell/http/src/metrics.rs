@@ -31,7 +31,7 @@ pub(crate) use topics::Topics;
 
 /// Facts about the process that no shard reports.
 #[derive(Debug, Default)]
-pub(crate) struct About {
+pub(crate) struct ProcessInfo {
     pub(crate) version: &'static str,
     pub(crate) uptime_ms: u64,
     pub(crate) shards: u16,
@@ -49,7 +49,7 @@ pub(crate) struct About {
 }
 
 pub(crate) fn render(
-    about: About,
+    about: ProcessInfo,
     mut report: ShardReport,
     network: Option<Network>,
     topics: Option<Topics>,
@@ -73,7 +73,7 @@ pub(crate) fn render(
 }
 
 /// A standby has no shards to ask, and reports only on its process.
-pub(crate) fn render_standby(about: About, alarms: &[Alarm]) -> String {
+pub(crate) fn render_standby(about: ProcessInfo, alarms: &[Alarm]) -> String {
     encode(Snapshot {
         about,
         alarms: codes(alarms),
@@ -103,7 +103,7 @@ pub fn describe_metrics() -> String {
     process.open_descriptors = Some(0);
     process.descriptor_limit = Some(0);
 
-    let about = About {
+    let about = ProcessInfo {
         process,
         redundancy: Some(("sync".into(), redundancy)),
         version: env!("CARGO_PKG_VERSION"),
@@ -113,7 +113,7 @@ pub fn describe_metrics() -> String {
         disk: Some(DiskStatus::default()),
         compaction: Some(CompactionStatus::default()),
         scrub: Some(ScrubStatus::default()),
-        ..About::default()
+        ..ProcessInfo::default()
     };
 
     render(
@@ -129,7 +129,7 @@ pub fn describe_metrics() -> String {
 /// The values of one scrape.
 #[derive(Debug, Default)]
 struct Snapshot {
-    about: About,
+    about: ProcessInfo,
     report: Option<ShardReport>,
     alarms: SortedSet<&'static str>,
     survey: Option<Survey>,
@@ -232,7 +232,7 @@ fn labeled(
 }
 
 /// Encodes the metrics that a standby has too.
-fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> fmt::Result {
+fn process(out: &mut DescriptorEncoder<'_>, about: &ProcessInfo, is_standby: bool) -> fmt::Result {
     let help = "Broker version as a label; the value is always 1";
     let versions = &mut [(about.version, 1)].into_iter();
     labeled(out, "info", help, "version", versions)?;
@@ -290,7 +290,11 @@ fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> 
     Ok(())
 }
 
-fn resources(out: &mut DescriptorEncoder<'_>, about: &About, report: &ShardReport) -> fmt::Result {
+fn resources(
+    out: &mut DescriptorEncoder<'_>,
+    about: &ProcessInfo,
+    report: &ShardReport,
+) -> fmt::Result {
     for (name, help, value) in [
         ("shards", "Number of shard threads", u64::from(about.shards)),
         (
@@ -545,7 +549,7 @@ fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     )
 }
 
-fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
+fn directory(out: &mut DescriptorEncoder<'_>, about: &ProcessInfo) -> fmt::Result {
     if let Some(scrub) = about.scrub {
         metric(
             out,
@@ -627,7 +631,7 @@ fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use packhorse_broker::{Counters, Stats, TxFigures};
+    use packhorse_broker::{Counters, Stats, TxStatistics};
 
     #[test]
     fn each_figure_has_a_head_and_one_line() {
@@ -643,7 +647,7 @@ mod tests {
             text: text.into(),
         };
         let report = ShardReport {
-            transactions: TxFigures(stats),
+            transactions: TxStatistics(stats),
             alarms: vec![alarm("one"), alarm("two")],
             totals: Counters {
                 prepared_in: 7,
@@ -659,11 +663,11 @@ mod tests {
         };
 
         let text = render(
-            About {
+            ProcessInfo {
                 version: "0.1.0",
                 uptime_ms: 1_500,
                 shards: 2,
-                ..About::default()
+                ..ProcessInfo::default()
             },
             report,
             Some(Network::default()),

@@ -2,7 +2,7 @@
 
 use crate::api::{Answer, App, Shared, ready, refusal};
 use crate::messages::retention::space::RetentionUsage;
-use crate::metrics::{self, About, ReplicaSeries};
+use crate::metrics::{self, ProcessInfo, ReplicaSeries};
 use crate::monitoring::survey;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
@@ -129,9 +129,9 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
         compaction: directory.and_then(|directory| directory.compaction()),
         scrub: directory.and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
-        redundancy: node.redundancy().map(|(_, figures)| figures),
+        redundancy: node.redundancy().map(|(_, redundancy)| redundancy),
         replica_set: node.replica_set().map(|set| set.status()),
-        transactions: crate::transactions::figures(report.transactions),
+        transactions: crate::transactions::statistics(report.transactions),
         blocked: crate::clients::blocked_producers(&report.blocked),
         alarms: report
             .alarms
@@ -173,10 +173,10 @@ pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<R
     Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
 }
 
-fn describe_process(app: &App) -> About {
+fn describe_process(app: &App) -> ProcessInfo {
     let directory = app.node.directory.get();
     let Resources { process, disk } = Resources::measure(&app.node);
-    About {
+    ProcessInfo {
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
@@ -198,7 +198,7 @@ fn describe_process(app: &App) -> About {
 async fn scrape_broker(
     app: &Arc<App>,
     request: &ApiRequest,
-    mut about: About,
+    mut about: ProcessInfo,
 ) -> Result<String, Problem> {
     ready(app)?;
     let report = node_report(app).await?;

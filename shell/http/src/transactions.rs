@@ -17,7 +17,7 @@ use packhorse_api::transactions::{Contents, Decided, DecisionArguments, Shown, T
 use packhorse_api::transactions::{ForgetArguments, TransactionKind};
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
 use packhorse_model::{QueueId, Xid, sort_by_key};
-pub(crate) use shapes::figures;
+pub(crate) use shapes::statistics;
 
 #[cfg(test)]
 #[derive(utoipa::IntoParams)]

@@ -25,7 +25,7 @@ fn is_node_fact(item: &Recovered, prefix: &str) -> bool {
     let Recovered::Meta(meta) = item else {
         return false;
     };
-    meta.kind == MetaKind::NodeFact as u8 && meta.key.starts_with(prefix.as_bytes())
+    meta.kind == MetaKind::NodeFlag as u8 && meta.key.starts_with(prefix.as_bytes())
 }
 
 /// A store's state, without the contents of its messages.
@@ -87,7 +87,7 @@ impl Snapshot {
         {
             let value = Some(1_u16.to_be_bytes().to_vec().into());
             let meta = Meta {
-                kind: MetaKind::NodeFact as u8,
+                kind: MetaKind::NodeFlag as u8,
                 key: "database:backup".into(),
                 value,
             };

@@ -18,7 +18,8 @@ pub(crate) const GRACE_US: u64 = 1_000_000;
 /// reached.
 pub(crate) const RECHECK_US: u64 = 100_000;
 
-/// What all threads that create connections share; see [`Door::admission`](crate::Door::admission).
+/// What all threads that create connections share; see
+/// [`ShardPoll::admission`](crate::ShardPoll::admission).
 #[derive(Clone)]
 pub struct Admission {
     /// The mailboxes of all shards, in their order.
@@ -44,16 +45,16 @@ impl Admission {
 }
 
 /// Admits the connections of one thread and deals them to the shards in turn.
-pub(crate) struct Dealer {
+pub(crate) struct Distributor {
     shared: Admission,
     max_connections: usize,
     next_shard: usize,
     log: LogThrottle,
 }
 
-impl Dealer {
-    pub(crate) fn new(shared: Admission, max_connections: usize) -> Dealer {
-        Dealer {
+impl Distributor {
+    pub(crate) fn new(shared: Admission, max_connections: usize) -> Distributor {
+        Distributor {
             shared,
             max_connections,
             next_shard: 0,

@@ -5,7 +5,7 @@
 //! backlogs.
 
 use crate::accept::{Acceptor, Incoming, LogThrottle};
-use crate::admission::{Admission, Dealer, GRACE_US, RECHECK_US};
+use crate::admission::{Admission, Distributor, GRACE_US, RECHECK_US};
 use crate::handshake::{Handshake, Layers};
 use crate::reactor::{CONNECTION_TOKENS, WAKER};
 use crate::{Host, Listener};
@@ -63,11 +63,11 @@ impl Handshaker {
         let mut acceptor = Acceptor::default();
         acceptor.serve(listeners, poll.registry())?;
 
-        let dealer = Dealer::new(admission, limits.connections);
+        let distributor = Distributor::new(admission, limits.connections);
         let worker = Worker {
             poll,
             layers,
-            dealer,
+            distributor,
             limits,
             host,
             pending: Pending::default(),
@@ -102,7 +102,7 @@ struct Worker<H> {
     poll: Poll,
     /// In the order of the listeners.
     layers: Vec<Layers>,
-    dealer: Dealer,
+    distributor: Distributor,
     limits: HandshakeLimits,
     host: Arc<H>,
     pending: Pending<Unfinished>,
@@ -138,10 +138,15 @@ impl<H: Host> Worker<H> {
             }
 
             acceptor.follow_host(host.now(), &*host, self.poll.registry());
-            acceptor.accept(host.now(), &*host, self.dealer.is_crowded(), |incoming| {
-                self.begin(incoming);
-                self.dealer.is_crowded()
-            });
+            acceptor.accept(
+                host.now(),
+                &*host,
+                self.distributor.is_crowded(),
+                |incoming| {
+                    self.begin(incoming);
+                    self.distributor.is_crowded()
+                },
+            );
         }
     }
 
@@ -150,7 +155,8 @@ impl<H: Host> Worker<H> {
         let Incoming { peer, listener, .. } = incoming;
 
         let count = self.pending.count();
-        let lacks_slot = self.dealer.is_crowded() || self.dealer.is_exhausted(&*self.host);
+        let lacks_slot =
+            self.distributor.is_crowded() || self.distributor.is_exhausted(&*self.host);
         if (count >= self.limits.handshakes || lacks_slot)
             && let Some(evicted) = self.pending.evict()
         {
@@ -161,7 +167,7 @@ impl<H: Host> Worker<H> {
             );
         }
 
-        let Some(slot) = self.dealer.admit(peer, &*self.host) else {
+        let Some(slot) = self.distributor.admit(peer, &*self.host) else {
             return;
         };
 
@@ -208,7 +214,7 @@ impl<H: Host> Worker<H> {
         match result {
             Ok(()) => {
                 let (socket, security) = handshake.finish();
-                self.dealer.deal(socket, Some(security));
+                self.distributor.deal(socket, Some(security));
             }
             // A peer that leaves without sending anything, as a health check does, is not logged.
             Err(error) if handshake.is_silent() && error.kind() != ErrorKind::InvalidData => {}
@@ -219,7 +225,7 @@ impl<H: Host> Worker<H> {
     /// Drops overdue handshakes and returns the next deadline.
     fn expire(&mut self) -> Option<u64> {
         let now_us = self.host.now().mono_us;
-        let is_crowded = self.dealer.is_crowded();
+        let is_crowded = self.distributor.is_crowded();
         loop {
             let (id, &Unfinished { started_us, .. }) = self.pending.oldest()?;
             let deadline = started_us + self.limits.timeout.as_micros() as u64;

@@ -21,6 +21,7 @@ mod mailbox;
 mod proxy;
 mod reactor;
 mod read_size;
+mod released_names;
 mod transport;
 mod upgrade;
 
@@ -29,7 +30,8 @@ pub use handshake::Layers;
 pub use handshaker::{HandshakeLimits, Handshaker};
 pub use listen::{Bound, Listener};
 pub use machine::{Ends, Host, Machine};
-pub use mailbox::{Door, Mailbox, Post, doors};
+pub use mailbox::{Mailbox, Post, ShardPoll, shard_polls};
 pub use proxy::TrustedProxies;
 pub use reactor::{Limits, Reactor};
+pub use released_names::*;
 pub use upgrade::WebSocketOptions;

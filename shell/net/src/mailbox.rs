@@ -121,13 +121,13 @@ impl Mailbox {
 }
 
 /// A shard's poll and mailbox. They are created before the shard, so that the store can wake it.
-pub struct Door {
+pub struct ShardPoll {
     pub(crate) shard: ShardId,
     pub(crate) poll: Poll,
     pub(crate) admission: Admission,
 }
 
-impl Door {
+impl ShardPoll {
     /// Returns what a [`Handshaker`](crate::Handshaker) needs in order to pass connections to the
     /// shards.
     pub fn admission(&self) -> Admission {
@@ -149,8 +149,8 @@ impl Door {
     }
 }
 
-/// Creates a [`Door`] for each shard.
-pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
+/// Creates a [`ShardPoll`] for each shard.
+pub fn shard_polls(shards: u16) -> io::Result<Vec<ShardPoll>> {
     let mut polls = Vec::new();
     let mut mailboxes = Vec::new();
     for _ in 0..shards {
@@ -166,12 +166,12 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
     }
 
     let admission = Admission::new(mailboxes.into());
-    let door = |(shard, poll)| Door {
+    let shard_poll = |(shard, poll)| ShardPoll {
         shard: ShardId(shard),
         poll,
         admission: admission.clone(),
     };
-    Ok((0..shards).zip(polls).map(door).collect())
+    Ok((0..shards).zip(polls).map(shard_poll).collect())
 }
 
 #[cfg(test)]
@@ -179,26 +179,29 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn has_event(door: &mut Door) -> bool {
+    fn has_event(shard_poll: &mut ShardPoll) -> bool {
         let mut events = mio::Events::with_capacity(1);
-        door.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+        shard_poll
+            .poll
+            .poll(&mut events, Some(Duration::ZERO))
+            .unwrap();
         !events.is_empty()
     }
 
     #[test]
     fn a_post_keeps_a_running_shard_awake_and_wakes_a_sleeping_one() {
-        let mut door = doors(1).unwrap().remove(0);
-        let mailbox = Arc::clone(&door.mailboxes()[0]);
+        let mut shard_poll = shard_polls(1).unwrap().remove(0);
+        let mailbox = Arc::clone(&shard_poll.mailboxes()[0]);
         let mut posts = Vec::new();
 
         mailbox.post(Post::Stop);
-        assert!(!has_event(&mut door));
+        assert!(!has_event(&mut shard_poll));
         assert!(!mailbox.try_sleep());
         mailbox.take(&mut posts);
         assert_eq!(posts.len(), 1);
 
         assert!(mailbox.try_sleep());
         mailbox.post(Post::Exit);
-        assert!(has_event(&mut door));
+        assert!(has_event(&mut shard_poll));
     }
 }

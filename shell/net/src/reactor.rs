@@ -10,10 +10,10 @@ mod placement;
 mod suspension;
 
 use crate::accept::{Acceptor, Incoming};
-use crate::admission::Dealer;
+use crate::admission::Distributor;
 use crate::connection::{Closing, Connection, Socket};
 use crate::dial::{self, Dialed};
-use crate::mailbox::{Accepted, Door, Mailbox, Post};
+use crate::mailbox::{Accepted, Mailbox, Post, ShardPoll};
 use crate::read_size::MAX_READ_BYTES;
 use crate::transport::{Transport, is_transient};
 use crate::{Host, Machine};
@@ -88,7 +88,7 @@ pub struct Reactor<M, H> {
     host: Arc<H>,
     limits: Limits,
     acceptor: Acceptor,
-    dealer: Dealer,
+    distributor: Distributor,
     connections: IdMap<u64, Connection>,
     /// Connections with input, which are read in round-robin order.
     ready: VecDeque<u64>,
@@ -99,7 +99,7 @@ pub struct Reactor<M, H> {
     ending: Vec<Ending>,
     /// Ordered by deadline.
     lingering: VecDeque<Lingering>,
-    newcomers: eviction::Newcomers,
+    pending_logins: eviction::PendingLogins,
     effects: Vec<Effect>,
     posts: Vec<Post>,
     /// The mail of this turn, by destination shard.
@@ -110,26 +110,26 @@ pub struct Reactor<M, H> {
 }
 
 impl<M: Machine, H: Host> Reactor<M, H> {
-    /// Creates the reactor for `machine`, with the poll and mailbox of `door`.
-    pub fn new(door: Door, machine: M, host: Arc<H>, limits: Limits) -> Reactor<M, H> {
-        let shards = door.admission.mailboxes.len();
+    /// Creates the reactor for `machine`, with the poll and mailbox of `shard_poll`.
+    pub fn new(shard_poll: ShardPoll, machine: M, host: Arc<H>, limits: Limits) -> Reactor<M, H> {
+        let shards = shard_poll.admission.mailboxes.len();
         Reactor {
-            shard: door.shard,
-            poll: door.poll,
+            shard: shard_poll.shard,
+            poll: shard_poll.poll,
             busy_poll: None,
-            mailboxes: Arc::clone(&door.admission.mailboxes),
+            mailboxes: Arc::clone(&shard_poll.admission.mailboxes),
             machine,
             host,
             limits,
             acceptor: Acceptor::default(),
-            dealer: Dealer::new(door.admission, limits.connections),
+            distributor: Distributor::new(shard_poll.admission, limits.connections),
             connections: IdMap::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
             unblocked: Vec::new(),
             ending: Vec::new(),
             lingering: VecDeque::new(),
-            newcomers: eviction::Newcomers::default(),
+            pending_logins: eviction::PendingLogins::default(),
             effects: Vec::new(),
             posts: Vec::new(),
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
@@ -220,7 +220,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.machine.next_deadline(),
             accept,
             linger,
-            self.newcomers.next_deadline(),
+            self.pending_logins.next_deadline(),
             self.exit_at_us,
         ]
         .into_iter()
@@ -271,7 +271,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         self.acceptor
             .follow_host(now, &*self.host, self.poll.registry());
         self.close_all_if_suspended(now);
-        self.evict_newcomers(now);
+        self.evict_pending_logins(now);
 
         // Writing comes first, because it frees the output capacity that dispatch needs.
         self.write_unblocked();
@@ -326,17 +326,17 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             return;
         }
 
-        let is_crowded = self.dealer.is_crowded();
+        let is_crowded = self.distributor.is_crowded();
         let admit = |incoming: Incoming| {
-            if let Some(slot) = self.dealer.admit(incoming.peer, &*self.host) {
+            if let Some(slot) = self.distributor.admit(incoming.peer, &*self.host) {
                 let socket = Socket {
                     transport: Transport::Tcp(incoming.tcp),
                     endpoint: incoming.endpoint,
                     slot,
                 };
-                self.dealer.deal(socket, None);
+                self.distributor.deal(socket, None);
             }
-            self.dealer.is_crowded()
+            self.distributor.is_crowded()
         };
         self.acceptor.accept(now, &*self.host, is_crowded, admit);
     }
@@ -417,7 +417,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             security,
         } = accepted;
         if socket.slot.unauthenticated.is_some() || socket.slot.is_for_nodes {
-            self.newcomers.push(connection, now);
+            self.pending_logins.push(connection, now);
         }
         let Ok(endpoint) = self.register(connection, socket) else {
             return;
@@ -438,7 +438,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     }
 
     fn on_dialed(&mut self, Dialed { token, result }: Dialed, now: Now) {
-        let connection = self.dealer.next_id();
+        let connection = self.distributor.next_id();
         let endpoint = result.and_then(|socket| {
             self.register(connection, socket)
                 .map_err(|error| error.to_string())
@@ -647,7 +647,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                     tls,
                 } => {
                     let mailbox = Arc::clone(&self.mailboxes[usize::from(self.shard.0)]);
-                    let slot = self.dealer.slot(&*self.host);
+                    let slot = self.distributor.slot(&*self.host);
                     dial::start(token, address, tls, slot, mailbox);
                 }
                 Effect::AdminReply { id, reply } => self.host.reply(id, *reply),

@@ -14,7 +14,7 @@ const SILENCE: Duration = Duration::from_millis(1500);
 /// A replica has caught up if it lacks at most this many committed entries.
 const MAX_LAG: u64 = 64;
 
-struct Heard {
+struct ReplicaProgress {
     replica: ReplicaId,
     announcement: Announcement,
     at: Instant,
@@ -23,7 +23,7 @@ struct Heard {
 /// The latest announcement of each reachable broker, including this one. Followers keep it too, so
 /// that a new leader can act at once.
 #[derive(Default)]
-pub(crate) struct Roster(SortedMap<BrokerId, Heard>);
+pub(crate) struct Roster(SortedMap<BrokerId, ReplicaProgress>);
 
 impl Roster {
     /// Notes an announcement, and returns whether it is news.
@@ -31,7 +31,7 @@ impl Roster {
         let is_news = self.get(replica) != Some(&announcement);
         self.0.insert(
             replica.broker,
-            Heard {
+            ReplicaProgress {
                 replica,
                 announcement,
                 at: Instant::now(),

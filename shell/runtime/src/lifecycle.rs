@@ -73,13 +73,13 @@ impl Running {
         let (http, http_address) = listeners::open_http(config.http)?;
         let (https, https_address) = listeners::open_https(&config.effective)?.unzip();
         let layered = listeners::Layered::bind(&config.effective)?;
-        let doors = packhorse_net::doors(config.broker.shards)
+        let shard_polls = packhorse_net::shard_polls(config.broker.shards)
             .map_err(|error| ExitReason::system("create event loops", &error))?;
         let connections =
             descriptors::connection_limits(config, |limit| backend.descriptor_budget(limit));
 
-        let mailboxes = doors[0].mailboxes();
-        let admission = doors[0].admission();
+        let mailboxes = shard_polls[0].mailboxes();
+        let admission = shard_polls[0].admission();
 
         // Load the users, which may be in the database, before anything is served.
         backend.connect(config)?;
@@ -219,9 +219,15 @@ impl Running {
             catalog_log,
             events: sender,
         });
-        let shards =
-            shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
-                .map_err(|error| ExitReason::system("start the shard threads", &error))?;
+        let shards = shards::spawn::<B>(
+            config,
+            &options,
+            connections.amqp,
+            shard_polls,
+            handles,
+            &process,
+        )
+        .map_err(|error| ExitReason::system("start the shard threads", &error))?;
         await_recovery(&events, shards.len())?;
 
         if let Some(sharing) = sharing {

@@ -18,7 +18,7 @@ use packhorse_broker::{
 use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
-use packhorse_net::{Door, Ends, Host, Limits, Mailbox, Post, Reactor};
+use packhorse_net::{Ends, Host, Limits, Mailbox, Post, Reactor, ShardPoll};
 use packhorse_store::Store;
 use std::io;
 use std::net::SocketAddr;
@@ -172,13 +172,13 @@ pub(crate) fn spawn<B: Backend>(
     config: &ServeConfig,
     options: &Options,
     connections: usize,
-    doors: Vec<Door>,
+    shard_polls: Vec<ShardPoll>,
     handles: Vec<B::Handle>,
     process: &Arc<Process>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
     assert_eq!(
         handles.len(),
-        doors.len(),
+        shard_polls.len(),
         "the backend must return one handle per shard"
     );
 
@@ -191,12 +191,12 @@ pub(crate) fn spawn<B: Backend>(
 
     let shared = Arc::new(OnceLock::new());
     let mut threads = Vec::new();
-    for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
+    for ((shard_poll, handle), index) in shard_polls.into_iter().zip(handles).zip(0..) {
         let broker = Arc::clone(&broker);
         let process = Arc::clone(process);
         let shared = Arc::clone(&shared);
         if let Some(descriptor) = B::descriptor(&handle) {
-            door.watch(descriptor)?;
+            shard_poll.watch(descriptor)?;
         }
         let options = options.clone();
         let busy_poll = config.busy_poll();
@@ -216,8 +216,8 @@ pub(crate) fn spawn<B: Backend>(
 
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
-            let reactor =
-                Reactor::new(door, shard, Arc::clone(&process), limits).with_busy_poll(busy_poll);
+            let reactor = Reactor::new(shard_poll, shard, Arc::clone(&process), limits)
+                .with_busy_poll(busy_poll);
             if let Err(error) = reactor.run() {
                 process.send(Event::Exit(ExitReason::system("poll sockets", &error)));
             }

@@ -36,7 +36,7 @@ use operators::Operators;
 use packhorse_broker::{Effect, Endpoint, Input, Lost, Reply, Security};
 use packhorse_catalog::model::ModelLog;
 use packhorse_history::{Event, Spread};
-use packhorse_journal::sim::Struck;
+use packhorse_journal::sim::FaultHit;
 use packhorse_model::{ConnectionId, ShardId};
 use packhorse_workload::Protocol;
 use phases::Phase;
@@ -128,7 +128,7 @@ pub(crate) struct World {
     replaced: BTreeSet<u64>,
     replies: Vec<(u64, Reply)>,
     asked: u64,
-    struck: Vec<Struck>,
+    struck: Vec<FaultHit>,
     wakes: Vec<ShardId>,
     effects: Vec<(ShardId, Effect)>,
     hits: [u64; Kind::COUNT],

@@ -64,6 +64,11 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
         .iter()
         .filter(|(file, _)| file != home && file.starts_with(sources_folder))
     {
+        // The old names of methods call the new ones. Their file is no child, so it sees no field.
+        if file.ends_with("/released_names.rs") {
+            continue;
+        }
+
         let is_child = file.starts_with(&home.replace(".rs", "/"));
         let binding = format!("{variable}.");
         let uses_field = |line: &str| {

@@ -1,6 +1,4 @@
 //! Commands about transactions: lists, contents, and heuristic decisions on in-doubt branches.
-//!
-//! The *home* is the component that holds the state of this shard's transactions.
 
 use super::{Executor, Step, missing, queue_missing};
 use packhorse_engine::command::{
@@ -10,24 +8,27 @@ use packhorse_engine::transactions::OPERATORS;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_queue::PartItem;
 use packhorse_txn::state::State;
-use packhorse_txn::{Act, Audit, Code, Input, ReplyTo, View};
+use packhorse_txn::{Audit, Code, Input, OperatorAction, ReplyTo, View};
 
-/// Branches fetched from the home at a time.
+/// Branches fetched from the coordinator at a time.
 const SCAN_CHUNK: usize = 256;
 /// Maximum chunks per page, which bounds the work when few branches match.
 const SCAN_CHUNKS: usize = 16;
 
-/// A decision on a branch that the command `id` has submitted, and that awaits the home's answer.
+/// A decision on a branch that the command `id` has submitted, and that awaits the coordinator's
+/// answer.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) id: u64,
     pub(super) xid: Xid,
-    pub(super) act: Act,
+    pub(super) act: OperatorAction,
 }
 
 impl Executor<'_> {
     fn branch(&self, xid: &Xid) -> Option<View> {
-        self.transactions.home().branch(xid, self.cx.broker_ms())
+        self.transactions
+            .coordinator()
+            .branch(xid, self.cx.broker_ms())
     }
 
     /// Lists up to `limit` XA branches after the xid `after` that are in one of `states`, or in any
@@ -40,10 +41,11 @@ impl Executor<'_> {
     ) -> TxPage {
         let mut transactions = Vec::new();
         for _ in 0..SCAN_CHUNKS {
-            let views =
-                self.transactions
-                    .home()
-                    .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
+            let views = self.transactions.coordinator().branches(
+                after.as_ref(),
+                SCAN_CHUNK,
+                self.cx.broker_ms(),
+            );
             let is_last = views.len() < SCAN_CHUNK;
 
             for view in views {
@@ -76,7 +78,7 @@ impl Executor<'_> {
     pub(super) fn list_locals(&self, limit: usize) -> TxPage {
         let views = self
             .transactions
-            .home()
+            .coordinator()
             .locals(None, limit, self.cx.broker_ms());
         TxPage {
             transactions: views
@@ -88,7 +90,10 @@ impl Executor<'_> {
     }
 
     pub(super) fn find_transaction(&self, txn: TxnId) -> TxPage {
-        let view = self.transactions.home().view(txn, self.cx.broker_ms());
+        let view = self
+            .transactions
+            .coordinator()
+            .view(txn, self.cx.broker_ms());
         TxPage {
             transactions: view
                 .into_iter()
@@ -142,7 +147,7 @@ impl Executor<'_> {
 
     /// Lists a page of the messages that a transaction adds to one queue or removes from it.
     pub(super) fn show_part(&self, txn: TxnId, id: QueueId, from: u64, limit: usize) -> Step {
-        let queue = self.queues.get_even_if_defunct(id).ok_or_else(|| {
+        let queue = self.queues.get_even_if_terminating(id).ok_or_else(|| {
             queue_missing(format!("there is no queue with id {id}: it was deleted"))
         })?;
         let items = queue.part(
@@ -179,16 +184,22 @@ impl Executor<'_> {
             by.reason = "no reason given".into();
         }
         let act = match act {
-            TxAct::Commit => Act::Commit,
-            TxAct::Rollback => Act::Rollback,
-            TxAct::Forget => Act::Forget,
+            TxAct::Commit => OperatorAction::Commit,
+            TxAct::Rollback => OperatorAction::Rollback,
+            TxAct::Forget => OperatorAction::Forget,
         };
-        self.ask_home(id, xid, act, by);
+        self.ask_coordinator(id, xid, act, by);
         Ok(None)
     }
 
     /// Submits an operator's decision on a branch. The answer arrives as `AdminMail::Decided`.
-    pub(super) fn ask_home(&mut self, id: u64, xid: Xid, act: Act, By { who, reason }: By) {
+    pub(super) fn ask_coordinator(
+        &mut self,
+        id: u64,
+        xid: Xid,
+        act: OperatorAction,
+        By { who, reason }: By,
+    ) {
         self.admin.last_question = self.admin.last_question.wrapping_add(1);
         self.admin.questions.insert(
             self.admin.last_question,
@@ -216,11 +227,11 @@ impl Executor<'_> {
         );
     }
 
-    pub(super) fn on_decided(&self, xid: &Xid, act: Act, code: Code) -> Step {
+    pub(super) fn on_decided(&self, xid: &Xid, act: OperatorAction, code: Code) -> Step {
         match (code, self.branch(xid)) {
             (Code::Ok, view) => {
                 let branch = match view {
-                    Some(view) if act != Act::Forget => {
+                    Some(view) if act != OperatorAction::Forget => {
                         Some(Box::new(self.transaction_report(view)))
                     }
                     _ => None,
@@ -244,10 +255,10 @@ impl Executor<'_> {
         );
 
         let action = match audit.act {
-            Act::Commit => format!("committed, with {work},"),
-            Act::Rollback => format!("rolled back, with {work},"),
-            Act::Forget => "forgotten".to_string(),
-            Act::Force(queue) => format!("rolled back only in {}", self.describe(queue)),
+            OperatorAction::Commit => format!("committed, with {work},"),
+            OperatorAction::Rollback => format!("rolled back, with {work},"),
+            OperatorAction::Forget => "forgotten".to_string(),
+            OperatorAction::Force(queue) => format!("rolled back only in {}", self.describe(queue)),
         };
 
         let text = format!(
@@ -265,8 +276,8 @@ fn no_branch(xid: &Xid) -> Refusal {
     missing("branch-not-found", detail)
 }
 
-/// Explains why the home refused a decision.
-fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
+/// Explains why the coordinator refused a decision.
+fn not_decided(xid: &Xid, act: OperatorAction, code: Code, branch: &View) -> Refusal {
     let state = branch.state.word();
     let (kind, code, problem) = match code {
         Code::Invalid => (
@@ -293,7 +304,7 @@ fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
             );
             (RefusalKind::Conflict, "branch-decided", problem)
         }
-        _ if branch.state == State::Prepared && act == Act::Forget => {
+        _ if branch.state == State::Prepared && act == OperatorAction::Forget => {
             let problem = "is in doubt and cannot be forgotten; commit it or roll it back first";
             (RefusalKind::Conflict, "branch-in-doubt", problem.into())
         }

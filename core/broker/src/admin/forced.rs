@@ -8,7 +8,7 @@ use packhorse_engine::command::{By, Command, Refusal};
 use packhorse_engine::mail::CommandStep;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_txn::state::State;
-use packhorse_txn::{Act, Code};
+use packhorse_txn::{Code, OperatorAction};
 
 /// Maximum xids named in an error.
 const NAMED_XIDS: usize = 5;
@@ -67,7 +67,7 @@ impl Executor<'_> {
         };
         self.admin.forced.insert(id, forced);
         for xid in xids {
-            self.ask_home(id, xid, Act::Force(queue), by.clone());
+            self.ask_coordinator(id, xid, OperatorAction::Force(queue), by.clone());
         }
         Ok(None)
     }
@@ -75,7 +75,11 @@ impl Executor<'_> {
     /// Returns the xids of those `txns` that are still in doubt and have work in `queue`.
     fn branches_in_doubt(&self, queue: QueueId, txns: &[TxnId]) -> Vec<Xid> {
         txns.iter()
-            .filter_map(|txn| self.transactions.home().view(*txn, self.cx.broker_ms()))
+            .filter_map(|txn| {
+                self.transactions
+                    .coordinator()
+                    .view(*txn, self.cx.broker_ms())
+            })
             .filter(|view| matches!(view.state, State::Prepared | State::Deciding))
             .filter(|view| {
                 view.parts

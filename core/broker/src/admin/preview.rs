@@ -76,14 +76,14 @@ impl Executor<'_> {
         {
             let before = self.topology.own_settings(config, queue);
             let own = self.updated_settings(&before, set, unset)?;
-            let choosers = self.topology.choosers(id);
-            let choosers = self
+            let authors = self.topology.authors(id);
+            let authors = self
                 .topology
-                .choosers_after_update(id, choosers, user, set, unset);
+                .authors_after_update(id, authors, user, set, unset);
 
             let revision = self
                 .topology
-                .revise_own_settings(config, queue, own, &choosers, set);
+                .revise_own_settings(config, queue, own, &authors, set);
             revisions.all.push(revision);
         }
         Ok(revisions)

@@ -3,7 +3,7 @@
 use super::{Executor, Step, conflict, queue_missing};
 use packhorse_access::Right;
 use packhorse_engine::command::{
-    Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxFigures,
+    Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxStatistics,
 };
 use packhorse_engine::mail::{CommandStep, Principal, REGISTRY, ReportAs};
 use packhorse_engine::queues::QueueSet;
@@ -22,7 +22,7 @@ impl Executor<'_> {
             totals: totals(self.queues),
             discards: self.cx.discards().clone(),
             memory_bytes: self.cx.storage.cache().bytes(),
-            transactions: TxFigures(self.transactions.home().stats(self.cx.broker_ms())),
+            transactions: TxStatistics(self.transactions.coordinator().stats(self.cx.broker_ms())),
             ..ShardReport::default()
         };
 
@@ -33,7 +33,7 @@ impl Executor<'_> {
             });
         }
 
-        for queue in self.queues.iter().chain(self.queues.defunct()) {
+        for queue in self.queues.iter().chain(self.queues.terminating()) {
             add_queue_to_report(&mut report, queue);
         }
         QueueInDoubt::keep_most(&mut report.in_doubt);

@@ -432,10 +432,10 @@ impl Executor<'_> {
         let MissingRoutes { command, orphans } = self.missing_routes(order.user, undo)?;
         if !self.is_in_cluster() {
             self.add_local_routes(&command);
-            if let Some((own, choosers)) = settings {
+            if let Some((own, authors)) = settings {
                 // The settings must be durable before the queue counts as restored.
                 let shard = self.cx.outbox.owner(successor);
-                let mail = DefinitionsMail::SetSettings(successor, own, choosers);
+                let mail = DefinitionsMail::SetSettings(successor, own, authors);
                 self.cx.outbox.send(shard, mail.into());
                 return self.continue_on(
                     shard,
@@ -443,8 +443,8 @@ impl Executor<'_> {
                 );
             }
         } else if !has_defined && (takes_settings || !command.operations.is_empty()) {
-            if let Some((own, choosers)) = settings {
-                record.set_settings(&own, &choosers);
+            if let Some((own, authors)) = settings {
+                record.set_settings(&own, &authors);
             }
             let Key { kind, name } = &undo.key;
             let change = command.require(self.cx.catalog.unchanged(*kind, name));

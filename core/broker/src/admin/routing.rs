@@ -119,7 +119,7 @@ impl Executor<'_> {
             PolicyCommand::Put(_) | PolicyCommand::PutAll(_) | PolicyCommand::Delete(_)
         );
         let retry = retry_mail(id, user, RoutingCommand::Policies(command.clone()));
-        if is_change && self.cx.may_await_currency() {
+        if is_change && self.cx.may_await_read_lease() {
             self.cx.when_current(Due::mail(REGISTRY, retry));
             return Ok(None);
         }
@@ -152,7 +152,7 @@ impl Executor<'_> {
         }
 
         let retry = retry_mail(id, user, command.clone());
-        if self.cx.may_await_currency() {
+        if self.cx.may_await_read_lease() {
             self.cx.when_current(Due::mail(REGISTRY, retry));
             return Ok(None);
         }

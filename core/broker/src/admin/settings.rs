@@ -210,11 +210,11 @@ impl Executor<'_> {
             .own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
 
         let own = self.updated_settings(&before, set, unset)?;
-        let choosers = self.topology.choosers(queue);
-        let choosers = self
+        let authors = self.topology.authors(queue);
+        let authors = self
             .topology
-            .choosers_after_update(queue, choosers, user, set, unset);
-        self.topology.change_settings(self.cx, queue, own, choosers);
+            .authors_after_update(queue, authors, user, set, unset);
+        self.topology.change_settings(self.cx, queue, own, authors);
         if self.cx.has_catalog() {
             self.cx
                 .outbox
@@ -241,12 +241,12 @@ impl Executor<'_> {
         let mut record =
             Record::find(self.cx, &key).unwrap_or_else(|| self.topology.record(self.cx, local));
 
-        let (before, choosers) = record.settings().unwrap_or_default();
+        let (before, authors) = record.settings().unwrap_or_default();
         let own = self.updated_settings(&before, set, unset)?;
-        let choosers = self
+        let authors = self
             .topology
-            .choosers_after_update(queue, choosers, user, set, unset);
-        record.set_settings(&own, &choosers);
+            .authors_after_update(queue, authors, user, set, unset);
+        record.set_settings(&own, &authors);
 
         let mut change =
             catalog::Command::new().require(self.cx.catalog.unchanged(key.kind, &key.name));

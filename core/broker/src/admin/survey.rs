@@ -3,7 +3,7 @@
 use super::Executor;
 use super::reports::{counters, is_listed};
 use packhorse_engine::command::{
-    Counters, QueueFigures, QueueFilter, Survey, SurveyQuery, SurveyedQueue,
+    Counters, QueueFilter, QueueStatistics, Survey, SurveyQuery, SurveyedQueue,
 };
 use packhorse_model::SortedSet;
 use packhorse_queue::{DiscardReason, Queue};
@@ -23,18 +23,18 @@ impl Executor<'_> {
             .queues_to_survey(query)
             .filter(|queue| is_listed(queue))
         {
-            let figures = self.figures(queue, &letter_queues);
-            survey.all.add(&figures);
+            let statistics = self.statistics(queue, &letter_queues);
+            survey.all.add(&statistics);
             survey.latency.add(&queue.latency());
-            if figures.dead_letters {
-                survey.dead_letters += figures.counters.depth;
+            if statistics.dead_letters {
+                survey.dead_letters += statistics.counters.depth;
             }
 
             let is_hidden = query.hides_temporary
                 && queue.id().is_transient()
                 && queue.name().as_str().starts_with("$temp.");
-            if !is_hidden && self.passes(&query.filter, queue, &figures) {
-                ranked.push((query.order.rank(&figures), queue));
+            if !is_hidden && self.passes(&query.filter, queue, &statistics) {
+                ranked.push((query.order.rank(&statistics), queue));
             }
         }
 
@@ -45,7 +45,7 @@ impl Executor<'_> {
             SurveyedQueue::new(
                 queue.id(),
                 queue.name().to_string(),
-                self.figures(queue, &letter_queues),
+                self.statistics(queue, &letter_queues),
                 queue.latency(),
             )
         }));
@@ -66,39 +66,39 @@ impl Executor<'_> {
     }
 
     #[deny(clippy::wildcard_enum_match_arm)]
-    fn passes(&self, filter: &QueueFilter, queue: &Queue, figures: &QueueFigures) -> bool {
+    fn passes(&self, filter: &QueueFilter, queue: &Queue, statistics: &QueueStatistics) -> bool {
         match filter {
             QueueFilter::Lasting => !queue.id().is_transient(),
             QueueFilter::Named(name) => queue.name().as_str() == name,
             QueueFilter::Containing(text) => {
                 text.is_empty() || queue.name().as_str().to_lowercase().contains(text)
             }
-            QueueFilter::Stuck => figures.symptom().is_some(),
+            QueueFilter::Stuck => statistics.symptom().is_some(),
             _ => unreachable!("every QueueFilter has an arm"),
         }
     }
 
-    fn figures(&self, queue: &Queue, letter_queues: &SortedSet<String>) -> QueueFigures {
+    fn statistics(&self, queue: &Queue, letter_queues: &SortedSet<String>) -> QueueStatistics {
         let stats = queue.stats();
         let age =
             |since: Option<u64>| since.map_or(0, |since| self.cx.broker_ms().saturating_sub(since));
-        let mut figures = QueueFigures::default();
-        figures.counters = Counters {
+        let mut statistics = QueueStatistics::default();
+        statistics.counters = Counters {
             blocked_producers: self.queues.count_blocked(queue.id()),
             ..counters(&stats)
         };
-        figures.oldest_age_ms = age(stats.oldest_arrived_ms);
-        figures.oldest_unacknowledged_ms = age(queue.oldest_acquired_ms());
-        figures.matching = queue.matching_stats();
-        figures.full = queue.full().is_some();
-        figures.paused = queue.is_paused();
-        figures.transferred_total = stats.transferred_out_total;
+        statistics.oldest_age_ms = age(stats.oldest_arrived_ms);
+        statistics.oldest_unacknowledged_ms = age(queue.oldest_acquired_ms());
+        statistics.matching = queue.matching_stats();
+        statistics.full = queue.full().is_some();
+        statistics.paused = queue.is_paused();
+        statistics.transferred_total = stats.transferred_out_total;
 
         let rates = self.queues.rates(queue, self.cx.now.mono_us);
-        figures.keeps_up = rates.is_some_and(|rates| !rates.is_falling_behind());
+        statistics.keeps_up = rates.is_some_and(|rates| !rates.is_falling_behind());
         // What consumers steadily take from behind a dead-letter exchange is delayed work.
-        figures.dead_letters = queue.dead_letters()
+        statistics.dead_letters = queue.dead_letters()
             || (rates.is_none() && letter_queues.contains(queue.name().as_str()));
-        figures
+        statistics
     }
 }

@@ -47,12 +47,12 @@ fn skips_silent_nodes(call: &Call) -> bool {
 }
 
 fn has_unreported_lapse(cx: &Context, node: BrokerId) -> bool {
-    let claims_currency = cx
+    let claims_read_lease = cx
         .members
         .others
         .get(&node)
         .is_some_and(|member| !member.has_lapsed);
-    claims_currency && cx.mode() == Mode::Log && !cx.log.may_be_current(node, cx.now.mono_ms())
+    claims_read_lease && cx.mode() == Mode::Log && !cx.log.may_be_current(node, cx.now.mono_ms())
 }
 
 /// Returns when to examine a call next.

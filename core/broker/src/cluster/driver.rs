@@ -91,7 +91,7 @@ impl LogDriver {
             .update(&mut cx.catalog, cx.storage.batch(), &reports, now_ms);
 
         // Connections that have lost their claims are found by the queues that they still own.
-        cx.share_currency();
+        cx.share_read_lease();
         notify_services(cx);
         if cx.log.take_news() {
             cx.tell_services(|| ServiceEvent::LogChanged);

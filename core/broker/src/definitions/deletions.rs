@@ -35,7 +35,7 @@ const NO_TASK: u64 = 0;
 
 /// What the nodes were last asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Round {
+enum DeletionPhase {
     Count,
     RollBack,
     Seal,
@@ -50,7 +50,7 @@ struct Task {
     /// In monotonic milliseconds.
     began_ms: u64,
     generation: u64,
-    round: Round,
+    phase: DeletionPhase,
     unanswered: usize,
     parts: SortedMap<BrokerId, Usage>,
     silent: Vec<BrokerId>,
@@ -106,10 +106,10 @@ impl Task {
         &mut self,
         cx: &mut Context,
         token: u64,
-        round: Round,
+        phase: DeletionPhase,
         inquiry: impl Fn(&Usage) -> Inquiry,
     ) {
-        self.round = round;
+        self.phase = phase;
         self.unanswered = self.parts.len();
         for (node, usage) in std::mem::take(&mut self.parts) {
             self.call(cx, token, node, inquiry(&usage));
@@ -118,7 +118,7 @@ impl Task {
 
     /// Lets the sends go on that the nodes hold for this task.
     fn unseal(&mut self, cx: &mut Context, attempt: u64) {
-        if std::mem::replace(&mut self.round, Round::Count) == Round::Seal {
+        if std::mem::replace(&mut self.phase, DeletionPhase::Count) == DeletionPhase::Seal {
             for &node in self.parts.keys().chain(&self.silent) {
                 self.call(cx, NO_TASK, node, Inquiry::Unseal { attempt });
             }
@@ -178,7 +178,7 @@ impl Coordinator<'_> {
             name: queue.name.clone(),
             began_ms: self.cx.now.mono_ms(),
             generation: 0,
-            round: Round::Count,
+            phase: DeletionPhase::Count,
             unanswered: 0,
             parts: SortedMap::new(),
             silent: Vec::new(),
@@ -205,7 +205,7 @@ impl Coordinator<'_> {
         }
         if !self.cx.is_current() {
             let why = "this node has not caught up with its cluster";
-            if !self.cx.may_await_currency() {
+            if !self.cx.may_await_read_lease() {
                 return self.give_up(token, task, why);
             }
             return self.retry(token, task, why);
@@ -221,7 +221,9 @@ impl Coordinator<'_> {
         task.generation = generation;
 
         let terms = task.deletion.terms();
-        task.ask(self.cx, token, Round::Count, |_| Inquiry::Count(terms));
+        task.ask(self.cx, token, DeletionPhase::Count, |_| {
+            Inquiry::Count(terms)
+        });
         self.deletions.tasks.insert(token, task);
     }
 
@@ -239,9 +241,9 @@ impl Coordinator<'_> {
 
         if task.unanswered > 0 {
             self.deletions.tasks.insert(token, task);
-        } else if task.round == Round::Recount {
+        } else if task.phase == DeletionPhase::Recount {
             self.succeed(&task);
-        } else if task.round == Round::RollBack {
+        } else if task.phase == DeletionPhase::RollBack {
             self.count(token, task);
         } else if let Some((node, usage)) = task.objection(self.cx) {
             self.on_objection(token, task, node, usage);
@@ -255,7 +257,7 @@ impl Coordinator<'_> {
             && let Some(By { who, reason }) = task.deletion.by.take()
         {
             let inquiry = Inquiry::RollBack { who, reason };
-            task.ask(self.cx, token, Round::RollBack, |_| inquiry.clone());
+            task.ask(self.cx, token, DeletionPhase::RollBack, |_| inquiry.clone());
             self.deletions.tasks.insert(token, task);
         } else {
             self.fail(token, task, Failure::Objection(node, usage));
@@ -307,9 +309,9 @@ impl Coordinator<'_> {
             }
         }
 
-        if task.round == Round::Count && task.disposal() == Disposal::DeadLetter {
+        if task.phase == DeletionPhase::Count && task.disposal() == Disposal::DeadLetter {
             let terms = task.deletion.terms();
-            task.ask(self.cx, token, Round::Seal, |usage| Inquiry::Seal {
+            task.ask(self.cx, token, DeletionPhase::Seal, |usage| Inquiry::Seal {
                 terms,
                 attempt: token,
                 arrivals: usage.arrivals,
@@ -406,7 +408,7 @@ impl Coordinator<'_> {
             rules: task.deletion.terms().rules,
             subscriptions: std::mem::take(&mut task.subscriptions),
         };
-        task.round = Round::Recount;
+        task.phase = DeletionPhase::Recount;
         task.unanswered = nodes.len();
         for node in nodes {
             task.call(self.cx, token, node, inquiry.clone());

@@ -115,7 +115,7 @@ pub(crate) struct Connection {
     output: String,
     closed: bool,
     pub(crate) got: Vec<Got>,
-    /// Answers to requests that a test made directly at a home, in this connection's name.
+    /// Answers to requests that a test made directly at a coordinator, in this connection's name.
     pub(crate) foreign_answers: Vec<TxnAnswer>,
 }
 

@@ -214,7 +214,7 @@ impl DeletedQueues {
         };
 
         // The crash may have interrupted the deletion.
-        if queues.get_even_if_defunct(id).is_some() {
+        if queues.get_even_if_terminating(id).is_some() {
             queues.announce_deletion(id, queue.undo.remover());
         }
         self.by_id.insert(id, Arc::new(queue));

@@ -20,10 +20,10 @@ use packhorse_store::{Meta, MetaKind};
 
 /// Maximum lists that move at a time.
 const MAX_HANDOVERS: usize = 16;
-/// The offers that a round needs to replace all handovers that end in it.
+/// The offers that a poll needs to replace all handovers that end in it.
 pub(super) const MAX_OFFERS: usize = 2 * MAX_HANDOVERS;
 const CALL_TIMEOUT_MS: u64 = 3_000;
-/// The time between two rounds, with and without a running handover.
+/// The time between two polls, with and without a running handover.
 const BUSY_INTERVAL_MS: u64 = 50;
 const IDLE_INTERVAL_MS: u64 = 500;
 
@@ -36,7 +36,7 @@ wire_struct! {
 
 /// One call for each handover, and one to each node if more lists wait.
 #[derive(Debug, Default)]
-struct Round {
+struct HandoverPoll {
     offers: Vec<Offer>,
     unanswered: usize,
     takers: Vec<BrokerId>,
@@ -46,11 +46,11 @@ struct Round {
 #[derive(Debug, Default)]
 pub(crate) struct Drain {
     is_draining: bool,
-    /// A round is running or scheduled.
+    /// A poll is running or scheduled.
     is_active: bool,
     /// By the id of the other node's job.
     handovers: SortedMap<u64, Handover>,
-    round: Round,
+    poll: HandoverPoll,
 }
 
 impl Drain {
@@ -69,7 +69,7 @@ impl Drain {
         }
     }
 
-    /// Schedules a round. It waits for the flush, so that it asks only for recorded handovers.
+    /// Schedules a poll. It waits for the flush, so that it asks only for recorded handovers.
     fn schedule(&mut self, cx: &mut Context, delay_ms: u64) {
         if !self.is_active {
             self.is_active = true;
@@ -92,16 +92,16 @@ impl Drain {
             .any(|handover| handover.offer.list == list)
     }
 
-    /// Notes a replay that may have begun after its node has answered in this round.
+    /// Notes a replay that may have begun after its node has answered in this poll.
     pub(super) fn on_opened(&mut self) {
-        self.round.has_reader = true;
+        self.poll.has_reader = true;
     }
 
     pub(super) fn has_called(&self, token: u64) -> bool {
         token == DRAIN || self.handovers.contains_key(&token)
     }
 
-    pub(super) fn begin_round(&mut self, cx: &mut Context, jobs: &Jobs, mut offers: Vec<Offer>) {
+    pub(super) fn begin_poll(&mut self, cx: &mut Context, jobs: &Jobs, mut offers: Vec<Offer>) {
         offers.retain(|offer| !self.is_handing_over(offer.list));
 
         let mut unanswered = self.handovers.len();
@@ -125,13 +125,13 @@ impl Drain {
             }
         }
 
-        self.round = Round {
+        self.poll = HandoverPoll {
             offers,
             unanswered,
-            ..Round::default()
+            ..HandoverPoll::default()
         };
         if unanswered == 0 {
-            self.end_round(cx, jobs);
+            self.end_poll(cx, jobs);
         }
     }
 
@@ -148,9 +148,9 @@ impl Drain {
             can_take,
         }) = response
         {
-            self.round.has_reader |= is_reading;
+            self.poll.has_reader |= is_reading;
             if can_take {
-                self.round.takers.push(from);
+                self.poll.takers.push(from);
             }
         } else if token != DRAIN && (response == Some(Response::Ended) || has_left(cx, from)) {
             self.handovers.remove(&token);
@@ -158,19 +158,19 @@ impl Drain {
                 .set_meta(MetaKind::Handover, token.encode(), None);
         }
 
-        self.round.unanswered -= 1;
-        if self.round.unanswered == 0 {
-            self.end_round(cx, jobs);
+        self.poll.unanswered -= 1;
+        if self.poll.unanswered == 0 {
+            self.end_poll(cx, jobs);
         }
     }
 
-    fn end_round(&mut self, cx: &mut Context, jobs: &Jobs) {
-        let Round {
+    fn end_poll(&mut self, cx: &mut Context, jobs: &Jobs) {
+        let HandoverPoll {
             offers,
             takers,
             has_reader,
             ..
-        } = std::mem::take(&mut self.round);
+        } = std::mem::take(&mut self.poll);
         let is_read = has_reader || jobs.reads_from(cx.storage.broker_id());
         if self.is_draining && !is_read {
             let free = MAX_HANDOVERS.saturating_sub(self.handovers.len());

@@ -69,7 +69,7 @@ struct FileCopy {
 }
 
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct ReplayJob {
     record: JobRecord,
     awaiting: Awaiting,
     /// The record must be stored before the next step.
@@ -94,11 +94,11 @@ pub(super) struct Job {
     read_ms: u64,
 }
 
-impl Job {
-    /// Returns a job that begins or continues with [`Job::wake`].
-    pub(super) fn new(record: JobRecord) -> Job {
+impl ReplayJob {
+    /// Returns a job that begins or continues with [`ReplayJob::wake`].
+    pub(super) fn new(record: JobRecord) -> ReplayJob {
         let is_finished = record.end.is_some() && unerased_cursor(&record).is_none();
-        Job {
+        ReplayJob {
             record,
             awaiting: if is_finished {
                 Awaiting::Removal

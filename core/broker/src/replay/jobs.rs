@@ -1,6 +1,6 @@
 //! The table of this node's jobs, and the commands that wait for them. Registry only.
 
-use super::job::Job;
+use super::job::ReplayJob;
 
 use packhorse_engine::command::{
     MessageReply, Refusal, ReplayReply, ReplayReport, Reply, conflict,
@@ -23,7 +23,7 @@ pub(super) const RESUME_DELAY_MS: u64 = 100;
 
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
-    by_id: SortedMap<u64, Job>,
+    by_id: SortedMap<u64, ReplayJob>,
     /// The job that each command has begun or canceled, by the command's id.
     commands: SortedMap<u64, u64>,
 }
@@ -76,17 +76,17 @@ impl Jobs {
             record.id,
             Some(cx.now.mono_ms() + RESUME_DELAY_MS),
         );
-        self.by_id.insert(record.id, Job::new(record));
+        self.by_id.insert(record.id, ReplayJob::new(record));
         cx.running_jobs = self.running().count() as u64;
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &JobRecord> {
-        self.by_id.values().map(Job::record)
+        self.by_id.values().map(ReplayJob::record)
     }
 
     fn running(&self) -> impl Iterator<Item = &JobRecord> {
         let running = self.by_id.values().filter(|job| !job.is_finished());
-        running.map(Job::record)
+        running.map(ReplayJob::record)
     }
 
     pub(crate) fn check_limit(&self) -> Result<(), Refusal> {
@@ -110,7 +110,7 @@ impl Jobs {
         self.forget_oldest(cx);
 
         let id = record.id;
-        self.by_id.insert(id, Job::new(record));
+        self.by_id.insert(id, ReplayJob::new(record));
         if let Some(command) = command {
             self.commands.insert(command, id);
         }
@@ -129,7 +129,7 @@ impl Jobs {
         cx: &mut Context,
         topology: &Topology,
         id: u64,
-        input: impl FnOnce(&mut Job, &mut Context),
+        input: impl FnOnce(&mut ReplayJob, &mut Context),
     ) {
         let Some(job) = self.by_id.get_mut(&id) else {
             return;
@@ -161,7 +161,7 @@ impl Jobs {
             self.by_id
                 .values()
                 .filter(|job| job.is_finished())
-                .map(Job::record)
+                .map(ReplayJob::record)
         };
         if finished().count() >= MAX_FINISHED
             && let Some(oldest) = finished().min_by_key(|record| record.started_ms)
@@ -179,7 +179,7 @@ impl Jobs {
         }
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&Job> {
+    pub(super) fn get(&self, id: u64) -> Option<&ReplayJob> {
         self.by_id.get(&id)
     }
 

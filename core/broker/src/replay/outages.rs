@@ -3,7 +3,7 @@
 use packhorse_model::{BrokerId, SortedMap};
 
 /// How long a node may fail to answer before it counts as down. That allows for a restart.
-const PATIENCE_MS: u64 = 30_000;
+const DOWN_AFTER_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Outages {
@@ -22,6 +22,6 @@ impl Outages {
 
     pub(super) fn is_down(&self, node: BrokerId, now_ms: u64) -> bool {
         let since_ms = self.since_ms.get(&node);
-        since_ms.is_some_and(|since_ms| since_ms + PATIENCE_MS <= now_ms)
+        since_ms.is_some_and(|since_ms| since_ms + DOWN_AFTER_MS <= now_ms)
     }
 }

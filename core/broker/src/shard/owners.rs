@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::definitions::{Definitions, Reconciler};
 use packhorse_catalog::{Catalog, Holder, Mode, Participant};
 use packhorse_engine::config::Config;
-use packhorse_engine::context::{Context, Notices, ShardCurrency};
+use packhorse_engine::context::{Context, Notices, ShardReadLease};
 use packhorse_engine::io::Effect;
 use packhorse_engine::mail::{
     AGENT, Answer, Body, LanesMail, LinkRef, QueuesMail, Service, ServiceEvent,
@@ -58,7 +58,7 @@ impl Owners {
             catalog: Catalog::new(store.broker()),
             log: Participant::new(holder, &config.broker_name),
             continuations: Default::default(),
-            currency: ShardCurrency::new(Mode::Single),
+            read_lease: ShardReadLease::new(Mode::Single),
             disputed_users: Default::default(),
             disputed_subscriptions: Default::default(),
             closure: None,
@@ -67,7 +67,7 @@ impl Owners {
             job_targets: Default::default(),
             in_transit: Default::default(),
             remote_homes: Default::default(),
-            tallies: Default::default(),
+            pending_answers: Default::default(),
             producers: Default::default(),
             unroutable: Default::default(),
             incarnation: holder.run,
@@ -276,7 +276,7 @@ impl Owners {
     #[inline]
     pub(super) fn set_time(&mut self, connections: &mut Connections, now: Now) {
         self.cx.now = now;
-        if self.cx.check_currency() {
+        if self.cx.check_read_lease() {
             self.deliver_events(connections);
         }
     }
@@ -298,10 +298,10 @@ impl Owners {
             let mut answers = self.cx.outbox.take_answers();
             let mut broker = self.broker();
             for (link, answer) in answers.drain(..) {
-                // A message for several queues gets an answer from each. The tallies combine those
-                // into one answer for the producer.
-                if broker.tallies().concerns(link, &answer) {
-                    for answer in broker.tallies().combine(link, answer) {
+                // A message for several queues gets an answer from each. `PendingAnswers` combines
+                // those into one answer for the producer.
+                if broker.pending_answers().concerns(link, &answer) {
+                    for answer in broker.pending_answers().combine(link, answer) {
                         deliver_answer(&mut broker, connections, link, answer);
                     }
                 } else {

@@ -137,7 +137,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Generation) => topology.recover_generation(cx, meta),
         Some(MetaKind::HostGeneration) => definitions.recover_host(cx, meta),
         Some(MetaKind::LapseMark) => queues.recover_lapse_mark(cx, meta),
-        Some(MetaKind::Defunct) => queues.recover_defunct(cx, topology, meta),
+        Some(MetaKind::Terminating) => queues.recover_terminating(cx, topology, meta),
         Some(MetaKind::CatalogRecord | MetaKind::CatalogHeader | MetaKind::CatalogDisposal) => {
             // The catalog returns the definitions that affect routing, which every shard needs.
             if let Some((Key { kind, name }, value)) =
@@ -185,7 +185,7 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
     } = owners;
     cluster.legacy.finish_recovery(cx, topology);
     cluster.reset_mode(cx);
-    topology.follow_currency(cx);
+    topology.follow_read_lease(cx);
 
     let may_resume = admin.replays.has_interrupted_job || cx.network.cluster.is_some();
     queues.retention(cx).finish_recovery(may_resume);

@@ -5,7 +5,7 @@ use super::owners::Owners;
 use packhorse_engine::command::Alarm;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::Effect;
-use packhorse_engine::mail::{CommandStep, HomeInput, REGISTRY};
+use packhorse_engine::mail::{CommandStep, CoordinatorInput, REGISTRY};
 use packhorse_engine::storage::Peeker;
 use packhorse_store::{Capacity, Event, Store};
 
@@ -107,7 +107,7 @@ impl StoreEvents {
             }
             Event::Space { full } => {
                 self.no_space = full;
-                transactions.submit(cx, queues, HomeInput::Space { full });
+                transactions.submit(cx, queues, CoordinatorInput::Space { full });
             }
             Event::Outbox(news) => {
                 return connections.store_outbox.on_store_event(
@@ -118,7 +118,7 @@ impl StoreEvents {
             }
             Event::Failed(failure) => {
                 self.failed = true;
-                transactions.submit(cx, queues, HomeInput::StoreFailed);
+                transactions.submit(cx, queues, CoordinatorInput::StoreFailed);
                 cx.outbox.effect(Effect::StoreFailed { what: failure.what });
             }
         }

@@ -418,8 +418,8 @@ fn figures_count_what_is_where_it_is() {
         }
         world.pass(2_000);
 
-        let figures = |world: &mut World| {
-            let mut sum = packhorse_broker::TxFigures::default();
+        let statistics = |world: &mut World| {
+            let mut sum = packhorse_broker::TxStatistics::default();
             for shard in 0..usize::from(world.kind.shards) {
                 match world.ask_at(shard, Command::Status) {
                     Reply::Shard(report) => sum.add(&report.transactions),
@@ -429,7 +429,7 @@ fn figures_count_what_is_where_it_is() {
             sum.0
         };
 
-        let stats = figures(world);
+        let stats = statistics(world);
         assert_eq!(
             (stats.local, stats.branches, stats.in_doubt, stats.heuristic),
             (2, 1, 1, 0)
@@ -446,7 +446,7 @@ fn figures_count_what_is_where_it_is() {
         assert_eq!(locals, 2);
 
         decided(Some(world.ask(decide(b"x", TxAct::Rollback))));
-        let stats = figures(world);
+        let stats = statistics(world);
         assert_eq!(
             (
                 stats.in_doubt,

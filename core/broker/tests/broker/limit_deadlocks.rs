@@ -1,7 +1,7 @@
 //! No transaction waits forever for capacity that only waiting transactions could free.
 
 use crate::coordinator::{answer, commit, controlled, declare, discharge, end, prepare, start};
-use crate::limit_ceiling::{assert_within_ceiling, bytes, consume, create, messages};
+use crate::hard_limit::{assert_within_hard_limit, bytes, consume, create, messages};
 use crate::world::{C, Msg, World, each};
 use packhorse_amqp10::codec::{Discharge, Outcome};
 use packhorse_amqp10::transaction::{Request, flags};
@@ -73,7 +73,7 @@ fn finish(world: &mut World, workers: &[Worker], seconds: u64) -> Vec<String> {
             );
         }
 
-        assert_within_ceiling(world, "q");
+        assert_within_hard_limit(world, "q");
         if answers.len() == workers.len() {
             return answers;
         }
@@ -238,7 +238,7 @@ fn a_transaction_keeps_waiting_for_a_slow_transacted_consumer() {
 }
 
 #[test]
-fn more_transacted_producers_than_the_ceiling_all_commit() {
+fn more_transacted_producers_than_the_hard_limit_all_commit() {
     each(|world| {
         create(world, "q", messages(2));
         let workers: Vec<Worker> = (0..10)
@@ -261,7 +261,7 @@ fn more_transacted_producers_than_the_ceiling_all_commit() {
 }
 
 #[test]
-fn the_overdraft_of_a_new_producer_follows_its_message_size() {
+fn the_extra_credit_of_a_new_producer_follows_its_message_size() {
     each(|world| {
         create(world, "q", bytes(20_000));
         let mut worker = Worker::new(world, "w", "q");

@@ -1,9 +1,9 @@
 //! Combines the old records of each user into one.
 //!
-//! - `USER` is an *account*: the user's fields as it was created.
-//! - `USER:HASH:FIELD` is an *amendment*, which changes one field of the account with that hash.
-//! - `USER:HASH:tokens` is the account's *seal*, a list of its valid tokens. A token that is no newer
-//!   than the seal and is not listed was revoked, although its tombstone may be gone.
+//! - `USER` has the account's fields as it was created.
+//! - `USER:HASH:FIELD` updates one field of the account with that hash.
+//! - `USER:HASH:tokens` lists the account's valid tokens. A token that is no newer
+//!   than that list and is not in it was revoked, although its tombstone may be gone.
 
 use super::{IMPORTED, OldCatalog};
 use crate::{Kind, stable_hash};
@@ -15,7 +15,7 @@ use packhorse_model::{BrokerId, SortedMap};
 const LOGIN: &str = ":login";
 /// The record with one value for each node that joined with users of its own.
 const IMPORTERS: &str = ":importers";
-const SEAL: &str = "tokens";
+const TOKEN_LIST: &str = "tokens";
 const TOKEN: &str = "token:";
 
 impl OldCatalog {
@@ -48,35 +48,37 @@ impl OldCatalog {
         users
     }
 
-    /// Returns the encoded fields of an account after its amendments.
+    /// Returns the encoded fields of an account after its updates.
     fn amended(&self, user: &str, account: &[u8]) -> Bytes {
         let prefix = format!("{user}:{:016x}:", stable_hash(account));
-        let seal = self.get(Kind::User, &format!("{prefix}{SEAL}"));
+        let token_list = self.get(Kind::User, &format!("{prefix}{TOKEN_LIST}"));
         let mut fields =
             SortedMap::from_iter(Vec::<(String, Bytes)>::decode(account).unwrap_or_default());
 
-        for amendment in self.list(Kind::User, &prefix) {
-            let field = &amendment.name[prefix.len()..];
-            let is_revoked =
-                field.starts_with(TOKEN) && seal.is_some_and(|seal| self.revokes(seal, amendment));
+        for field_update in self.list(Kind::User, &prefix) {
+            let field = &field_update.name[prefix.len()..];
+            let is_revoked = field.starts_with(TOKEN)
+                && token_list.is_some_and(|token_list| self.revokes(token_list, field_update));
             let value = self
-                .value_of(amendment)
+                .value_of(field_update)
                 .and_then(|value| Option::<Bytes>::decode(value).ok()?);
 
             match value {
-                Some(value) if !is_revoked && field != SEAL => fields.insert(field.into(), value),
+                Some(value) if !is_revoked && field != TOKEN_LIST => {
+                    fields.insert(field.into(), value)
+                }
                 _ => fields.remove(field),
             };
         }
         Vec::from_iter(fields).encode().into()
     }
 
-    fn revokes(&self, seal: &Definition, token: &Definition) -> bool {
+    fn revokes(&self, token_list: &Definition, token: &Definition) -> bool {
         let valid = self
-            .value_of(seal)
+            .value_of(token_list)
             .and_then(|value| Vec::<u64>::decode(value).ok());
         let fingerprint = stable_hash(&(token.name.as_str(), token.version).encode());
-        token.version <= seal.version && !valid.unwrap_or_default().contains(&fingerprint)
+        token.version <= token_list.version && !valid.unwrap_or_default().contains(&fingerprint)
     }
 }
 
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_the_seal_omits_stays_revoked() {
+    fn a_token_that_the_token_list_omits_stays_revoked() {
         let mut catalog = OldCatalog::new(A);
         let account = fields(&["id"]);
         let prefix = format!("ann:{:016x}:", stable_hash(&account));

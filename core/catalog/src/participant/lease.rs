@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 /// Until when a node may rely on its catalog, in monotonic milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Currency {
+pub struct ReadLease {
     /// Before this time, no change is acknowledged that is not in force on the node.
     pub current_until_ms: u64,
     /// Before this time, no other node gets the node's claims.
@@ -24,9 +24,9 @@ pub struct Currency {
     pub slowness_ms: u64,
 }
 
-impl Currency {
-    /// The currency of a broker that needs no renewals.
-    pub const UNLIMITED: Currency = Currency {
+impl ReadLease {
+    /// The read lease of a broker that needs no renewals.
+    pub const UNLIMITED: ReadLease = ReadLease {
         current_until_ms: u64::MAX,
         claims_until_ms: u64::MAX,
         is_in_doubt: false,
@@ -35,22 +35,22 @@ impl Currency {
         slowness_ms: 0,
     };
 
-    fn of(lease: Lease, start_ms: u64) -> Currency {
+    fn of(lease: Lease, start_ms: u64) -> ReadLease {
         match lease {
-            Lease::None => Currency {
+            Lease::None => ReadLease {
                 current_until_ms: start_ms,
                 claims_until_ms: start_ms,
-                ..Currency::default()
+                ..ReadLease::default()
             },
             Lease::Limited {
                 current_ms,
                 claims_ms,
-            } => Currency {
+            } => ReadLease {
                 current_until_ms: start_ms.saturating_add(current_ms),
                 claims_until_ms: start_ms.saturating_add(claims_ms),
-                ..Currency::default()
+                ..ReadLease::default()
             },
-            Lease::Unlimited => Currency::UNLIMITED,
+            Lease::Unlimited => ReadLease::UNLIMITED,
         }
     }
 }
@@ -66,28 +66,29 @@ struct Renewal {
 
 #[derive(Debug, Default)]
 pub(super) struct OwnLease {
-    currency: Currency,
+    read_lease: ReadLease,
     renewals: VecDeque<Renewal>,
     pub(super) doubt: Doubt,
     pub(super) pace: Pace,
 }
 
 impl OwnLease {
-    pub(super) fn currency(&self) -> Currency {
-        Currency {
+    pub(super) fn read_lease(&self) -> ReadLease {
+        ReadLease {
             is_in_doubt: self.doubt != Doubt::Resolved,
-            ..self.currency
+            ..self.read_lease
         }
     }
 
     pub(super) fn is_unlimited(&self) -> bool {
-        self.currency.claims_until_ms == u64::MAX
+        self.read_lease.claims_until_ms == u64::MAX
     }
 
     /// Takes in a proposal that was first sent at `sent_ms`, and applied at this version.
     pub(super) fn renew(&mut self, lease: Lease, sent_ms: u64, version: u64) {
-        let granted = Currency::of(lease, sent_ms);
-        self.currency.claims_until_ms = self.currency.claims_until_ms.max(granted.claims_until_ms);
+        let granted = ReadLease::of(lease, sent_ms);
+        self.read_lease.claims_until_ms =
+            self.read_lease.claims_until_ms.max(granted.claims_until_ms);
 
         self.renewals
             .retain(|renewal| renewal.version < version && renewal.until_ms > sent_ms);
@@ -113,7 +114,8 @@ impl OwnLease {
             .renewals
             .pop_front_if(|renewal| renewal.version <= version)
         {
-            self.currency.current_until_ms = self.currency.current_until_ms.max(renewal.until_ms);
+            self.read_lease.current_until_ms =
+                self.read_lease.current_until_ms.max(renewal.until_ms);
 
             let elapsed_ms = now_ms.saturating_sub(renewal.sent_ms);
             if renewal.is_extension {
@@ -127,10 +129,10 @@ impl OwnLease {
     /// Gives up whatever exceeds a `lease` that starts now. This must precede proposing that lease,
     /// because it replaces the earlier ones as soon as another node applies it.
     pub(super) fn limit(&mut self, lease: Lease, now_ms: u64) {
-        let limit = Currency::of(lease, now_ms);
-        let currency = &mut self.currency;
-        currency.current_until_ms = currency.current_until_ms.min(limit.current_until_ms);
-        currency.claims_until_ms = currency.claims_until_ms.min(limit.claims_until_ms);
+        let limit = ReadLease::of(lease, now_ms);
+        let read_lease = &mut self.read_lease;
+        read_lease.current_until_ms = read_lease.current_until_ms.min(limit.current_until_ms);
+        read_lease.claims_until_ms = read_lease.claims_until_ms.min(limit.claims_until_ms);
 
         for renewal in &mut self.renewals {
             renewal.until_ms = renewal.until_ms.min(limit.current_until_ms);
@@ -149,11 +151,11 @@ mod tests {
         lease.renew(Lease::DEFAULT, 1_500, 6);
 
         lease.on_in_force(4, 1_600);
-        assert_eq!(lease.currency().current_until_ms, 0);
-        assert_eq!(lease.currency().claims_until_ms, 8_500);
+        assert_eq!(lease.read_lease().current_until_ms, 0);
+        assert_eq!(lease.read_lease().claims_until_ms, 8_500);
 
         lease.on_in_force(5, 1_600);
-        assert_eq!(lease.currency().current_until_ms, 3_400);
+        assert_eq!(lease.read_lease().current_until_ms, 3_400);
     }
 
     #[test]
@@ -163,6 +165,6 @@ mod tests {
         lease.limit(Lease::DEFAULT, 100);
         lease.on_in_force(1, 100);
 
-        assert_eq!(lease.currency, Currency::of(Lease::DEFAULT, 100));
+        assert_eq!(lease.read_lease, ReadLease::of(Lease::DEFAULT, 100));
     }
 }

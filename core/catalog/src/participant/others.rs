@@ -193,7 +193,7 @@ impl OtherLeases {
         }
     }
 
-    /// Returns the longest currency of another node's limited lease.
+    /// Returns the longest read lease among the other nodes' limited leases.
     pub(super) fn longest_current_ms(&self) -> u64 {
         let current_ms = |other: &Other| match other.lease {
             Lease::Limited { current_ms, .. } => current_ms,

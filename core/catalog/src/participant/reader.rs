@@ -2,9 +2,9 @@
 //! and proposals.
 
 use super::BETWEEN_LOGS;
-use super::entrance::Entrance;
 use super::fences::Fences;
 use super::handle::{LogHandle, LogPhase};
+use super::join_commands::JoinCommands;
 use super::lease::OwnLease;
 use super::others::OtherLeases;
 use super::proposer::{Origin, Proposer};
@@ -25,7 +25,7 @@ pub(super) struct Reader<'a> {
     pub(super) others: &'a mut OtherLeases,
     pub(super) requests: &'a mut Requests,
     pub(super) fences: &'a mut Fences,
-    pub(super) entrance: &'a mut Entrance,
+    pub(super) join_commands: &'a mut JoinCommands,
     pub(super) has_news: &'a mut bool,
 }
 
@@ -126,7 +126,7 @@ impl Reader<'_> {
         let lease = catalog.state().lease(self.own.node);
         if let Some(outcomes) = outcomes {
             catalog.has_gone_back = false;
-            self.entrance.on_own_proposal();
+            self.join_commands.on_own_proposal();
             self.requests.on_own_proposal();
             self.fences.on_log_read(self.proposer.sent_ms());
             self.on_outcomes(catalog, outcomes);

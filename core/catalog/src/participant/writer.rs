@@ -1,8 +1,8 @@
 //! Composes the node's next proposal, and hands it to the log.
 
-use super::entrance::Entrance;
 use super::fences::Fences;
 use super::handle::LogHandle;
+use super::join_commands::JoinCommands;
 use super::lease::OwnLease;
 use super::others::OtherLeases;
 use super::proposer::{Draft, Origin, Proposer};
@@ -24,7 +24,7 @@ pub(super) struct Writer<'a> {
     pub(super) grace_ms: u64,
     pub(super) others: &'a OtherLeases,
     pub(super) fences: &'a Fences,
-    pub(super) entrance: &'a Entrance,
+    pub(super) join_commands: &'a JoinCommands,
     pub(super) log: &'a mut LogHandle,
     pub(super) proposer: &'a mut Proposer,
     pub(super) lease: &'a mut OwnLease,
@@ -106,7 +106,7 @@ impl Writer<'_> {
     /// Collects the commands that can be proposed now.
     fn draft(&mut self, catalog: &mut Catalog, now_ms: u64) -> Draft {
         let mut draft = Draft::default();
-        self.entrance
+        self.join_commands
             .propose(self.log.state_or_stored(catalog), &mut draft);
         if !self.is_available {
             return draft;

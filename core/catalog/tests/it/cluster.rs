@@ -168,11 +168,11 @@ impl Cluster {
     }
 
     pub(crate) fn is_current(&self, number: usize) -> bool {
-        self.now_ms < self.nodes[number].log.currency().current_until_ms
+        self.now_ms < self.nodes[number].log.read_lease().current_until_ms
     }
 
     pub(crate) fn holds_claims(&self, number: usize) -> bool {
-        self.now_ms < self.nodes[number].log.currency().claims_until_ms
+        self.now_ms < self.nodes[number].log.read_lease().claims_until_ms
     }
 
     pub(crate) fn pass(&mut self, ms: u64) {

@@ -71,7 +71,7 @@ pub enum QueueFilter {
     Named(String),
     /// Queues whose lowercase name contains this text.
     Containing(String),
-    /// Queues that have a [`QueueFigures::symptom`].
+    /// Queues that have a [`QueueStatistics::symptom`].
     Stuck,
 }
 
@@ -115,7 +115,7 @@ const BLOCKED: u8 = 3;
 
 impl QueueOrder {
     #[doc(hidden)]
-    pub fn rank(self, queue: &QueueFigures) -> Rank {
+    pub fn rank(self, queue: &QueueStatistics) -> Rank {
         let counters = &queue.counters;
         match self {
             QueueOrder::BlockedFirst | QueueOrder::Attention if counters.blocked_producers > 0 => {
@@ -140,7 +140,7 @@ impl QueueOrder {
 /// ages are maxima.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct QueueFigures {
+pub struct QueueStatistics {
     /// Counts by state, and totals.
     pub counters: Counters,
     /// Age of the oldest message in milliseconds, or 0.
@@ -166,7 +166,7 @@ pub struct QueueFigures {
     pub retained_bytes: u64,
 }
 
-impl QueueFigures {
+impl QueueStatistics {
     /// Returns a short label for the most serious sign that the queue is stuck, if there is any. It
     /// looks only at the statistics, so it cannot tell the cause.
     pub fn symptom(&self) -> Option<&'static str> {
@@ -207,7 +207,7 @@ impl QueueFigures {
     }
 
     #[doc(hidden)]
-    pub fn add(&mut self, other: &QueueFigures) {
+    pub fn add(&mut self, other: &QueueStatistics) {
         self.counters.add(&other.counters);
         self.transferred_total += other.transferred_total;
         self.retained += other.retained;
@@ -235,7 +235,7 @@ pub struct SurveyedQueue {
     /// The queue's name.
     pub name: String,
     /// Its statistics.
-    pub figures: QueueFigures,
+    pub figures: QueueStatistics,
     /// Its histograms.
     pub latency: Latency,
 }
@@ -245,13 +245,13 @@ impl SurveyedQueue {
     pub fn new(
         id: QueueId,
         name: String,
-        figures: QueueFigures,
+        statistics: QueueStatistics,
         latency: Latency,
     ) -> SurveyedQueue {
         SurveyedQueue {
             id,
             name,
-            figures,
+            figures: statistics,
             latency,
         }
     }
@@ -266,7 +266,7 @@ pub struct Survey {
     /// The number of queues that pass the filter.
     pub matching: u64,
     /// Statistics over all queues. Totals include deleted queues, so they never fall.
-    pub all: QueueFigures,
+    pub all: QueueStatistics,
     /// The part of those totals that deleted queues contribute.
     pub deleted: Counters,
     /// Histograms over all queues, including deleted ones.
@@ -278,25 +278,30 @@ pub struct Survey {
 impl Survey {
     /// Adds the statistics of another node's queues to the local queues of the same names. A queue
     /// that exists only on the other node is appended with the id 0.
-    pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
-        for SurveyedQueue { name, figures, .. } in &mut self.queues {
+    pub fn add_node(&mut self, mut queues: SortedMap<String, QueueStatistics>) {
+        for SurveyedQueue {
+            name,
+            figures: statistics,
+            ..
+        } in &mut self.queues
+        {
             let Some(other) = queues.remove(name) else {
                 continue;
             };
-            figures.add(&other);
+            statistics.add(&other);
             // `add` skips the age of a dead-letter queue, but that queue's own row must show it.
-            figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
-            figures.full |= other.full;
-            figures.keeps_up |= other.keeps_up;
-            figures.paused |= other.paused;
-            figures.dead_letters |= other.dead_letters;
+            statistics.oldest_age_ms = statistics.oldest_age_ms.max(other.oldest_age_ms);
+            statistics.full |= other.full;
+            statistics.keeps_up |= other.keeps_up;
+            statistics.paused |= other.paused;
+            statistics.dead_letters |= other.dead_letters;
         }
 
-        for (name, figures) in queues {
+        for (name, statistics) in queues {
             self.queues.push(SurveyedQueue {
                 id: QueueId(0),
                 name,
-                figures,
+                figures: statistics,
                 latency: Latency::default(),
             });
         }

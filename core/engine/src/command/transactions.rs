@@ -36,7 +36,7 @@ pub struct TxPage {
 /// One transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxReport {
-    /// The transaction's state, as its home reports it.
+    /// The transaction's state, as its coordinator reports it.
     pub view: View,
     /// Its parts, by queue.
     pub parts: Vec<TxPart>,
@@ -100,11 +100,11 @@ pub struct TxMessage {
 
 /// The transaction statistics of a shard, or of a node once all shards are added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TxFigures(pub Stats);
+pub struct TxStatistics(pub Stats);
 
-impl TxFigures {
+impl TxStatistics {
     /// Adds another shard's statistics.
-    pub fn add(&mut self, other: &TxFigures) {
+    pub fn add(&mut self, other: &TxStatistics) {
         let sum = &mut self.0;
         let other = &other.0;
         sum.local += other.local;

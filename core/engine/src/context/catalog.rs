@@ -238,7 +238,7 @@ impl Context {
 
     fn wake_log(&mut self) {
         assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
-        self.share_currency();
+        self.share_read_lease();
         self.outbox.post(ClusterMail::Wake.into());
     }
 }

@@ -4,7 +4,7 @@ use super::{Body, Due, PeerEvent, SessionRef};
 use crate::options::HostPort;
 use bytes::Bytes;
 use packhorse_catalog::log::LogEvent;
-use packhorse_catalog::{Currency, Decision, Kind, Mark, Mode, RequestId};
+use packhorse_catalog::{Decision, Kind, Mark, Mode, ReadLease, RequestId};
 use packhorse_lane::wire::{ClusterFrame, Definition};
 use packhorse_model::{BrokerId, ShardId, SortedMap};
 use std::sync::Arc;
@@ -33,8 +33,7 @@ impl Members {
         !member.is_synchronizing && member.path.is_some_and(|path| path.session == session)
     }
 
-    /// Returns the nodes that are reachable only through another node, and have no *circuit* yet. A
-    /// circuit is a session that is tunneled through that other node.
+    /// Returns the nodes that are reachable only through another node, and have no circuit yet.
     pub fn awaiting_circuit(&self) -> impl Iterator<Item = BrokerId> {
         let is_relayed = |member: &Member| member.path.is_some_and(|path| path.relay.is_some());
         self.others
@@ -165,7 +164,7 @@ pub enum ServiceEvent {
     LogChanged,
     /// On every shard: the node has become current, or has stopped being so. A lapse is reported
     /// before the shard handles any later input.
-    CurrencyChanged,
+    ReadLeaseChanged,
     /// On every shard: other nodes may get this node's claims, so their connections must close. The
     /// log may still have the claims, so they must be released as usual.
     ClaimsLost,
@@ -265,7 +264,7 @@ pub enum ClusterMail {
         next: ShardId,
     },
     /// To every shard: the node's mode and deadlines.
-    Currency(Mode, Currency),
+    ReadLease(Mode, ReadLease),
     /// To every shard: whether messages for topics and exchanges wait for a former cluster.
     RoutingHold(Option<RoutingHold>),
     /// Sends the message once the present catalog is acknowledged.

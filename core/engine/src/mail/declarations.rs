@@ -44,15 +44,15 @@ impl ExchangeChange {
 
 /// Identifies a `basic.consume` on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ApplicantKey {
+pub struct PendingConsumerKey {
     pub connection: u64,
     pub number: u64,
 }
 
 /// A consumer that asks to be admitted to a queue.
 #[derive(Clone, Copy, Debug)]
-pub struct Applicant {
-    pub key: ApplicantKey,
+pub struct PendingConsumer {
+    pub key: PendingConsumerKey,
     pub is_exclusive: bool,
 }
 
@@ -63,7 +63,7 @@ pub enum QueueAction {
     Declare(DeclaredQueue, PolicyPatch),
     /// As `Inspect`, for a client that is about to become a consumer. It is admitted unless the
     /// counts [exclude](QueueCounts::excludes) it. [`Declaration::Withdraw`] must follow.
-    Consume(Applicant),
+    Consume(PendingConsumer),
     /// As `Inspect`, for a client that is about to take one message.
     Get,
     Purge,
@@ -89,7 +89,7 @@ pub enum Declaration {
     ServerNamed(QueueName, QueueAction),
     /// Ends a [`QueueAction::Consume`]: the request has failed, an ordinary consumer's link is open,
     /// or an exclusive consumer has ended. There is no answer.
-    Withdraw(ApplicantKey),
+    Withdraw(PendingConsumerKey),
     /// Waits until this node has deleted the auto-delete queues that have lost their last consumer,
     /// so that the client finds them gone on other nodes too.
     AwaitCollection,
@@ -148,8 +148,8 @@ impl QueueCounts {
     }
 
     /// Returns whether the counted consumers rule out a new one.
-    pub fn excludes(&self, applicant: Applicant) -> bool {
-        self.has_sole_consumer || (applicant.is_exclusive && self.consumers > 0)
+    pub fn excludes(&self, pending_consumer: PendingConsumer) -> bool {
+        self.has_sole_consumer || (pending_consumer.is_exclusive && self.consumers > 0)
     }
 
     /// Adds the counts of another node.

@@ -1,7 +1,7 @@
 //! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on
 //! their shards, and deletes them from the cluster.
 
-use super::{AGENT_COMMANDS, Body, Caller, Choosers, Due, Receipt, RemovalIntent};
+use super::{AGENT_COMMANDS, Body, Caller, Due, Receipt, RemovalIntent, SettingAuthors};
 use crate::command::By;
 use packhorse_catalog::{Condition, Disposal, Key};
 use packhorse_lane::{wire_enum, wire_struct};
@@ -23,7 +23,7 @@ pub enum DefinitionsMail {
     /// A command on a broker that has left its cluster has given the queue other settings.
     Updated(QueueId),
     /// To the queue's shard. Answered by `SettingsSet`.
-    SetSettings(QueueId, PolicyPatch, Choosers),
+    SetSettings(QueueId, PolicyPatch, SettingAuthors),
     SettingsSet(QueueId),
     /// To the queue's shard: another node has declared the queue as exclusive.
     MakeExclusive(QueueId),

@@ -58,7 +58,7 @@ impl LinkRef {
         }
     }
 
-    /// Returns the name under which transaction homes know this link.
+    /// Returns the name under which transaction coordinators know this link.
     pub fn control(self) -> Control {
         Control {
             connection: self.connection,
@@ -166,7 +166,7 @@ pub enum ProducerSignal {
     Capacity {
         share: u64,
     },
-    Overdraft(Overdraft),
+    ExtraCredit(ExtraCredit),
     SettingsChanged,
     /// The most credit that a bridge wants to give from now on.
     BridgeWindow(u32),
@@ -201,7 +201,7 @@ pub enum Pause {
 
 /// An offer of credit beyond a queue's limits, for transactions that might otherwise wait forever.
 #[derive(Debug)]
-pub struct Overdraft {
+pub struct ExtraCredit {
     /// Messages that still fit, if they are limited.
     pub messages: Option<u64>,
     /// Bytes that still fit, if they are limited.
@@ -224,7 +224,7 @@ pub struct Deliver {
     pub body: Option<Bytes>,
     /// Number of earlier deliveries.
     pub deliveries: u32,
-    pub past: packhorse_queue::Past,
+    pub past: packhorse_queue::EarlierDeliveries,
     /// Set for a redelivery from a queue that was declared over AMQP 0-9-1. Requeuing is routine
     /// there, so only the queue's own delivery limit applies.
     pub has_queue_type: bool,
@@ -264,8 +264,8 @@ pub enum TxnAnswer {
     },
     /// The user may not make this request, and nothing has changed.
     Denied { to: ReplyTo, error: Error },
-    /// A home on another shard has refused an operation, after the client had already been told
-    /// that it was accepted.
+    /// A coordinator on another shard has refused an operation, after the client had already been
+    /// told that it was accepted.
     Refused {
         control: Control,
         txn: TxnId,

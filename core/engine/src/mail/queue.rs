@@ -1,4 +1,4 @@
-//! Requests that links and transaction homes make of a queue.
+//! Requests that links and transaction coordinators make of a queue.
 
 use super::{Answer, ClientKey, LinkRef, TxnAnswer};
 use crate::error::Error;
@@ -81,20 +81,20 @@ pub enum Request {
         txn: TxnId,
         keys: Vec<DeliveryKey>,
     },
-    /// The transaction's home asks for the work that is staged in this queue. The queue answers
-    /// once all `operations` operations have arrived.
+    /// The transaction's coordinator asks for the work that is staged in this queue. The queue
+    /// answers once all `operations` operations have arrived.
     Gather {
         txn: TxnId,
         operations: u64,
         purpose: Purpose,
     },
-    /// The transaction's home tells the queue the result of a prepare, commit or rollback.
+    /// The transaction's coordinator tells the queue the result of a prepare, commit or rollback.
     Apply {
         txn: TxnId,
         operations: u64,
         resolution: Resolution,
     },
-    /// The home refused `operations` operations that were already sent to the queue.
+    /// The coordinator refused `operations` operations that were already sent to the queue.
     DropRefused {
         txn: TxnId,
         operations: u64,
@@ -192,7 +192,7 @@ impl Pacing {
 pub enum Completion {
     /// The message is enqueued, and the link is answered if it gave a tag.
     Enqueue { from: LinkRef, confirm: Option<u64> },
-    /// The message is staged in a transaction whose home has been told about it.
+    /// The message is staged in a transaction whose coordinator has been told about it.
     Stage(TxnId),
 }
 

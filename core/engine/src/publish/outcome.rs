@@ -73,7 +73,8 @@ impl Outcome {
             && let Some(tag) = send.delayable_tag()
         {
             // The answer below is one more.
-            cx.tallies.expect(link, tag, self.delaying_targets + 1);
+            cx.pending_answers
+                .expect(link, tag, self.delaying_targets + 1);
         }
 
         match (self.error, send.confirm) {

@@ -1,7 +1,7 @@
 //! How the capacity of a queue with limits is shared among its producers.
 //!
 //! Credit stops at the limits, with one exception. If open transactions occupy the queue, its
-//! blocked producers are offered an *overdraft* up to twice the limits. A link takes it only for a
+//! blocked producers are offered extra credit, up to twice the limits. A link takes it only for a
 //! transaction that may be part of a deadlock. Messages beyond twice the limits are handled in
 //! [`super::waiting`].
 
@@ -9,7 +9,7 @@ use super::capacity_for_peers;
 use super::driver::Driver;
 use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
-use crate::mail::{Answer, Claim, LinkRef, Overdraft, ProducerSignal};
+use crate::mail::{Answer, Claim, ExtraCredit, LinkRef, ProducerSignal};
 use crate::per_slot::PerSlot;
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_queue::{Empty, Queue};
@@ -90,7 +90,7 @@ impl Producers {
 
     /// Offers the blocked producers credit beyond the queue's limits, if open transactions may be
     /// what keeps the queue full. The producers stay on the list for regular capacity.
-    fn offer_overdraft(&self, cx: &mut Context, queue: &Queue, waiting: &Waiting) {
+    fn offer_extra_credit(&self, cx: &mut Context, queue: &Queue, waiting: &Waiting) {
         let work = queue.open_work(waiting.next_length());
         let failed: Arc<[_]> = waiting.failed().collect();
         let fillers: Arc<[_]> = waiting.fillers().collect();
@@ -100,13 +100,13 @@ impl Producers {
 
         // Messages that already wait come first, so nothing is free while there are any.
         let (messages, bytes) = if waiting.is_empty() {
-            queue.free_below_ceiling()
+            queue.free_below_hard_limit()
         } else {
             (Some(0), None)
         };
 
         for &link in self.blocked.keys() {
-            let offer = Overdraft {
+            let offer = ExtraCredit {
                 messages,
                 bytes,
                 work,
@@ -114,7 +114,7 @@ impl Producers {
                 failed: Arc::clone(&failed),
             };
             cx.outbox
-                .answer(link, Answer::Producer(ProducerSignal::Overdraft(offer)));
+                .answer(link, Answer::Producer(ProducerSignal::ExtraCredit(offer)));
         }
     }
 }
@@ -217,7 +217,7 @@ impl Capacity {
             producers.grant_one_each(cx);
         }
         if check_is_due {
-            producers.offer_overdraft(cx, queue, waiting);
+            producers.offer_extra_credit(cx, queue, waiting);
         }
 
         let may_stall = !waiting.is_idle()

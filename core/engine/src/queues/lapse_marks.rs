@@ -1,7 +1,7 @@
 //! Remembers which messages a node accepted while it was not current. The cluster may have deleted
 //! their queue before they arrived, so that deletion must not discard them.
 //!
-//! A queue's *lapse mark* is its next sequence number at the last time that the node was current.
+//! Each queue is marked with its next sequence number at the last time that the node was current.
 //! The mark is stored in the batch of the first message beyond it. A queue without a stored mark
 //! therefore has no such message after a restart.
 

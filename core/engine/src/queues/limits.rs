@@ -6,7 +6,8 @@ use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AGENT, Answer, Completion, HomeInput, Message, PUBLICATION_LINK, Pacing, Payload, STORE_OUTBOX,
+    AGENT, Answer, Completion, CoordinatorInput, Message, PUBLICATION_LINK, Pacing, Payload,
+    STORE_OUTBOX,
 };
 use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
@@ -75,7 +76,7 @@ impl Rejection {
 
     /// Returns the rejection of a message that would take a queue above twice its limits.
     #[cold]
-    pub(super) fn at_ceiling(queue: &Queue, length: u64) -> Rejection {
+    pub(super) fn at_hard_limit(queue: &Queue, length: u64) -> Rejection {
         let text = match queue.settings().limits.max_bytes {
             Some(max) if queue.never_fits(length) => format!(
                 "a message of {length} bytes is too large for queue \"{}\", which takes at most {max} bytes",
@@ -158,7 +159,8 @@ impl Rejection {
             Completion::Stage(txn) => {
                 // Report the failure first. The refused operation may be the last that the queue
                 // waits for before it hands its part to the home, which would then commit.
-                cx.outbox.tell_home(HomeInput::Failed { txn, cause });
+                cx.outbox
+                    .tell_coordinator(CoordinatorInput::Failed { txn, cause });
                 driver.apply_to(cx, id, Input::StageRefused { txn });
             }
         }

@@ -5,7 +5,7 @@ use super::slots::Slots;
 use crate::context::Context;
 use crate::idle::IdleSlots;
 use crate::per_slot::PerSlot;
-use crate::storage::CacheClaim;
+use crate::storage::CacheEstimate;
 use packhorse_model::QueueId;
 use packhorse_queue::Queue;
 use packhorse_store::Loaded;
@@ -22,7 +22,7 @@ const MIN_CROWDED_BYTES: u64 = 1 << 20;
 /// The memory that is charged to one queue.
 #[derive(Debug, Default)]
 struct Footprint {
-    claim: CacheClaim,
+    claim: CacheEstimate,
     index_bytes: u64,
 }
 
@@ -42,7 +42,7 @@ impl Memory {
     pub(super) fn update(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
         let footprint = self.footprints.get_or_default(slot);
         cx.storage
-            .update_claim(&mut footprint.claim, queue.unpaged());
+            .update_estimate(&mut footprint.claim, queue.unpaged());
 
         self.index_bytes -= footprint.index_bytes;
         footprint.index_bytes = match queue.index_bytes() {
@@ -58,7 +58,7 @@ impl Memory {
         let Some(mut footprint) = self.footprints.remove(slot) else {
             return;
         };
-        cx.storage.update_claim(&mut footprint.claim, (0, 0));
+        cx.storage.update_estimate(&mut footprint.claim, (0, 0));
         self.index_bytes -= footprint.index_bytes;
     }
 
@@ -79,9 +79,9 @@ impl Memory {
             && self.index_bytes * u64::from(cx.config.shards) > cx.config.memory_bytes / 4 * 3
     }
 
-    pub(super) fn claim_loaded(&mut self, cx: &mut Context, slot: usize, loaded: &Loaded) {
+    pub(super) fn note_loaded_bytes(&mut self, cx: &mut Context, slot: usize, loaded: &Loaded) {
         cx.storage
-            .claim_loaded(&mut self.footprints.get_or_default(slot).claim, loaded);
+            .note_loaded_bytes(&mut self.footprints.get_or_default(slot).claim, loaded);
     }
 
     /// Shrinks the previous queue when recovery moves on to `queue`. The idle sweep would not free

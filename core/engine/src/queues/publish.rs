@@ -43,7 +43,7 @@ impl Publisher<'_> {
         match self.driver.slots.admission(slot) {
             Admission::Open => {}
             Admission::Sealed => return self.hold_for_seal(cx, id, message.clone()),
-            Admission::Defunct => return self.reject_as_deleted(cx, id, message),
+            Admission::Terminating => return self.reject_as_deleted(cx, id, message),
         }
         if self.topics.awaits_routes(cx, id) {
             return self.defer(cx, slot, message.clone());
@@ -52,7 +52,7 @@ impl Publisher<'_> {
         self.publish_to(cx, slot, message);
     }
 
-    /// Rejects a message for a defunct queue, which still counts its transactions' operations.
+    /// Rejects a message for a terminating queue, which still counts its transactions' operations.
     #[cold]
     fn reject_as_deleted(&mut self, cx: &mut Context, id: QueueId, message: &Message<'_>) {
         Rejection::deleted().send(cx, self.driver, id, message);
@@ -139,7 +139,7 @@ impl Publisher<'_> {
             return self
                 .backpressure
                 .waiting
-                .reject_at_ceiling(cx, self.driver, slot, message);
+                .reject_at_hard_limit(cx, self.driver, slot, message);
         }
         if let Err(rejection) = check_limits(cx, queue, message) {
             return self.reject(cx, slot, rejection, message);
@@ -207,7 +207,7 @@ impl Publisher<'_> {
             return self
                 .backpressure
                 .waiting
-                .reject_at_ceiling(cx, self.driver, slot, message);
+                .reject_at_hard_limit(cx, self.driver, slot, message);
         }
 
         let is_excess = blocks(queue);
@@ -270,7 +270,7 @@ impl Publisher<'_> {
                 .driver
                 .seals
                 .check_copy(&self.driver.slots[slot], copy)?,
-            Admission::Defunct => return Ok(CopyVerdict::Deleted),
+            Admission::Terminating => return Ok(CopyVerdict::Deleted),
         }
 
         let id = self.driver.slots[slot].id();
@@ -291,7 +291,7 @@ impl Publisher<'_> {
 
         let queue = &self.driver.slots[slot];
         if is_oversized(queue, copy) {
-            return Err(Rejection::at_ceiling(queue, copy.payload.length()));
+            return Err(Rejection::at_hard_limit(queue, copy.payload.length()));
         }
         let is_excess = blocks(queue);
         self.check_without_credit(cx, slot, copy, is_excess)?;

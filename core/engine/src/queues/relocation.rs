@@ -198,7 +198,7 @@ impl Relocations {
 
     /// Completes the settlements of waiting dead letters that were purged or found damaged.
     pub(super) fn settle_removed(&mut self, cx: &mut Context, queue: &Queue) {
-        let is_removed = |from: &EntryKey, _: &mut Receipt| !queue.is_doomed(from.sequence);
+        let is_removed = |from: &EntryKey, _: &mut Receipt| !queue.is_relocating(from.sequence);
         for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), is_removed) {
             cx.when_durable(Due::Settled(receipt));
         }
@@ -474,8 +474,8 @@ impl Driver {
             cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || {
                 "the expiry queue is full".into()
             });
-        } else if is_dead_letter(&relocation) && !queue.jammed() {
-            // Warn only of the first refusal in a row. The queue is jammed from then on.
+        } else if is_dead_letter(&relocation) && !queue.dead_letter_queue_full() {
+            // Warn only of the first refusal in a row. The queue remembers it from then on.
             let text = format!(
                 "queue \"{}\": message {} stays here, because the dead-letter queue cannot take it",
                 queue.name(),
@@ -529,7 +529,7 @@ impl Driver {
 
         // An edited or promoted message gets a new record, instead of moving its old one.
         let is_rewritten = replacement.is_some() || promotion.has_content();
-        let is_still_leaving = self.slots[slot].is_doomed(from.sequence);
+        let is_still_leaving = self.slots[slot].is_relocating(from.sequence);
         if is_still_leaving {
             promotion.write(cx, to, &relocation);
         }

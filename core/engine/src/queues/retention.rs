@@ -57,7 +57,7 @@ const GRACE_MS: u64 = 20_000;
 
 /// Returns whether a list waits for this load, and not a queue.
 pub(super) fn is_for_list(load: &LoadEntries) -> bool {
-    load.queue.is_companion() || remains::is_slice(load)
+    load.queue.is_retention_queue() || remains::is_slice(load)
 }
 
 /// Tells a queue whose deletion begins where a restore can take its fetched messages.
@@ -393,9 +393,9 @@ impl Retention<'_> {
         true
     }
 
-    /// Returns whether a stored queue of this shard is a companion, or is marked as deleted.
+    /// Returns whether a stored queue of this shard is a retention queue, or is marked as deleted.
     fn is_hidden(&self, stored: QueueId) -> bool {
-        stored.is_companion()
+        stored.is_retention_queue()
             || (self.lists.get(stored).is_some() && self.driver.slots.find(stored).is_none())
     }
 

@@ -18,8 +18,8 @@ pub(super) enum Admission {
     Open,
     /// Sends wait for the outcome of a deletion. See [`super::seals`].
     Sealed,
-    /// The queue was deleted. See [`super::defunct`].
-    Defunct,
+    /// The queue was deleted. See [`super::terminating`].
+    Terminating,
 }
 
 /// A queue and its membership in the lists of [`Slots`].
@@ -64,11 +64,11 @@ impl Slots {
         self.by_id.get(&id).copied()
     }
 
-    /// As [`Slots::find`], but also leaves out a defunct queue.
+    /// As [`Slots::find`], but also leaves out a terminating queue.
     #[inline]
     pub(super) fn find_live(&self, id: QueueId) -> Option<usize> {
         self.find(id)
-            .filter(|slot| self.admission(*slot) != Admission::Defunct)
+            .filter(|slot| self.admission(*slot) != Admission::Terminating)
     }
 
     #[inline]

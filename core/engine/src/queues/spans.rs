@@ -33,7 +33,7 @@ pub(super) fn on_deliver(
 #[cold]
 pub(super) fn on_settled(cx: &mut Context, queue: &Queue, sequence: Sequence) {
     let Some(tracer) = &mut cx.spans else { return };
-    let outcome = if queue.is_doomed(sequence) {
+    let outcome = if queue.is_relocating(sequence) {
         "dead-lettered"
     } else if queue.entry(sequence).is_some() {
         "returned"

@@ -11,7 +11,7 @@ use super::forward;
 use super::subscribers::merge_earlier_annotations;
 use super::topics::Source;
 use crate::context::Context;
-use crate::mail::{ClientKey, HomeInput, Message, Pacing, Request};
+use crate::mail::{ClientKey, CoordinatorInput, Message, Pacing, Request};
 use packhorse_model::{
     Content, EntryKey, HeadFlags, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId,
     TxnId,
@@ -35,9 +35,9 @@ struct Part {
 enum Stage {
     #[default]
     Open,
-    /// The home waits for the part.
+    /// The coordinator waits for the part.
     Requested,
-    /// The home has the part and may have written its record.
+    /// The coordinator has the part and may have written its record.
     HandedOver,
     Prepared,
 }
@@ -122,8 +122,8 @@ impl Staged {
         }
     }
 
-    /// Drops the transactions' parts in a deleted queue. A home that has already requested its part
-    /// is told now. Any other home finds out when it requests the part.
+    /// Drops the transactions' parts in a deleted queue. A coordinator that has already requested
+    /// its part is told now. Any other coordinator finds out when it requests the part.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, queue: QueueId) {
         for (txn, stage) in self.stages(queue).collect::<Vec<_>>() {
             self.remove(cx, queue, txn);
@@ -133,7 +133,7 @@ impl Staged {
         }
     }
 
-    /// Sends a complete part, with its bodies, to the home.
+    /// Sends a complete part, with its bodies, to the coordinator.
     pub(super) fn hand_over(
         &mut self,
         cx: &mut Context,
@@ -158,7 +158,7 @@ impl Staged {
         }
         part.pieces = staged.pieces.share(&mut part.ops);
 
-        cx.outbox.tell_home(HomeInput::Gathered {
+        cx.outbox.tell_coordinator(CoordinatorInput::Gathered {
             txn,
             queue,
             answer: Gathered::Ready {
@@ -239,14 +239,15 @@ impl Staged {
 /// result is the same as if the transaction had committed just before the deletion.
 pub(super) fn fail_for_deletion(cx: &mut Context, queue: QueueId, txn: TxnId) {
     if !queue.is_transient() {
-        cx.outbox.tell_home(HomeInput::Failed {
+        cx.outbox.tell_coordinator(CoordinatorInput::Failed {
             txn,
             cause: Cause::QueueGone,
         });
     }
 }
 
-/// Answers a home that asks for its part in a deleted queue, by the rule of [`fail_for_deletion`].
+/// Answers a coordinator that asks for its part in a deleted queue, by the rule of
+/// [`fail_for_deletion`].
 pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
     let empty = Gathered::Ready {
         part: TxnPart::default(),
@@ -259,10 +260,10 @@ pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
         Gathered::Gone
     };
     cx.outbox
-        .tell_home(HomeInput::Gathered { txn, queue, answer });
+        .tell_coordinator(CoordinatorInput::Gathered { txn, queue, answer });
 }
 
-/// Adds operations to parts, and gathers the parts for their homes.
+/// Adds operations to parts, and gathers the parts for their coordinators.
 impl Driver {
     /// Adds a new message to a transaction's part in the queue in `slot`.
     #[inline]
@@ -367,11 +368,11 @@ impl Driver {
             return fail_for_deletion(cx, id, txn);
         };
 
-        // The queue's effects run last. They may hand the completed part to the home, which must
-        // have learned of a failure by then.
+        // The queue's effects run last. They may hand the completed part to the coordinator, which
+        // must have learned of a failure by then.
         let is_staged = self.handle(cx, slot, input).settled();
         if !is_staged {
-            cx.outbox.tell_home(HomeInput::Failed {
+            cx.outbox.tell_coordinator(CoordinatorInput::Failed {
                 txn,
                 cause: Cause::Stale,
             });

@@ -15,7 +15,8 @@ use packhorse_model::{
     Content, IdMap, Outcome, Overlay, QueueId, QueueKind, QueueType, Seed, SortedMap, SortedSet,
 };
 use packhorse_queue::{
-    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Passive, Past, Queue,
+    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, EarlierDeliveries, Input, Passive,
+    Queue,
 };
 
 #[derive(Debug)]
@@ -174,7 +175,7 @@ impl Subscribers {
         let past = if deliveries > 0 {
             queue.past(key)
         } else {
-            Past::default()
+            EarlierDeliveries::default()
         };
 
         let deliver = Deliver {

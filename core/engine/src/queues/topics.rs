@@ -37,7 +37,7 @@ use deferred::Deferred;
 use hosted::Hosted;
 use limits::LimitedSources;
 use occupancy::{Mirrors, RemoteQueue};
-use packhorse_lane::wire::Audience;
+use packhorse_lane::wire::SubscriberSet;
 use packhorse_model::{
     Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet,
 };
@@ -124,7 +124,7 @@ enum Place {
 #[derive(Debug, Default)]
 pub(super) struct Source {
     /// The subscriptions that a forwarder serves. `None` for a topic.
-    audience: Option<Audience>,
+    subscriber_set: Option<SubscriberSet>,
     targets: SortedMap<QueueId, Target>,
     publishers: Publishers,
     published: u64,
@@ -137,7 +137,7 @@ impl Source {
     /// Returns whether the source is a topic, whose messages were published on this broker.
     #[inline]
     fn is_topic(&self) -> bool {
-        self.audience.is_none()
+        self.subscriber_set.is_none()
     }
 }
 
@@ -161,12 +161,12 @@ fn is_bindable(id: QueueId) -> bool {
 }
 
 /// Returns whether a subscription is among those that a forwarder's messages are meant for.
-fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
-    match audience {
-        Audience::Broker(_) => true,
-        // A subscription with a name is an audience of its own.
-        Audience::Node(_) => binding.key.is_none(),
-        Audience::Subscription { key, .. } => binding.digest() == Some(key),
+fn is_in_subscriber_set(binding: &Binding, subscriber_set: SubscriberSet) -> bool {
+    match subscriber_set {
+        SubscriberSet::Broker(_) => true,
+        // A subscription with a name is a subscriber set of its own.
+        SubscriberSet::Node(_) => binding.key.is_none(),
+        SubscriberSet::Subscription { key, .. } => binding.digest() == Some(key),
     }
 }
 
@@ -248,11 +248,11 @@ impl TopicsMut<'_> {
     }
 
     /// Makes the queue in `slot` a source, and connects the subscriptions that match its name.
-    fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
+    fn open_source(&mut self, slot: usize, subscriber_set: Option<SubscriberSet>) {
         let name = self.driver.slots[slot].name().clone();
         self.driver.slots[slot].set_fans_out(true);
         let source = Box::new(Source {
-            audience,
+            subscriber_set,
             ..Source::default()
         });
         self.driver.sources.insert(slot, source);
@@ -445,8 +445,8 @@ impl TopicsMut<'_> {
 
         // A forwarder feeds only the subscriptions that its messages were sent for.
         if let Some(state) = self.driver.sources.get(source)
-            && let Some(audience) = state.audience
-            && (id.has_virtual_topic() || !is_in_audience(binding, audience))
+            && let Some(subscriber_set) = state.subscriber_set
+            && (id.has_virtual_topic() || !is_in_subscriber_set(binding, subscriber_set))
         {
             return;
         }
@@ -521,24 +521,24 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Makes a forwarder deliver to the local subscriptions of `audience`. `None` stops its
+    /// Makes a forwarder deliver to the local subscriptions of `subscriber_set`. `None` stops its
     /// deliveries.
     pub fn deliver_forwarded(
         &mut self,
         cx: &mut Context,
         forwarder: QueueId,
-        audience: Option<Audience>,
+        subscriber_set: Option<SubscriberSet>,
     ) {
         let Some(slot) = self.driver.slots.find(forwarder) else {
             return;
         };
-        if audience.is_none() {
+        if subscriber_set.is_none() {
             return self.close_source(cx, slot);
         }
 
         let is_delivering = self.driver.sources.get(slot).is_some();
         if !is_delivering {
-            self.open_source(slot, audience);
+            self.open_source(slot, subscriber_set);
         }
     }
 

@@ -1,11 +1,11 @@
-//! Messages that would take a queue above its *ceiling*, twice its limits. They wait in memory,
-//! unconfirmed and in order of arrival, until they fit.
+//! Messages that would take a queue above its hard limit, twice the configured one. They wait in
+//! memory, unconfirmed and in order of arrival, until they fit.
 //!
-//! Credit alone cannot enforce the ceiling: every producer needs at least one credit, credit says
-//! nothing about size, and credit that was granted under a higher limit may still be used.
+//! Credit alone cannot enforce the hard limit: every producer needs at least one credit, credit
+//! says nothing about size, and credit that was granted under a higher limit may still be used.
 //!
 //! A *relay* is a producer without a fixed address, so its credit does not depend on any queue. Its
-//! messages start to wait when the queue reaches its limits, not its ceiling, and are rejected
+//! messages start to wait when the queue reaches its configured limits, and are rejected
 //! after a timeout.
 
 use super::driver::Driver;
@@ -157,8 +157,8 @@ impl Waiting {
             return false;
         }
 
-        // A relayed message waits at the queue's limits, and any other only at its ceiling.
-        (is_relayed && queue.full().is_some()) || queue.exceeds_ceiling(length).is_some()
+        // A relayed message waits at the configured limits, and any other only at its hard limit.
+        (is_relayed && queue.full().is_some()) || queue.exceeds_hard_limit(length).is_some()
     }
 
     fn has_failed(&self, message: &Message<'_>) -> bool {
@@ -353,7 +353,7 @@ impl WaitingMessages {
     ) {
         let name = topology.dead_letter_target(cx, queue.id(), Reason::Overflow);
         let target = topology.directory().by_name(&name);
-        self.queues[slot].drops_may_fail = queue.jammed()
+        self.queues[slot].drops_may_fail = queue.dead_letter_queue_full()
             || target
                 .and_then(|target| topology.route(target.id))
                 .is_some_and(|route| route.limited);
@@ -372,7 +372,7 @@ impl WaitingMessages {
         let waiting = &mut self.queues[slot];
         let budget = cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(cx.config.shards);
         if waiting.has_failed(&message) || self.bytes + memory_of(&message) > budget {
-            return self.reject_at_ceiling(cx, driver, slot, &message);
+            return self.reject_at_hard_limit(cx, driver, slot, &message);
         }
 
         self.bytes += memory_of(&message);
@@ -400,7 +400,7 @@ impl WaitingMessages {
         let Some(message) = self.pop(slot, sender) else {
             return false;
         };
-        self.reject_at_ceiling(cx, driver, slot, &message);
+        self.reject_at_hard_limit(cx, driver, slot, &message);
         true
     }
 
@@ -477,7 +477,7 @@ impl WaitingMessages {
     }
 
     #[cold]
-    pub(super) fn reject_at_ceiling(
+    pub(super) fn reject_at_hard_limit(
         &mut self,
         cx: &mut Context,
         driver: &mut Driver,
@@ -486,7 +486,7 @@ impl WaitingMessages {
     ) {
         let queue = &driver.slots[slot];
         let id = queue.id();
-        let rejection = Rejection::at_ceiling(queue, message.payload.length());
+        let rejection = Rejection::at_hard_limit(queue, message.payload.length());
 
         match message.completion {
             Completion::Stage(txn) => {

@@ -211,10 +211,10 @@ impl Storage {
         self.load(load);
     }
 
-    /// Loads bodies from a companion of a queue.
-    pub(crate) fn peek_retained(&mut self, companion: QueueId, from: Sequence, count: u32) {
+    /// Loads bodies from one of a queue's retention queues.
+    pub(crate) fn peek_retained(&mut self, retention_queue: QueueId, from: Sequence, count: u32) {
         let load = Load {
-            queue: companion,
+            queue: retention_queue,
             level: Retain::LEVEL,
             from,
             count,

@@ -62,11 +62,11 @@ pub(crate) enum Spilling {
 #[derive(Debug, Default)]
 pub struct BodyCache {
     slots: VecDeque<Slot>,
-    /// For each slot, the claimed bytes that are released when it is evicted. A *claim* is a
-    /// queue's estimate of the cached bytes that it still needs; see [`super::working_set`].
-    claims: VecDeque<u64>,
-    /// The sum of `claims`.
-    claimed: u64,
+    /// For each slot, the bytes that stop counting as needed when it is evicted; see
+    /// [`super::working_set`].
+    estimates: VecDeque<u64>,
+    /// The sum of `estimates`.
+    needed: u64,
     /// The number of the first slot's buffer. Numbers start at 1, because 0 means "not in memory".
     oldest: u64,
     /// Memory held by all buffers.
@@ -100,8 +100,8 @@ const MAX_SPARE_BYTES: usize = 1 << 20;
 /// The cache keeps at least this size, however much memory the shard uses elsewhere. That is enough
 /// for the batches and loads in progress.
 const MIN_CACHE_BYTES: u64 = 8 << 20;
-/// The cache is trimmed when it exceeds twice the claimed bytes by more than this.
-const UNCLAIMED_BYTES: u64 = 4 << 20;
+/// The cache is trimmed when it exceeds twice the needed bytes by more than this.
+const SLACK_BYTES: u64 = 4 << 20;
 
 impl BodyCache {
     /// Creates a cache of about `budget` bytes. Transactions may pin up to `pinned_max` bytes.
@@ -183,21 +183,21 @@ impl BodyCache {
         self.reserved = quarter + other_memory + excess;
     }
 
-    /// Claims `bytes` of the cache until the buffer that is now the newest is evicted. Returns that
+    /// Counts `bytes` as needed until the buffer that is now the newest is evicted. Returns that
     /// buffer's number.
-    pub(super) fn claim(&mut self, bytes: u64) -> u64 {
-        if let Some(claim) = self.claims.back_mut() {
-            *claim += bytes;
-            self.claimed += bytes;
+    pub(super) fn add_needed(&mut self, bytes: u64) -> u64 {
+        if let Some(estimate) = self.estimates.back_mut() {
+            *estimate += bytes;
+            self.needed += bytes;
         }
         self.oldest + self.slots.len() as u64 - 1
     }
 
-    /// Releases a claim, unless the eviction of its buffer has already done so.
+    /// Stops counting bytes as needed, unless the eviction of its buffer has already done so.
     pub(super) fn unclaim(&mut self, buffer: u64, bytes: u64) {
         if let Some(index) = buffer.checked_sub(self.oldest) {
-            self.claims[index as usize] -= bytes;
-            self.claimed -= bytes;
+            self.estimates[index as usize] -= bytes;
+            self.needed -= bytes;
         }
     }
 
@@ -217,7 +217,7 @@ impl BodyCache {
     /// Adds a buffer that the caller fills later, and returns its number.
     pub(crate) fn open(&mut self) -> u64 {
         self.slots.push_back(Slot::Open);
-        self.claims.push_back(0);
+        self.estimates.push_back(0);
         self.oldest + self.slots.len() as u64 - 1
     }
 
@@ -327,10 +327,10 @@ impl BodyCache {
         }
     }
 
-    /// Evicts stored buffers while the cache far exceeds the claims. Stops at a buffer of
+    /// Evicts stored buffers while the cache far exceeds the needed bytes. Stops at a buffer of
     /// non-persistent bodies, which the caller must pass to [`BodyCache::put_back`].
     pub(super) fn trim(&mut self, durable: Ticket) -> Option<Spill> {
-        while self.bytes > UNCLAIMED_BYTES + 2 * self.claimed {
+        while self.bytes > SLACK_BYTES + 2 * self.needed {
             match self.slots.front()? {
                 Slot::Volatile { .. } => return self.oldest_volatile(),
                 Slot::Stored { after, .. } if *after > durable => break,
@@ -369,14 +369,14 @@ impl BodyCache {
             }
         }
 
-        self.claimed -= self.claims.pop_front().unwrap_or(0);
+        self.needed -= self.estimates.pop_front().unwrap_or(0);
         self.oldest += 1;
 
         // Give back the memory of the tables once they are less than a quarter full.
         let enough = 2 * self.slots.len().max(1024);
         if self.slots.capacity() > 2 * enough {
             self.slots.shrink_to(enough);
-            self.claims.shrink_to(enough);
+            self.estimates.shrink_to(enough);
         }
     }
 

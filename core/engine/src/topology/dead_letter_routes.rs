@@ -1,10 +1,10 @@
 //! Where the dead letters of an AMQP 0-9-1 queue go, and whose permissions allow that.
 //!
-//! The users who have declared a queue are its *declarers*. Its dead-letter route is allowed while
-//! any of them may send there. For a declarer who has been removed, the last known rights apply.
-//! Removing a user therefore neither blocks that user's queues nor lets them route to more
-//! destinations. A user without any permission in the queue's virtual host counts as removed,
-//! because provisioning tools delete the permissions first.
+//! A queue's dead-letter route is allowed while any user who has declared the queue may send there.
+//! For a declarer who has been removed, the last known rights apply. Removing a user therefore
+//! neither blocks that user's queues nor lets them route to more destinations. A user without any
+//! permission in the queue's virtual host counts as removed, because provisioning tools delete the
+//! permissions first.
 
 use super::forwarding::Rules;
 use super::{Search, Topology};

@@ -36,13 +36,13 @@ impl Topology {
     }
 
     /// Returns whether a deleted queue has given up its name, but still has contents.
-    pub(crate) fn is_defunct(&self, id: QueueId) -> bool {
-        self.defunct.contains(&id)
+    pub(crate) fn is_terminating(&self, id: QueueId) -> bool {
+        self.terminating.contains(&id)
     }
 
     /// Registry only: keeps the remaining dead letters of a deleted virtual host from its successor.
-    pub fn make_defunct_private(&mut self, cx: &mut Context, host: &str) {
-        for id in Vec::from_iter(self.defunct.iter().copied()) {
+    pub fn make_terminating_private(&mut self, cx: &mut Context, host: &str) {
+        for id in Vec::from_iter(self.terminating.iter().copied()) {
             if let Some(queue) = self.directory.by_id(id)
                 && Host::of(queue.name.as_str()).name() == host
                 && let Some(mut stored) = self.stored_generation(id)

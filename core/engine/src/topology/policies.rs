@@ -4,8 +4,8 @@
 //! [Stored policies](stored) rank between the rules and the own settings, and their
 //! limits also apply where they are lower than the queue's.
 //!
-//! A *target* is a dead-letter or expiry queue. The *chooser* of a target is the user who
-//! configured it, and who must have the right to send there.
+//! The author of a setting that names a target, a dead-letter or expiry queue, must have the right
+//! to send there.
 //!
 //! Every shard derives the policies of all queues. Only the own settings of queues that an operator
 //! declared are stored.
@@ -25,7 +25,7 @@ use crate::command::PolicyId;
 use crate::config::Config;
 use crate::context::Context;
 use crate::mail::{
-    Body, Choosers, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail,
+    Body, LinksMail, Principal, QueueDefinition, QueuesMail, SettingAuthors, TopologyMail,
 };
 use crate::options::Options;
 use layers::Layers;
@@ -44,17 +44,17 @@ use std::sync::Arc;
 use stored::{SIZE_LIMIT, Selection, StoredPolicies};
 use templates::Template;
 
-/// The suffix of a stored line that names the chooser of a setting, as in `dead_letter.by=alice`.
-const CHOOSER_SUFFIX: &str = ".by";
+/// The suffix of a stored line that names the author of a setting, as in `dead_letter.by=alice`.
+const AUTHOR_SUFFIX: &str = ".by";
 
-/// The chooser that marks a setting as chosen without naming a user.
+/// The author that marks a setting as explicit without naming a user.
 pub(super) const NO_USER: &str = "";
 
 /// The own settings of a queue that an operator has declared.
 #[derive(Debug, Default, PartialEq)]
 struct Declared {
     own: PolicyPatch,
-    choosers: Choosers,
+    authors: SettingAuthors,
 }
 
 #[derive(Debug)]
@@ -94,8 +94,8 @@ impl Policies {
         }
     }
 
-    fn choosers(&self, id: QueueId) -> Option<&Choosers> {
-        self.declared.get(&id).map(|declared| &declared.choosers)
+    fn authors(&self, id: QueueId) -> Option<&SettingAuthors> {
+        self.declared.get(&id).map(|declared| &declared.authors)
     }
 
     /// Returns the oldest queue whose own settings have `name` as its dead-letter or expiry queue.
@@ -312,8 +312,8 @@ impl Topology {
         policies: &Selection,
     ) -> PolicyPatch {
         let mut own = self.own_settings(config, queue);
-        if let Some(choosers) = self.policies.choosers(queue.id) {
-            self.remove_overridden_defaults(queue, &mut own, choosers, policies);
+        if let Some(authors) = self.policies.authors(queue.id) {
+            self.remove_overridden_defaults(queue, &mut own, authors, policies);
         }
         own
     }
@@ -322,12 +322,12 @@ impl Topology {
         &self,
         queue: &QueueDefinition,
         own: &mut PolicyPatch,
-        choosers: &Choosers,
+        authors: &SettingAuthors,
         policies: &Selection,
     ) {
         if let Some(declaration) = self.declaration_of(queue) {
             let rules = self.rules_for(queue.address(), queue.id.kind());
-            defaults::remove_overridden(own, choosers, declaration, &rules, policies);
+            defaults::remove_overridden(own, authors, declaration, &rules, policies);
         }
     }
 
@@ -470,17 +470,17 @@ impl Topology {
         cx: &mut Context,
         id: QueueId,
         own: PolicyPatch,
-        choosers: Choosers,
+        authors: SettingAuthors,
     ) {
-        store(cx, id, Some(encode(&own, &choosers)));
+        store(cx, id, Some(encode(&own, &authors)));
         cx.outbox.send_to_others(|| {
             Body::Topology(TopologyMail::OwnSettings {
                 id,
                 own: own.clone(),
-                choosers: choosers.clone(),
+                authors: authors.clone(),
             })
         });
-        self.set_own_settings(cx, id, own, choosers);
+        self.set_own_settings(cx, id, own, authors);
     }
 
     pub(super) fn set_own_settings(
@@ -488,10 +488,10 @@ impl Topology {
         cx: &mut Context,
         id: QueueId,
         own: PolicyPatch,
-        choosers: Choosers,
+        authors: SettingAuthors,
     ) {
         let policies = &mut self.policies;
-        let declared = Declared { own, choosers };
+        let declared = Declared { own, authors };
         if *policies.recent_declared != declared {
             policies.recent_declared = Arc::new(declared);
         }
@@ -503,27 +503,27 @@ impl Topology {
     }
 
     /// Returns who has chosen a queue's own settings.
-    pub fn choosers(&self, id: QueueId) -> Choosers {
-        self.policies.choosers(id).cloned().unwrap_or_default()
+    pub fn authors(&self, id: QueueId) -> SettingAuthors {
+        self.policies.authors(id).cloned().unwrap_or_default()
     }
 
-    /// Returns what a queue's `choosers` become when `user` applies `set` and removes the settings
-    /// in `unset`. The user becomes the chooser of each dead-letter or expiry queue in `set`.
+    /// Returns what a queue's `authors` become when `user` applies `set` and removes the settings
+    /// in `unset`. The user becomes the author of each dead-letter or expiry queue in `set`.
     ///
     /// If the update sets a value for which the queue's protocol has a default, the value is marked
     /// as chosen, so that address rules no longer override it. A setting that is also in `unset`
     /// loses that mark. An import of definitions unsets all settings in this way.
-    pub fn choosers_after_update(
+    pub fn authors_after_update(
         &self,
         id: QueueId,
-        mut choosers: Choosers,
+        mut authors: SettingAuthors,
         user: &Principal,
         set: &PolicyPatch,
         unset: &[String],
-    ) -> Choosers {
+    ) -> SettingAuthors {
         for (setting, _) in set.iter() {
             if setting.kind == SettingKind::Queue {
-                choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+                authors.insert(setting.name, user.user().cloned().unwrap_or_default());
             }
         }
 
@@ -535,15 +535,15 @@ impl Topology {
 
         for setting in PolicySetting::ALL
             .iter()
-            .filter(|setting| defaults::needs_chooser(setting.name))
+            .filter(|setting| defaults::needs_author(setting.name))
         {
             if unset.iter().any(|name| name == setting.name) {
-                choosers.remove(setting.name);
+                authors.remove(setting.name);
             } else if set.get(setting.name).is_some() && has_protocol_defaults() {
-                choosers.insert(setting.name, NO_USER.into());
+                authors.insert(setting.name, NO_USER.into());
             }
         }
-        choosers
+        authors
     }
 
     pub(super) fn is_declared(&self, id: QueueId) -> bool {
@@ -552,9 +552,9 @@ impl Topology {
 
     /// Returns the user who chose `setting` for the queue `source`, which by default is the queue's
     /// creator. Returns `None` if the broker itself chose it.
-    pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
-        let choosers = self.policies.choosers(source);
-        let recorded = choosers.and_then(|choosers| choosers.get(setting));
+    pub(super) fn author(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
+        let authors = self.policies.authors(source);
+        let recorded = authors.and_then(|authors| authors.get(setting));
         recorded
             .or_else(|| self.creators.of(source))
             .filter(|name| !name.is_empty())
@@ -562,7 +562,7 @@ impl Topology {
 
     /// Returns the user who configured `name` as a dead-letter or expiry queue. If several queues
     /// name it, the oldest one decides.
-    pub(super) fn chooser_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
+    pub(super) fn author_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
         let source = self.policies.source_of(name)?;
         let is_dead_letter = self.policy(source)?.queue.dead_letter.as_ref() == Some(name);
         let setting = if is_dead_letter {
@@ -570,16 +570,16 @@ impl Topology {
         } else {
             "expiry"
         };
-        self.chooser(source, setting)
+        self.author(source, setting)
     }
 
     /// Restores a queue's own settings. Must follow the recovery of all queues, because it removes
     /// settings whose queue was deleted just before a crash.
     pub fn recover_own_settings(&mut self, cx: &mut Context, meta: &Meta) {
-        let Some((id, own, choosers)) = decode(meta) else {
+        let Some((id, own, authors)) = decode(meta) else {
             return;
         };
-        self.set_own_settings(cx, id, own, choosers);
+        self.set_own_settings(cx, id, own, authors);
         if self.directory.by_id(id).is_none() {
             self.remove_policy(cx, id);
         }
@@ -599,7 +599,7 @@ impl Topology {
         } else {
             self.configured_target(cx, source, reason)
         };
-        if self.is_defunct(source) {
+        if self.is_terminating(source) {
             target = self.target_after_deletion(cx, source, target);
         }
         if !self.is_taken_by_application(&cx.config, &target) {
@@ -612,8 +612,8 @@ impl Topology {
         }
     }
 
-    /// Corrects the target of a defunct queue. Its declaration is gone, and with it any dead-letter
-    /// exchange. Its virtual host may be gone too.
+    /// Corrects the target of a terminating queue. Its declaration is gone, and with it any
+    /// dead-letter exchange. Its virtual host may be gone too.
     #[cold]
     fn target_after_deletion<'a>(
         &'a self,
@@ -683,8 +683,8 @@ impl Topology {
         let target = within_host(host, named.as_str());
         if named.as_str() != REROUTING_QUEUE
             && self.policies.targets.contains(&(named.clone(), source))
-            && let Some(chooser) = self.chooser(source, setting)
-            && let Some(user) = cx.access.principal(chooser)
+            && let Some(author) = self.author(source, setting)
+            && let Some(user) = cx.access.principal(author)
             && !self.allows(&cx.access, &user, Right::Send, self.queue_scope(&target))
         {
             return within_host(host, default);
@@ -746,35 +746,35 @@ fn store(cx: &mut Context, queue: QueueId, value: Option<Vec<u8>>) {
     }
 }
 
-pub(super) fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
+pub(super) fn encode(own: &PolicyPatch, authors: &SettingAuthors) -> Vec<u8> {
     let settings = own
         .iter()
         .map(|(setting, value)| format!("{}={value}\n", setting.name));
-    let choosers = choosers
+    let authors = authors
         .iter()
-        .map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
-    settings.chain(choosers).collect::<String>().into()
+        .map(|(setting, user)| format!("{setting}{AUTHOR_SUFFIX}={user}\n"));
+    settings.chain(authors).collect::<String>().into()
 }
 
-fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
-    let (own, choosers) = decode_settings(meta.value.as_ref()?)?;
-    Some((QueueId::decode(&meta.key).ok()?, own, choosers))
+fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, SettingAuthors)> {
+    let (own, authors) = decode_settings(meta.value.as_ref()?)?;
+    Some((QueueId::decode(&meta.key).ok()?, own, authors))
 }
 
-pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
+pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, SettingAuthors)> {
     let mut own = PolicyPatch::default();
-    let mut choosers = Choosers::default();
+    let mut authors = SettingAuthors::default();
     let lines = str::from_utf8(text).ok()?.lines();
     for (name, value) in lines.filter_map(|line| line.split_once('=')) {
         if let Some(setting) = name
-            .strip_suffix(CHOOSER_SUFFIX)
+            .strip_suffix(AUTHOR_SUFFIX)
             .and_then(PolicySetting::find)
         {
-            choosers.insert(setting.name, value.into());
+            authors.insert(setting.name, value.into());
         } else {
             // Ignore a setting that this version does not know. A later version may have stored it.
             own.set(name, value).ok();
         }
     }
-    Some((own, choosers))
+    Some((own, authors))
 }

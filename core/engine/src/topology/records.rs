@@ -4,7 +4,7 @@ use super::{Topology, check_new_name, check_not_temporary, policies};
 use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{
-    Binding, Choosers, Definer, Origin, Principal, QueueDefinition, REGISTRY, SubscriptionKey,
+    Binding, Definer, Origin, Principal, QueueDefinition, REGISTRY, SettingAuthors, SubscriptionKey,
 };
 use bytes::Bytes;
 use packhorse_catalog::{Key, Kind};
@@ -61,11 +61,11 @@ impl Record {
         Record::decode(cx.catalog.value(key.kind, &key.name)?).ok()
     }
 
-    /// Replaces the own settings. A dead-letter or expiry queue without a chooser gets the creator.
-    pub fn set_settings(&mut self, own: &PolicyPatch, choosers: &Choosers) {
-        let mut recorded = Choosers::default();
+    /// Replaces the own settings. A dead-letter or expiry queue without an author gets the creator.
+    pub fn set_settings(&mut self, own: &PolicyPatch, authors: &SettingAuthors) {
+        let mut recorded = SettingAuthors::default();
         for (setting, _) in own.iter() {
-            if let Some(user) = choosers.get(setting.name) {
+            if let Some(user) = authors.get(setting.name) {
                 recorded.insert(setting.name, user.clone());
             } else if setting.kind == SettingKind::Queue {
                 recorded.insert(
@@ -78,7 +78,7 @@ impl Record {
     }
 
     /// Decodes the settings, and who has chosen them.
-    pub fn settings(&self) -> Option<(PolicyPatch, Choosers)> {
+    pub fn settings(&self) -> Option<(PolicyPatch, SettingAuthors)> {
         policies::decode_settings(self.settings.as_ref()?)
     }
 
@@ -123,7 +123,7 @@ pub(super) fn key_of_address(address: &Address) -> Key {
 impl Topology {
     /// Returns the key of a queue's record, unless the queue is deleted or belongs to one node.
     pub fn key_of(&self, id: QueueId) -> Option<Key> {
-        if id.is_transient() || self.is_defunct(id) {
+        if id.is_transient() || self.is_terminating(id) {
             return None;
         }
 
@@ -148,7 +148,7 @@ impl Topology {
         self.check_creation(cx, user.user(), QueueKind::Queue, name)?;
 
         let mut record = Record::plain(user.user());
-        record.set_settings(own, &Choosers::default());
+        record.set_settings(own, &SettingAuthors::default());
         Ok(record.encode())
     }
 
@@ -162,7 +162,7 @@ impl Topology {
 
         let own = self.own_settings(&cx.config, queue);
         if self.is_declared(queue.id) || own != PolicyPatch::default() {
-            record.set_settings(&own, &self.choosers(queue.id));
+            record.set_settings(&own, &self.authors(queue.id));
         }
         record
     }
@@ -177,14 +177,14 @@ impl Topology {
 
         // A queue that has outlived its declaration has no dead-letter exchange any more.
         if cx.catalog.get(Kind::DeclaredQueue, &name).is_none()
-            && let Some((own, choosers)) = record.settings()
+            && let Some((own, authors)) = record.settings()
         {
             let mut kept = PolicyPatch::default();
             for (setting, value) in own.iter().filter(|(_, value)| *value != REROUTING_QUEUE) {
                 kept.set(setting.name, value)
                     .expect("the value was valid before");
             }
-            record.set_settings(&kept, &choosers);
+            record.set_settings(&kept, &authors);
         }
         Some((kind, name, record.encode()))
     }

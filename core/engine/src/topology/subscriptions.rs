@@ -142,7 +142,7 @@ impl Topology {
             _ => Arc::new(binding),
         };
         self.subscriptions.set(id, Some(binding));
-        if self.directory.by_id(id).is_none() || self.is_defunct(id) {
+        if self.directory.by_id(id).is_none() || self.is_terminating(id) {
             self.define_subscription(cx, id, None);
         }
     }

@@ -3,8 +3,8 @@
 
 use packhorse_model::QueueId;
 use packhorse_store as store;
-use packhorse_store::{Batch, Figures, Numbers, Op, TxnPart};
-use packhorse_txn::{Act, Audit, Decision, Heuristic, Record, RecoveredBranch};
+use packhorse_store::{Batch, Numbers, Op, PartTotals, TxnPart};
+use packhorse_txn::{Audit, Decision, Heuristic, OperatorAction, Record, RecoveredBranch};
 
 /// Converts a transaction record into a store operation. The bodies of the record's messages are
 /// moved into `batch`.
@@ -61,17 +61,17 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             txn,
             xid,
             parts,
-            figures,
+            figures: totals,
             client,
             wall_ms,
             at_ms,
         } => {
-            let with_figures = |(queue, mut part): (QueueId, TxnPart)| {
+            let with_totals = |(queue, mut part): (QueueId, TxnPart)| {
                 part.hand_over(batch);
-                let stored = stored_figures(&figures, queue, &part);
+                let stored = stored_totals(&totals, queue, &part);
                 (queue, part, stored)
             };
-            let parts = parts.into_iter().map(with_figures).collect();
+            let parts = parts.into_iter().map(with_totals).collect();
             Op::Prepare(Box::new(store::Prepare {
                 txn,
                 xid,
@@ -115,14 +115,15 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
     }
 }
 
-/// Returns the statistics to store for a prepared part: what the home has counted for `queue`,
-/// minus the messages that the queue has dropped as duplicates. `counted` is sorted by queue.
-fn stored_figures(counted: &[(QueueId, Figures)], queue: QueueId, part: &TxnPart) -> Figures {
+/// Returns the statistics to store for a prepared part: what the coordinator has counted for
+/// `queue`, minus the messages that the queue has dropped as duplicates. `counted` is sorted by
+/// queue.
+fn stored_totals(counted: &[(QueueId, PartTotals)], queue: QueueId, part: &TxnPart) -> PartTotals {
     let total = match counted.binary_search_by_key(&queue, |(id, _)| *id) {
         Ok(index) => counted[index].1,
-        Err(_) => Figures::default(),
+        Err(_) => PartTotals::default(),
     };
-    Figures {
+    PartTotals {
         adds: total.adds.saturating_sub(part.duplicates.adds),
         bytes: total.bytes.saturating_sub(part.duplicates.bytes),
         ..total
@@ -137,7 +138,7 @@ fn sequence_numbers(parts: &[(QueueId, TxnPart)]) -> Vec<(QueueId, Numbers)> {
         .collect()
 }
 
-/// Converts an XA branch that the store has recovered into the form that its home takes.
+/// Converts an XA branch that the store has recovered into the form that its coordinator takes.
 pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
     let store::RecoveredBranch {
         txn,
@@ -172,9 +173,9 @@ pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranc
                 ..
             } = *decided;
             let act = match (outcome, commit) {
-                (Heuristic::Committed, _) | (Heuristic::Mixed, true) => Act::Commit,
-                (Heuristic::RolledBack, _) | (Heuristic::Mixed, false) => Act::Rollback,
-                (Heuristic::PartRolledBack(queue), _) => Act::Force(queue),
+                (Heuristic::Committed, _) | (Heuristic::Mixed, true) => OperatorAction::Commit,
+                (Heuristic::RolledBack, _) | (Heuristic::Mixed, false) => OperatorAction::Rollback,
+                (Heuristic::PartRolledBack(queue), _) => OperatorAction::Force(queue),
             };
             Some((outcome, audit(act, who, reason, wall_ms)))
         }
@@ -182,7 +183,7 @@ pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranc
         // rolled back by force. Report the last such rollback.
         None => lost.last().map(|lost| {
             let audit = audit(
-                Act::Force(lost.queue),
+                OperatorAction::Force(lost.queue),
                 lost.who.clone(),
                 lost.reason.clone(),
                 lost.wall_ms,

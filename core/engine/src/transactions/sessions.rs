@@ -2,7 +2,7 @@
 //! reply was lost.
 
 use crate::context::Context;
-use crate::mail::{Body, HomeInput, LinksMail, REGISTRY, TransactionsMail, TxnAnswer};
+use crate::mail::{Body, CoordinatorInput, LinksMail, REGISTRY, TransactionsMail, TxnAnswer};
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_txn::{ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};
 
@@ -47,9 +47,9 @@ impl ClientSessions {
         self.table.handle(input, cx.broker_ms(), &mut effects);
         for effect in effects {
             match effect {
-                SessionEffect::Admitted { txn, granted } => {
-                    cx.outbox.tell_home(HomeInput::Admitted { txn, granted })
-                }
+                SessionEffect::Admitted { txn, granted } => cx
+                    .outbox
+                    .tell_coordinator(CoordinatorInput::Admitted { txn, granted }),
                 SessionEffect::CloseOthers { session, but } => {
                     self.queries.insert(
                         but,

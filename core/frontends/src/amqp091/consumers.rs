@@ -13,8 +13,8 @@ use packhorse_amqp091::Method;
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
 use packhorse_engine::error::ErrorKind;
 use packhorse_engine::mail::{
-    Answer, Applicant, ApplicantKey, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction,
-    Subscription, TxnHandle,
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, PendingConsumer, PendingConsumerKey,
+    QueueAction, Subscription, TxnHandle,
 };
 use packhorse_model::{FullName, Outcome, QueueName, QueueType, SortedMap, SortedSet};
 use packhorse_queue::{ConsumerOptions, Passive};
@@ -37,7 +37,7 @@ pub(super) struct Consumers {
     fetchers: SortedMap<QueueName, u32>,
     timeouts: AckTimeouts,
     /// The admissions of the exclusive consumers.
-    exclusive: SortedMap<u32, ApplicantKey>,
+    exclusive: SortedMap<u32, PendingConsumerKey>,
     ledger: Ledger,
     /// The prefetch count for the next consumer.
     prefetch: u32,
@@ -218,15 +218,15 @@ impl Consumers {
         if FullName::parse(queue.as_str()).local() == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
-            let applicant = Applicant {
-                key: shared.applicant_key(),
+            let pending_consumer = PendingConsumer {
+                key: shared.pending_consumer_key(),
                 is_exclusive: exclusive,
             };
             let queue_stats = shared.declare(
                 broker,
-                Declaration::Queue(queue.clone(), QueueAction::Consume(applicant)),
+                Declaration::Queue(queue.clone(), QueueAction::Consume(pending_consumer)),
             )?;
-            if queue_stats.excludes(applicant) {
+            if queue_stats.excludes(pending_consumer) {
                 let text = format!("queue {} in exclusive use", located(queue.as_str()));
                 return refuse(ACCESS_REFUSED, text);
             }
@@ -245,7 +245,7 @@ impl Consumers {
         };
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
-        if exclusive && let Some(key) = shared.applicant.take() {
+        if exclusive && let Some(key) = shared.pending_consumer.take() {
             self.exclusive.insert(number, key);
         }
 
@@ -372,7 +372,7 @@ impl Consumers {
             subscriber.pump.consumer.set_role(broker, IDLE);
             subscriber.terms.mode = Mode::Idle;
             shared.needs_barrier = true;
-            self.ledger.release_claim(number);
+            self.ledger.release_reservation(number);
             self.end_exclusive_use(broker, shared, number);
             self.run(broker, shared, number, None);
         }
@@ -412,13 +412,13 @@ impl Consumers {
             }
         }
 
-        if self.ledger.has_released_claim {
+        if self.ledger.has_released_reservation {
             self.run_all(broker, shared);
         }
     }
 
     fn run_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        self.ledger.has_released_claim = false;
+        self.ledger.has_released_reservation = false;
 
         // Go round the subscribers, beginning after the one that got the latest message. In this
         // way they share a global prefetch limit fairly.
@@ -433,9 +433,9 @@ impl Consumers {
             }
         }
 
-        // A released claim frees credit for subscribers that have run already, so all run again.
-        // The recursion ends, because this function never adds a claim.
-        if self.ledger.has_released_claim {
+        // A released reservation frees credit for subscribers that have run already, so all run
+        // again. The recursion ends, because this function never adds a reservation.
+        if self.ledger.has_released_reservation {
             self.run_all(broker, shared);
         }
     }
@@ -501,7 +501,7 @@ impl Consumers {
                     _ => {}
                 }
 
-                if self.ledger.has_released_claim {
+                if self.ledger.has_released_reservation {
                     self.run_all(broker, shared);
                 }
             }
@@ -710,7 +710,7 @@ impl Consumers {
         } = self.all.remove(&number)?;
         self.timeouts.remove(number);
         self.end_exclusive_use(broker, shared, number);
-        self.ledger.release_claim(number);
+        self.ledger.release_reservation(number);
         if let Mode::Consuming(tag) = &terms.mode {
             self.by_tag.remove(tag);
         } else if self.fetchers.get(&terms.queue) == Some(&number) {

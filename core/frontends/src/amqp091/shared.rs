@@ -7,7 +7,7 @@ use packhorse_content::amqp091::Buffers;
 use packhorse_engine::error::{Error, Throttle};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{
-    ApplicantKey, CloseReason, Declaration, LinkRef, QueueCounts, Receipt,
+    CloseReason, Declaration, LinkRef, PendingConsumerKey, QueueCounts, Receipt,
 };
 use packhorse_model::{FullName, Host, QueueName};
 use packhorse_session::links::{Broker, LinkSpec};
@@ -45,8 +45,8 @@ pub(crate) struct Shared {
     /// The result of the waiting frame's declaration, with the queue's statistics.
     pub(super) queue_stats: Option<QueueCounts>,
     /// The key of the running `basic.consume`, which is withdrawn when the frame ends.
-    pub(super) applicant: Option<ApplicantKey>,
-    last_applicant: u64,
+    pub(super) pending_consumer: Option<PendingConsumerKey>,
+    last_pending_consumer: u64,
     /// The error with which the waiting frame's request has failed.
     pub(super) failure: Option<Stop>,
     /// The client has published, settled or closed a link since the last barrier, so the queues may
@@ -83,8 +83,8 @@ impl Shared {
             wait: None,
             opened: None,
             queue_stats: None,
-            applicant: None,
-            last_applicant: 0,
+            pending_consumer: None,
+            last_pending_consumer: 0,
             failure: None,
             needs_barrier: false,
             streaming: None,
@@ -146,18 +146,18 @@ impl Shared {
     }
 
     /// Returns the key of the running `basic.consume`.
-    pub(super) fn applicant_key(&mut self) -> ApplicantKey {
-        *self.applicant.get_or_insert_with(|| {
-            self.last_applicant += 1;
-            ApplicantKey {
+    pub(super) fn pending_consumer_key(&mut self) -> PendingConsumerKey {
+        *self.pending_consumer.get_or_insert_with(|| {
+            self.last_pending_consumer += 1;
+            PendingConsumerKey {
                 connection: self.session.peer.origin.connection.0,
-                number: self.last_applicant,
+                number: self.last_pending_consumer,
             }
         })
     }
 
     #[cold]
-    pub(super) fn withdraw(&self, broker: &mut Broker<'_>, consumer: ApplicantKey) {
+    pub(super) fn withdraw(&self, broker: &mut Broker<'_>, consumer: PendingConsumerKey) {
         self.send_declaration(broker, Declaration::Withdraw(consumer));
     }
 
@@ -282,7 +282,7 @@ impl Shared {
     #[inline]
     pub(super) fn finish_frame(&mut self, broker: &mut Broker<'_>) {
         self.queue_stats = None;
-        if let Some(consumer) = self.applicant.take() {
+        if let Some(consumer) = self.pending_consumer.take() {
             self.withdraw(broker, consumer);
         }
         while let Some((channel, tag)) = self.cancelled.pop() {

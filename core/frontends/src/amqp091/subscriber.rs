@@ -69,11 +69,11 @@ pub(super) struct Ledger {
     /// The unsettled deliveries that count towards the global prefetch.
     pub(super) consumed: u32,
     /// The subscribers that had to give a message back because the global prefetch was used up.
-    /// Each holds a *claim*: one unit of the credit that becomes free is reserved for it, in this
+    /// One unit of the credit that becomes free is reserved for each, in this
     /// order.
     pub(super) passed_over: VecDeque<u32>,
-    /// A subscriber has given up its claim, so the others may have more credit.
-    pub(super) has_released_claim: bool,
+    /// A subscriber has given up its reservation, so the others may have more credit.
+    pub(super) has_released_reservation: bool,
     /// A prefetch count that was set after the latest `basic.consume`, and therefore applies to the
     /// running consumers. It can only raise their limits. With a lower limit, messages that
     /// RabbitMQ would deliver could expire in the queue.
@@ -90,7 +90,7 @@ impl Default for Ledger {
             global_prefetch: u32::MAX,
             consumed: 0,
             passed_over: VecDeque::new(),
-            has_released_claim: false,
+            has_released_reservation: false,
             late_prefetch: None,
         }
     }
@@ -105,20 +105,20 @@ impl Ledger {
     /// Returns how many messages the global prefetch allows a subscriber.
     #[inline]
     fn free_for(&self, subscriber: u32) -> u32 {
-        let claims_ahead = self
+        let reservations_ahead = self
             .passed_over
             .iter()
             .take_while(|other| **other != subscriber)
             .count();
         self.global_prefetch
             .saturating_sub(self.consumed)
-            .saturating_sub(claims_ahead as u32)
+            .saturating_sub(reservations_ahead as u32)
     }
 
-    pub(super) fn release_claim(&mut self, subscriber: u32) {
+    pub(super) fn release_reservation(&mut self, subscriber: u32) {
         let before = self.passed_over.len();
         self.passed_over.retain(|other| *other != subscriber);
-        self.has_released_claim |= self.passed_over.len() < before;
+        self.has_released_reservation |= self.passed_over.len() < before;
     }
 
     #[inline]
@@ -234,8 +234,8 @@ impl Subscriber {
             let number = self.terms.link.generation;
             if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
                 ledger.passed_over.push_back(number);
-                // The claim lasts until a drain finds the queue empty, so the result of an earlier
-                // drain must be forgotten.
+                // The reservation lasts until a drain finds the queue empty, so the result of an
+                // earlier drain must be forgotten.
                 self.pump.consumer.on_credit(&mut shared.session.txns, None);
             }
         }
@@ -343,16 +343,16 @@ impl Sink for Writer<'_> {
 
     fn window(&self) -> Window {
         let credit = self.terms.allowed(self.ledger);
-        // A subscriber with a claim asks for a drain. If its queue turns out to be empty, `drained`
-        // releases the claim, and others can use the credit.
-        let uses_claim = credit > 0
+        // A subscriber with a reservation asks for a drain. If its queue turns out to be empty,
+        // `drained` releases the reservation, and others can use the credit.
+        let uses_reservation = credit > 0
             && self
                 .ledger
                 .passed_over
                 .contains(&self.terms.link.generation);
         Window {
             credit,
-            drain: uses_claim || matches!(self.terms.mode, Mode::Fetching(_)),
+            drain: uses_reservation || matches!(self.terms.mode, Mode::Fetching(_)),
         }
     }
 
@@ -430,10 +430,11 @@ impl Sink for Writer<'_> {
         self.end_streaming();
     }
 
-    /// The queue is empty: a consumer gives up its claim, and a `basic.get` gets its empty reply.
+    /// The queue is empty: a consumer gives up its reservation, and a `basic.get` gets its empty
+    /// reply.
     fn drained(&mut self) {
         if let Mode::Consuming(_) = self.terms.mode {
-            return self.ledger.release_claim(self.terms.link.generation);
+            return self.ledger.release_reservation(self.terms.link.generation);
         }
 
         self.terms.mode = Mode::Idle;

@@ -3,7 +3,7 @@
 //! 1. The client fails over during a transaction, and its application goes on receiving.
 //! 2. `commit()` rolls back instead, and releases the prefetched messages. Unlike `rollback()`, it
 //!    leaves them in the client's buffer.
-//! 3. The application receives these *stale* copies. Its sends reach the broker, but its
+//! 3. The application receives these stale copies. Its sends reach the broker, but its
 //!    acknowledgements do not, so each commit would duplicate messages.
 //!
 //! So those commits fail, and the released messages return flagged. Closing the connection would

@@ -4,7 +4,7 @@
 //! second arrival from its application. It also does so for messages that it had only prefetched,
 //! so its report of a duplicate proves nothing, and never removes a message.
 //!
-//! A message that the client may remember is *renumbered*: it is sent under a new producer id. The
+//! A message that the client may remember is renumbered: it is sent under a new producer id. The
 //! application does not notice, because the message id keeps its text.
 
 use bytes::Bytes;

@@ -362,9 +362,9 @@ impl Known<'_> {
 
     /// Returns whether the message had been dead-lettered.
     fn dead_lettered(&self) -> Certainty {
-        let found = self.case.fates.iter().find(|fate| fate.dead);
-        if let Some(fate) = found {
-            return if fate.at <= self.at {
+        let found = self.case.letters.iter().find(|observed| observed.dead);
+        if let Some(observed) = found {
+            return if observed.at <= self.at {
                 Certainty::Yes
             } else {
                 Certainty::Maybe
@@ -430,7 +430,12 @@ impl Known<'_> {
         if seen_empty && sent.damaged_at.is_none() {
             return Certainty::No;
         }
-        if self.case.fates.iter().any(|fate| fate.at <= self.at) {
+        if self
+            .case
+            .letters
+            .iter()
+            .any(|observed| observed.at <= self.at)
+        {
             return Certainty::No;
         }
 
@@ -444,7 +449,7 @@ impl Known<'_> {
             || sent.ttl
             || sent.damaged_at.is_some()
             || self.case.misrouted
-            || !self.case.fates.is_empty()
+            || !self.case.letters.is_empty()
             || self.dead_lettered() != Certainty::No
             || (!sent.persistent && self.record.ended_between(queue.broker, sent.at, self.at))
             || self.lost_presettled();
@@ -490,7 +495,7 @@ impl Known<'_> {
     pub(super) fn must_exist(&self) -> bool {
         let Case {
             sent,
-            fates,
+            letters,
             misrouted,
             ..
         } = self.case;
@@ -503,7 +508,7 @@ impl Known<'_> {
                 || self.may_be_held_by_branch())
             && self.removers().next().is_none()
             && self.acknowledged() == Certainty::No
-            && !fates.iter().any(|fate| fate.at <= self.at)
+            && !letters.iter().any(|observed| observed.at <= self.at)
             && (sent.persistent || !self.record.ended_between(queue.broker, sent.at, self.at))
             && !self.lost_presettled()
     }

@@ -87,7 +87,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             misrouted: false,
             reach: &reach,
             removers: &[],
-            fates: &[],
+            letters: &[],
         };
         atomic.check_visible(record, &case, browsed.at, browsed.place, "shown");
 

@@ -25,7 +25,7 @@ struct Claim {
 pub(super) struct Claims {
     missing: Vec<Claim>,
     moved: Vec<Claim>,
-    /// Sightings of each message by browsers: the queue, time and event.
+    /// Observations of each message by browsers: the queue, time and event.
     shown: SortedMap<MessageId, Vec<(u32, u64, Place)>>,
 }
 

@@ -7,7 +7,7 @@
 
 use super::explain::Explanation;
 use super::judge::Case;
-use super::messages::{End, Fate, NONE, Receipt};
+use super::messages::{End, LetterObservation, NONE, Receipt};
 use super::record::Record;
 use crate::report::{Invariant, Report};
 use std::ops::Range;
@@ -68,7 +68,7 @@ impl<'r> DeadLetters<'r> {
         let Some(policy) = &record.policy else {
             return;
         };
-        let Some(letter) = case.fates.iter().rfind(|fate| fate.dead) else {
+        let Some(letter) = case.letters.iter().rfind(|observed| observed.dead) else {
             return;
         };
 
@@ -148,7 +148,7 @@ impl<'r> DeadLetters<'r> {
 
     /// Returns the lost links to which the broker may have sent the message before it was
     /// dead-lettered, as indexes into `lost_links`.
-    fn links_that_may_have_held(&self, case: &Case<'_>, letter: &Fate) -> Vec<u32> {
+    fn links_that_may_have_held(&self, case: &Case<'_>, letter: &LetterObservation) -> Vec<u32> {
         let options = &self.record.options;
         let may_have_held = |index: &u32| {
             let link = self.record.consumers.get(self.lost_links[*index as usize]);

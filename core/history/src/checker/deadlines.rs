@@ -58,7 +58,7 @@ pub(super) fn may_be_gone(record: &Record, case: &Case<'_>, at: u64) -> bool {
 
 /// Returns a time by which the message had left its only queue.
 fn last_leaving(case: &Case<'_>) -> Option<u64> {
-    if case.may_have_moved() || !case.fates.is_empty() {
+    if case.may_have_moved() || !case.letters.is_empty() {
         return None;
     }
 

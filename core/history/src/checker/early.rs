@@ -97,7 +97,7 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         check("delivered", first.at, first.place, "delay", delay_ms);
     }
 
-    let Some(expired) = case.fates.iter().rfind(|fate| !fate.dead) else {
+    let Some(expired) = case.letters.iter().rfind(|observed| !observed.dead) else {
         return;
     };
     if sent.ttl {

@@ -18,7 +18,7 @@ use super::accounting::Ledger;
 use super::atomic::{Atomic, Proof};
 use super::claims::Claims;
 use super::dead_letters::DeadLetters;
-use super::messages::{Answer, Fate, NONE, Place, Receipt, Sent};
+use super::messages::{Answer, LetterObservation, NONE, Place, Receipt, Sent};
 use super::operators::Reached;
 use super::record::{Record, Unreadable};
 use crate::event::MessageId;
@@ -39,7 +39,7 @@ pub(super) struct Case<'r> {
     pub(super) reach: &'r [Reached],
     /// Indexes of the purges and deletes that could explain the message's absence.
     pub(super) removers: &'r [u32],
-    pub(super) fates: &'r [Fate],
+    pub(super) letters: &'r [LetterObservation],
 }
 
 impl Case<'_> {
@@ -50,7 +50,7 @@ impl Case<'_> {
 
     /// Returns whether the message was ever delivered, or found dead-lettered or expired.
     pub(super) fn was_observed(&self) -> bool {
-        !self.receipts.is_empty() || !self.fates.is_empty() || self.misrouted
+        !self.receipts.is_empty() || !self.letters.is_empty() || self.misrouted
     }
 
     /// Reports a violation that concerns this message.
@@ -80,7 +80,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     // These buffers are reused for each message.
     let mut all_receipts = Vec::new();
     let mut receipts = Vec::new();
-    let mut fates = Vec::new();
+    let mut letters = Vec::new();
     let mut reach = Vec::new();
 
     let mut claims = Claims::new(record);
@@ -112,8 +112,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             );
 
             let removers = find_removers(record, sent, &reach, &all_receipts, &dead_letter_queues);
-            fates.clear();
-            fates.extend(record.messages.fates(sent.seen));
+            letters.clear();
+            letters.extend(record.messages.letters(sent.seen));
             let case = Case {
                 id: MessageId::new(producer.id, sent.sequence),
                 sent,
@@ -121,7 +121,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 misrouted: all_receipts.len() != receipts.len(),
                 reach: &reach,
                 removers: &removers,
-                fates: &fates,
+                letters: &letters,
             };
             let judge = Judge {
                 record,
@@ -265,8 +265,8 @@ fn check_never_sent(record: &Record, report: &mut Report) {
         events.extend(
             record
                 .messages
-                .fates(*seen)
-                .map(|fate| ("found", fate.place)),
+                .letters(*seen)
+                .map(|observed| ("found", observed.place)),
         );
         let queue = receipts.first().map(|receipt| receipt.queue);
         record.violation(
@@ -314,8 +314,16 @@ impl Judge<'_, '_> {
     /// different body, or before its transaction committed.
     fn check_phantom(&self, all: &[Receipt], atomic: &mut Atomic, report: &mut Report) {
         let sent = self.case.sent;
-        let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
-        if let Some((at, place)) = all.first().map(|first| (first.at, first.place)).or(fate) {
+        let observed = self
+            .case
+            .letters
+            .last()
+            .map(|observed| (observed.at, observed.place));
+        if let Some((at, place)) = all
+            .first()
+            .map(|first| (first.at, first.place))
+            .or(observed)
+        {
             atomic.check_visible(self.record, self.case, at, place, "received");
         }
 
@@ -405,8 +413,12 @@ impl Judge<'_, '_> {
                 .iter()
                 .find(|again| again.place != first.place && self.sent_after(first, again));
             let again = again.map(|again| (again.at, again.place));
-            let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
-            let Some((at, place)) = again.or(fate) else {
+            let observed = self
+                .case
+                .letters
+                .last()
+                .map(|observed| (observed.at, observed.place));
+            let Some((at, place)) = again.or(observed) else {
                 continue;
             };
 

@@ -80,18 +80,18 @@ pub(crate) struct Timing {
     pub(crate) delay_ms: u64,
 }
 
-/// The heads of a message's linked lists of receipts and fates, newest first.
+/// The heads of a message's linked lists of receipts and letters, newest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) receipts: u32,
-    pub(crate) fates: u32,
+    pub(crate) letters: u32,
 }
 
 impl Seen {
     /// The state of a message that has not been observed.
     pub(crate) const NOTHING: Seen = Seen {
         receipts: NONE,
-        fates: NONE,
+        letters: NONE,
     };
 }
 
@@ -179,9 +179,9 @@ impl Receipt {
     }
 }
 
-/// A sighting of a message in a dead-letter queue (`dead`) or an expiry queue.
+/// An observation of a message in a dead-letter queue (`dead`) or an expiry queue.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fate {
+pub(crate) struct LetterObservation {
     pub(crate) at: u64,
     pub(crate) place: Place,
     pub(crate) dead: bool,
@@ -220,7 +220,7 @@ pub(crate) struct Messages {
     /// The id and index of the producer that was looked up last.
     last: Option<(u32, u32)>,
     pub(crate) receipts: Vec<Receipt>,
-    fates: Vec<Fate>,
+    letters: Vec<LetterObservation>,
     /// The index of each reason that a dead letter has given.
     pub(crate) reasons: SortedMap<String, u32>,
     /// Only for the messages that have a time to live or a delay.
@@ -311,10 +311,10 @@ impl Messages {
             let count = self.reasons.len() as u32;
             *self.reasons.entry(reason.to_owned()).or_insert(count)
         });
-        let index = self.fates.len() as u32;
+        let index = self.letters.len() as u32;
         let seen = self.seen_mut(message);
-        let next = std::mem::replace(&mut seen.fates, index);
-        self.fates.push(Fate {
+        let next = std::mem::replace(&mut seen.letters, index);
+        self.letters.push(LetterObservation {
             at,
             place,
             dead,
@@ -354,10 +354,10 @@ impl Messages {
         std::iter::successors(get(seen.receipts), move |(_, receipt)| get(receipt.next))
     }
 
-    /// Returns a message's sightings in dead-letter and expiry queues, newest first.
-    pub(crate) fn fates(&self, seen: Seen) -> impl Iterator<Item = Fate> + '_ {
-        std::iter::successors(self.fates.get(seen.fates as usize), |fate| {
-            self.fates.get(fate.next as usize)
+    /// Returns a message's observations in dead-letter and expiry queues, newest first.
+    pub(crate) fn letters(&self, seen: Seen) -> impl Iterator<Item = LetterObservation> + '_ {
+        std::iter::successors(self.letters.get(seen.letters as usize), |observed| {
+            self.letters.get(observed.next as usize)
         })
         .copied()
     }

@@ -14,7 +14,7 @@
 
 use super::Spread;
 use super::messages::{Answer, End, NONE, Place, Producer, Receipt, Sent};
-use super::record::{Disorder, Record};
+use super::record::{OrderViolation, Record};
 use super::transactions::Moment;
 use crate::event::MessageId;
 use crate::report::{Invariant, Report};
@@ -238,7 +238,7 @@ fn check_arrival_order(
         if let Some(overtaker) = overtaker
             && entered.receipt.is_unflagged()
         {
-            let disorder = Disorder {
+            let disorder = OrderViolation {
                 message: entered.message,
                 receipt: entered.index,
                 earlier: overtaker.index,
@@ -336,7 +336,7 @@ fn check_overtaken(record: &Record, entered: &Entered, overtaker: &Entered, repo
 /// Reports a delivery that was overtaken on its own link, unless the history explains that.
 fn check_disorder(
     record: &Record,
-    disorder: &Disorder,
+    disorder: &OrderViolation,
     scratch: &mut Vec<Receipt>,
     report: &mut Report,
 ) {
@@ -383,7 +383,7 @@ fn check_disorder(
 /// the queue.
 fn check_priority_inversion(
     record: &Record,
-    inversion: &Disorder,
+    inversion: &OrderViolation,
     scratch: &mut Vec<Receipt>,
     report: &mut Report,
 ) {

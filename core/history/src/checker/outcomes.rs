@@ -249,7 +249,7 @@ impl Trail<'_> {
         }
 
         let was_consumed = if holds_letters {
-            !case.fates.is_empty()
+            !case.letters.is_empty()
         } else {
             may_be_acknowledged(record, case, finding.queue)
         };
@@ -293,10 +293,15 @@ impl Trail<'_> {
                 _ => None,
             });
 
-        for fate in self.case.fates.iter().filter(|fate| fate.at < self.at) {
+        for observed in self
+            .case
+            .letters
+            .iter()
+            .filter(|observed| observed.at < self.at)
+        {
             let reason = recorded.ok_or("a client has received it as a dead letter")?;
-            let agrees = if fate.dead {
-                self.record.messages.reasons.get(reason) == Some(&fate.reason)
+            let agrees = if observed.dead {
+                self.record.messages.reasons.get(reason) == Some(&observed.reason)
             } else {
                 reason == "expired"
             };

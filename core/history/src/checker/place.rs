@@ -25,10 +25,10 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         .enumerate()
         .filter(|(_, survey)| survey.complete)
     {
-        let sightings = of_message
+        let browsed = of_message
             .clone()
             .filter(|found| found.survey as usize == index);
-        let count = sightings.clone().count();
+        let count = browsed.clone().count();
         let must_exist = (Known {
             record,
             case,
@@ -36,7 +36,7 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         })
         .must_exist();
         report.count_checked(Invariant::Place, u64::from(must_exist || count > 0));
-        let misrouted = sightings
+        let misrouted = browsed
             .clone()
             .find(|found| !may_be_in(record, case, found));
         if (count == 1 && misrouted.is_none()) || (count == 0 && !must_exist) {
@@ -44,8 +44,8 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         }
 
         let mut events = vec![("sent", case.sent.place), ("survey", survey.place)];
-        events.extend(sightings.clone().map(|found| ("found", found.place)));
-        let places = sightings
+        events.extend(browsed.clone().map(|found| ("found", found.place)));
+        let places = browsed
             .map(|found| record.queues.get(found.queue).name.as_str())
             .collect::<Vec<_>>()
             .join(", ");

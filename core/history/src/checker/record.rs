@@ -40,7 +40,7 @@ pub(crate) struct File {
 /// A delivery that is not marked as a redelivery, and arrived on its link after one that it should
 /// have preceded. `receipt` and `earlier` are their indexes in [`Messages::receipts`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Disorder {
+pub(crate) struct OrderViolation {
     pub(crate) message: MessageId,
     pub(crate) receipt: u32,
     pub(crate) earlier: u32,
@@ -106,10 +106,10 @@ pub(crate) struct Record {
     pub(crate) found: Vec<Found>,
     pub(crate) gauges: u64,
     pub(crate) excesses: Vec<Excess>,
-    pub(crate) disorders: Vec<Disorder>,
+    pub(crate) disorders: Vec<OrderViolation>,
     /// Priority inversions: deliveries that followed one of lower priority on the same link,
     /// although their message was ready.
-    pub(crate) inversions: Vec<Disorder>,
+    pub(crate) inversions: Vec<OrderViolation>,
     pub(crate) unreadable: Vec<Unreadable>,
     pub(crate) totals: Totals,
     /// The highest sequence number delivered, and its receipt, by link, producer, destination queue
@@ -967,7 +967,7 @@ impl Record {
         if sent.persistent && answer == Answer::Confirmed && receipt.is_unflagged() {
             let ready_at = answer_at.saturating_add(self.options.slack_ns);
             if let Some(earlier) = link.lower_after(priority, ready_at) {
-                self.inversions.push(Disorder {
+                self.inversions.push(OrderViolation {
                     message,
                     receipt: index,
                     earlier,
@@ -988,7 +988,7 @@ impl Record {
             *highest_sequence = message.sequence;
             *highest_receipt = index;
         } else if message.sequence < *highest_sequence && receipt.is_unflagged() {
-            self.disorders.push(Disorder {
+            self.disorders.push(OrderViolation {
                 message,
                 receipt: index,
                 earlier: *highest_receipt,

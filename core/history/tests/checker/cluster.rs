@@ -80,9 +80,9 @@ fn waiting_is_bounded_while_there_is_no_fault() {
     for (at, expected) in [(120, ""), (121, "waiting waiting")] {
         let found = kinds(None, |oracle| {
             oracle.deliver(0, 2, 99);
-            oracle.begin_calm(100, 20);
+            oracle.begin_quiet_period(100, 20);
             oracle.deliver(1, 2, at);
-            oracle.end_calm(at);
+            oracle.end_quiet_period(at);
         });
         assert_eq!(found, expected);
     }

@@ -9,17 +9,17 @@ mod transactions;
 use super::header::CHECKSUMMED_BYTES;
 use super::*;
 use crate::bytes_io::Rng;
-use crate::fold::Fold;
 use crate::index::{Index, Place};
 use crate::page::Paging;
 use crate::record::{Encoded, RunEnd, start_meta};
+use crate::replay_state::ReplayState;
 use bytes::Bytes;
 use packhorse_model::{
-    Companion, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId,
-    QueueLimits, QueueName, QueueSettings, Reason, ShardId, TxnId, Xid,
+    ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueLimits,
+    QueueName, QueueSettings, Reason, RetentionQueue, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, BLAME_MS, Batch, Decide, Figures, Load, Op, PASSED, Prepare, RESERVE, Recovered,
+    Ahead, BLAME_MS, Batch, Decide, Load, Op, PASSED, PartTotals, Prepare, RESERVE, Recovered,
     Remember, Retain, Stored as Content, TxOps, TxnOp, TxnPart,
 };
 use pages::PageFile;
@@ -258,7 +258,7 @@ impl History {
         let back = self.below(2) * self.below(self.live.len() as u64);
         let EntryKey { queue, sequence } = self.live.remove(self.live.len() - 1 - back as usize);
 
-        let to = queue.companion(Companion::History);
+        let to = queue.retention_queue(RetentionQueue::History);
         batch.retain(Retain {
             to,
             first: sequence,
@@ -335,29 +335,33 @@ fn take(
 }
 
 /// Loads a checkpoint and replays the blocks that follow it.
-fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold {
-    let mut fold = Fold::new(REMEMBER);
-    let held = fold.load(next_queue, &[items]).unwrap();
+fn replay_state(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> ReplayState {
+    let mut replay_state = ReplayState::new(REMEMBER);
+    let held = replay_state.load(next_queue, &[items]).unwrap();
     // A segment that the checkpoint does not name is gone.
     let read = &mut |extent| {
         file.read(extent)
             .filter(|_| held.iter().any(|h| h.id == extent.place.segment))
     };
     for (meta, content) in tail.iter() {
-        fold.apply_with(meta, *content, read).unwrap();
+        replay_state.apply_with(meta, *content, read).unwrap();
     }
-    fold.list_pages(read).unwrap();
-    fold
+    replay_state.list_pages(read).unwrap();
+    replay_state
 }
 
 /// Returns the recovered state, the location of every body, and the index.
-fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<String>, Index) {
+fn facts(
+    replay_state: ReplayState,
+    file: &PageFile,
+    queues: u64,
+) -> (Vec<Vec<Recovered>>, Vec<String>, Index) {
     let mut index = Index::new(1);
-    let (recovered, _) = fold.finish(&mut index, 2, 0);
+    let (recovered, _) = replay_state.finish(&mut index, 2, 0);
     let mut places = Vec::new();
     for queue in (1..=queues)
         .map(QueueId)
-        .flat_map(|id| [id, id.companion(Companion::History)])
+        .flat_map(|id| [id, id.retention_queue(RetentionQueue::History)])
     {
         for level in [0, 4, 9] {
             let load = Load {
@@ -422,7 +426,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         let all: Vec<Block> = blocks.collect();
         let covered = FIRST + 1 + history.below(39 - FIRST as u64) as usize;
         let most = 1 + history.below(4) as usize;
-        let mut before = Fold::new(REMEMBER);
+        let mut before = ReplayState::new(REMEMBER);
         for (meta, content) in all[..=FIRST].iter() {
             before.apply(meta, *content).unwrap();
         }
@@ -486,7 +490,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         // A queue that is created after the covered block is accounted for again when its block is
         // replayed.
         let next_queue = index.next_queue();
-        let mut whole = Fold::new(REMEMBER);
+        let mut whole = ReplayState::new(REMEMBER);
         for (meta, content) in all.iter() {
             whole.apply(meta, *content).unwrap();
         }
@@ -508,7 +512,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
                 passed += u64::from(n.passed() > 0);
             }
         }
-        let again = fold(next_queue, &items, &file, &all[covered..]);
+        let again = replay_state(next_queue, &items, &file, &all[covered..]);
         let (found, found_places, mut index) = facts(again, &file, history.queues);
         assert_eq!(found, expected, "seed {seed}");
         assert_eq!(found_places, places, "seed {seed}");
@@ -517,7 +521,7 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
         for segment in 0..12 {
             assert_eq!(index.live_in(segment), walk.held(segment), "seed {seed}");
         }
-        let again = fold(index.next_queue(), &items, &file, &[]);
+        let again = replay_state(index.next_queue(), &items, &file, &[]);
         assert_eq!(
             facts(again, &file, history.queues).0,
             expected,
@@ -739,7 +743,7 @@ fn a_large_branch_is_written_in_slices_while_it_completes() {
     let parts = vec![(
         queue,
         part,
-        Figures {
+        PartTotals {
             adds: 20_000,
             removes: 0,
             bytes: 20_000,

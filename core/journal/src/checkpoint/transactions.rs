@@ -9,7 +9,7 @@ use crate::record::transactions::{
     self, Work, put_add, put_heuristic, put_id, put_number, put_remove, put_txn, put_xid,
 };
 use crate::record::{Ranges, close, open, put_ranges};
-use crate::tally::Tally;
+use crate::segment_counts::SegmentCounts;
 use crate::transactions::{Branch, BranchFacts, Outcome, Session, StoredWork, Transactions};
 use packhorse_model::{ClientSession, DuplicateId, Overlay, ProducerId, QueueId, SortedMap, TxnId};
 use packhorse_store::LostPart;
@@ -180,7 +180,7 @@ impl TransactionWriter {
         transactions: &mut Transactions,
         budget: &mut usize,
         out: &mut Vec<u8>,
-        referenced: &mut Tally,
+        referenced: &mut SegmentCounts,
     ) -> bool {
         while *budget > 0 && out.len() < SLICE_BYTES {
             if let Some(list) = self.lists.front_mut() {
@@ -283,7 +283,7 @@ impl List {
         &mut self,
         budget: &mut usize,
         out: &mut Vec<u8>,
-        referenced: &mut Tally,
+        referenced: &mut SegmentCounts,
     ) -> bool {
         let mut free_bytes = SLICE_BYTES.saturating_sub(out.len());
         let mut count = 0;

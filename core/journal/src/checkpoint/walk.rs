@@ -8,7 +8,7 @@ use crate::index::{Entry, Index, Note, Place, QueueFacts, Stored};
 use crate::page::{Encoder, PageKey};
 use crate::record::lanes::put_value;
 use crate::record::{close, open, put_head, put_key, put_ranges, put_settings};
-use crate::tally::Tally;
+use crate::segment_counts::SegmentCounts;
 use crate::values::ValueKey;
 use packhorse_model::{EntryKey, LaneId, QueueId, Sequence};
 
@@ -59,7 +59,7 @@ pub(crate) struct Walk {
     cursor: Cursor,
     writer: TransactionWriter,
     /// The bodies and pages that the items so far refer to, by segment.
-    referenced: Tally,
+    referenced: SegmentCounts,
 }
 
 impl Walk {
@@ -71,7 +71,7 @@ impl Walk {
             boundary,
             cursor: Cursor::Transactions,
             writer: TransactionWriter::default(),
-            referenced: Tally::default(),
+            referenced: SegmentCounts::default(),
         }
     }
 
@@ -236,7 +236,7 @@ impl Walk {
             // Volatile entries do not survive a start, and the replay restores those stored beyond
             // the boundary. It cannot restore a retained copy whose source was deleted meanwhile.
             let is_replayed =
-                !entry.is_large() && entry.place > self.boundary && !id.is_companion();
+                !entry.is_large() && entry.place > self.boundary && !id.is_retention_queue();
             if entry.is_volatile() || is_replayed {
                 continue;
             }

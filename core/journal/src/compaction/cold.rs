@@ -4,7 +4,7 @@
 use crate::block::{self, BlockHeader, HEADER};
 use crate::index::Place;
 use crate::io::{DiskOp, FileName};
-use crate::supply::Segment;
+use crate::preallocator::Segment;
 use bytes::Bytes;
 
 /// The run in the header of a cold block. Real runs begin at 1, so recovery never takes one for a

@@ -34,7 +34,7 @@ impl Occupancy {
     }
 }
 
-/// Picks the *victims*: the segments that a pass of compaction empties.
+/// Picks the victims: the segments that a pass of compaction empties.
 #[derive(Debug, Default)]
 pub(crate) struct Selector {
     /// Compaction begins when more than this is wasted.
@@ -57,7 +57,7 @@ impl Selector {
     /// Returns the segments that the next pass should empty, preferring the emptiest. `segments`
     /// must be in order of id.
     ///
-    /// A segment *wastes* what it takes beyond twice its live bytes. Nothing is selected until the
+    /// A segment wastes what it takes beyond twice its live bytes. Nothing is selected until the
     /// total waste exceeds the allowance.
     pub(crate) fn select(
         &mut self,

@@ -8,7 +8,7 @@ use super::{Entry, Index, Note, Place, QueueIndex};
 use crate::bytes_io::{Malformed, crc};
 use crate::page::{Encoder, Extent, Page, PageKey, Paging};
 use crate::record::PAGE_BYTES;
-use crate::tally::Tally;
+use crate::segment_counts::SegmentCounts;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Map, QueueId, Sequence, SortedMap};
 use std::collections::VecDeque;
@@ -93,7 +93,7 @@ impl Pager {
     }
 
     /// Accounts for a page that has left its queue.
-    pub(super) fn release(&mut self, page: &Page, live: &mut Tally) {
+    pub(super) fn release(&mut self, page: &Page, live: &mut SegmentCounts) {
         self.pages -= 1;
         for used in page.pins() {
             live.take(used.segment, used.bodies.into(), used.bytes);
@@ -108,7 +108,7 @@ impl Pager {
         queue: &mut QueueIndex,
         first: Sequence,
         last: Sequence,
-        live: &mut Tally,
+        live: &mut SegmentCounts,
     ) {
         queue.pages.remove(first, last, |key, page| {
             if page.members.is_empty() {
@@ -133,7 +133,7 @@ impl Pager {
             (step * (2 + pages)).min(most)
         } else if self.resident > target {
             self.rules.min_entries()
-        } else if self.resident > target / 8 || id.is_companion() {
+        } else if self.resident > target / 8 || id.is_retention_queue() {
             self.rules.page_entries
         } else {
             usize::MAX

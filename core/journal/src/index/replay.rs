@@ -1,7 +1,8 @@
-//! The parts of the index that only the [fold](crate::fold) of recovery and repair uses.
+//! The parts of the index that only the [replay state](crate::replay_state) of recovery and repair
+//! uses.
 
 use super::{Index, QueueIndex, Stored};
-use crate::tally::Tally;
+use crate::segment_counts::SegmentCounts;
 use crate::transactions::Transactions;
 use packhorse_model::{EntryKey, QueueId, Sequence};
 use packhorse_store::Remember;
@@ -11,11 +12,11 @@ impl Index {
     ///
     /// A checkpoint is written while the index changes, so a replay repeats some of its effects,
     /// and counts of live bodies would be wrong. This index keeps none.
-    /// [`crate::fold::Fold::finish`] computes them as it fills the live index.
+    /// [`crate::replay_state::ReplayState::finish`] computes them as it fills the live index.
     pub(crate) fn for_replay(remember: Remember) -> Index {
         Index {
             is_replay: true,
-            live: Tally::disabled(),
+            live: SegmentCounts::disabled(),
             transactions: Transactions::new(remember),
             ..Index::new(0)
         }

@@ -1,8 +1,8 @@
 //! What the Retain record does to the index.
 //!
 //! The record is idempotent, and a checkpoint needs no item for it. A checkpoint walks a queue
-//! before its companions, whose ids are higher. So it has either the original, which the replay
-//! copies again, or the copy.
+//! before its retention queues, whose ids are higher. So it has either the original, which the
+//! replay copies again, or the copy.
 
 use super::{Entry, Index, Note};
 use crate::page::Paged;
@@ -88,9 +88,9 @@ impl Index {
         self.pager.sources.insert(key, entry);
     }
 
-    /// Returns whether any companion has an entry.
+    /// Returns whether any retention queue has an entry.
     pub(crate) fn has_retained(&self) -> bool {
-        self.companions.iter().any(|id| {
+        self.retention_queues.iter().any(|id| {
             let queue = &self.queues[id];
             !queue.pages.is_empty() || queue.resident() > 0
         })

@@ -7,17 +7,17 @@ use super::space::DiskSpace;
 use crate::compaction::{ColdSegment, Compaction, Next, Occupancy, Pass, Selector};
 use crate::index::Index;
 use crate::io::{DiskOp, IoError, IoErrorKind, IoResult};
-use crate::supply::Supply;
+use crate::preallocator::Preallocator;
 use packhorse_model::Map;
 
 /// While batches arrive, compaction pauses after each step for this many times the duration of the
 /// step's write. Its writes then delay fewer than one confirm in a hundred.
 const PAUSE_FACTOR: u64 = 128;
-/// The shortest pause under load is this fraction of a review interval, because a step also holds
+/// The shortest pause under load is this fraction of a cleanup interval, because a step also holds
 /// the lock.
 const MIN_PAUSE_FRACTION: u64 = 16;
-/// The longest pause, in review intervals, so that one stalled write does not stop compaction.
-const MAX_PAUSE_REVIEWS: u64 = 2;
+/// The longest pause, in cleanup intervals, so that one stalled write does not stop compaction.
+const MAX_PAUSE_CLEANUPS: u64 = 2;
 /// By default, less waste than this is not worth a pass, however small the segments are.
 const MIN_ALLOWANCE: u64 = 256 << 10;
 /// Pause between two slices of a search, so that other threads get the lock.
@@ -31,7 +31,7 @@ const STUCK_US: u64 = 3_600_000_000;
 pub(super) struct CompactionContext<'a> {
     pub(super) index: &'a mut Index,
     pub(super) segments: &'a mut Segments,
-    pub(super) supply: &'a mut Supply,
+    pub(super) preallocator: &'a mut Preallocator,
     pub(super) writer: &'a Writer,
     pub(super) space: &'a DiskSpace,
 }
@@ -40,28 +40,29 @@ impl CompactionContext<'_> {
     /// Returns whether a cold segment can be opened without using the reserve. The log must roll
     /// past it, so it also costs the rest of the active segment.
     fn has_space_for_cold_segment(&self) -> bool {
-        let needed = self.supply.segment_bytes() * 3 / 2 + self.segments.active().free_bytes();
+        let needed =
+            self.preallocator.segment_bytes() * 3 / 2 + self.segments.active().free_bytes();
         self.space
-            .report(self.supply)
+            .report(self.preallocator)
             .is_none_or(|space| space.free_bytes >= needed)
             && self
-                .supply
+                .preallocator
                 .ready_bytes()
-                .is_none_or(|bytes| bytes >= self.supply.max_block_bytes())
+                .is_none_or(|bytes| bytes >= self.preallocator.max_block_bytes())
     }
 
-    /// Takes the supply's next segment unless the log is about to need it, and moves the log past
-    /// it.
+    /// Takes the preallocator's next segment unless the log is about to need it, and moves the log
+    /// past it.
     fn open_cold_segment(&mut self) -> Option<ColdSegment> {
         let active = self.segments.active();
-        let capacity = self.supply.max_block_bytes();
+        let capacity = self.preallocator.max_block_bytes();
         let log_can_wait = self.writer.is_drained() || active.free_bytes() * 8 >= active.size;
         // An oversized segment was made for a block that waits.
-        if !log_can_wait || self.supply.ready_bytes() != Some(capacity) {
+        if !log_can_wait || self.preallocator.ready_bytes() != Some(capacity) {
             return None;
         }
 
-        let segment = self.supply.take(capacity)?;
+        let segment = self.preallocator.take(capacity)?;
         self.segments.add_cold(&segment);
         Some(ColdSegment::new(segment))
     }
@@ -83,7 +84,7 @@ pub(super) struct Compactor {
     selector: Selector,
     pass: Option<Pass>,
     cold: Option<ColdSegment>,
-    /// The pass waits for the supply's next segment.
+    /// The pass waits for the preallocator's next segment.
     wants_segment: bool,
     running: Option<Running>,
     /// How long the current step's write took.
@@ -162,14 +163,16 @@ impl Compactor {
                 }
             });
 
-        let victims = self.selector.select(candidates, cx.supply.segment_bytes());
+        let victims = self
+            .selector
+            .select(candidates, cx.preallocator.segment_bytes());
         if victims.is_empty() {
             return self.selector.is_unsettled;
         }
 
         self.pass = Some(Pass::new(
             victims,
-            cx.supply.max_block_bytes(),
+            cx.preallocator.max_block_bytes(),
             slice_entries,
         ));
         false
@@ -188,7 +191,7 @@ impl Compactor {
             return Progress::None;
         }
         if cx.writer.is_closing()
-            || cx.supply.is_full()
+            || cx.preallocator.is_full()
             || (self.wants_segment && !cx.has_space_for_cold_segment())
         {
             return self.abandon_pass(cx, now_us);
@@ -274,17 +277,17 @@ impl Compactor {
     /// to run out of space.
     pub(super) fn pause(&mut self, reclaimer: &Reclaimer, is_space_tight: bool, now_us: u64) {
         let write_us = std::mem::take(&mut self.write_us);
-        let review_us = reclaimer.review_us();
+        let cleanup_us = reclaimer.cleanup_us();
         // The log is busy if it took a batch during the write, or within one interval before it.
-        let is_busy = reclaimer.last_batch_us() + review_us + write_us > now_us;
+        let is_busy = reclaimer.last_batch_us() + cleanup_us + write_us > now_us;
 
         self.not_before_us += if is_busy && !is_space_tight {
             (write_us * PAUSE_FACTOR).clamp(
-                review_us / MIN_PAUSE_FRACTION,
-                MAX_PAUSE_REVIEWS * review_us,
+                cleanup_us / MIN_PAUSE_FRACTION,
+                MAX_PAUSE_CLEANUPS * cleanup_us,
             )
         } else {
-            write_us.min(review_us)
+            write_us.min(cleanup_us)
         };
     }
 
@@ -306,7 +309,7 @@ impl Compactor {
                     .segments
                     .all()
                     .get(&id)
-                    .map_or(cx.supply.segment_bytes(), |info| info.size);
+                    .map_or(cx.preallocator.segment_bytes(), |info| info.size);
                 self.statistics.segments += 1;
                 self.statistics.emptied_bytes += size;
             }

@@ -2,7 +2,7 @@
 
 use super::reads::Read;
 use crate::io::{DiskOp, IoId, Subject};
-use crate::supply::SupplyTask;
+use crate::preallocator::PreallocatorTask;
 use packhorse_model::LargeId;
 
 /// The purpose of a disk operation, which decides the component that gets its result.
@@ -11,7 +11,7 @@ pub(super) enum Work {
     Block {
         number: u64,
     },
-    Supply(SupplyTask),
+    Preallocator(PreallocatorTask),
     Checkpoint,
     Compaction,
     Large {

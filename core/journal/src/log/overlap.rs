@@ -1,7 +1,7 @@
 //! Decides when a second flush begins beside a running one, for a client that waits.
 //!
 //! On a fast disk, another flush costs more CPU time than the wait is worth. A network volume is
-//! slow, but serves several flushes at once. There they are *staggered*: the second begins when the
+//! slow, but serves several flushes at once. There they are staggered: the second begins when the
 //! first is half done, which halves the wait.
 
 /// A flush that has taken this many times the usual time is starved or stalled.

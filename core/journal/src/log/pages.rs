@@ -93,7 +93,7 @@ impl Refresher {
             .chain(&self.round)
             .chain(&self.reading);
         stale
-            .filter(|(queue, _)| queue.is_companion())
+            .filter(|(queue, _)| queue.is_retention_queue())
             .filter_map(|&(queue, key)| index.get(queue)?.pages.get(key))
             .map(Page::removed_bytes)
             .sum()

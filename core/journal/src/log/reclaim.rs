@@ -11,12 +11,12 @@ use crate::block::UNIT;
 use crate::checkpointer::{Checkpointer, Summary};
 use crate::index::Index;
 use crate::io::FileName;
-use crate::supply::Supply;
+use crate::preallocator::Preallocator;
 
-/// The review interval in µs is the segment size divided by this: one second at the default size.
-const REVIEW_BYTES_PER_US: u64 = 64;
-const MIN_REVIEW_US: u64 = 1_000;
-const MAX_REVIEW_US: u64 = 2_000_000;
+/// The cleanup interval in µs is the segment size divided by this: one second at the default size.
+const CLEANUP_BYTES_PER_US: u64 = 64;
+const MIN_CLEANUP_US: u64 = 1_000;
+const MAX_CLEANUP_US: u64 = 2_000_000;
 /// An early checkpoint must free at least this many times its own size.
 const CHECKPOINT_GAIN: u64 = 16;
 
@@ -24,7 +24,7 @@ const CHECKPOINT_GAIN: u64 = 16;
 pub(super) struct ReclaimContext<'a> {
     pub(super) index: &'a mut Index,
     pub(super) segments: &'a mut Segments,
-    pub(super) supply: &'a mut Supply,
+    pub(super) preallocator: &'a mut Preallocator,
     pub(super) checkpoints: &'a mut Checkpointer,
     pub(super) compactor: &'a mut Compactor,
     pub(super) retention: &'a mut Retention,
@@ -53,18 +53,18 @@ impl ReclaimContext<'_> {
     /// Returns whether the next segment must wait for one that is being freed. Otherwise fast
     /// acknowledgements could outrun the checkpoints and use up the reserve.
     pub(super) fn must_reclaim_first(&mut self, now_us: u64) -> bool {
-        self.supply.is_idle()
-            && self.supply.is_nearly_exhausted()
-            && (self.supply.is_reclaiming() || self.reclaim_segments(now_us))
+        self.preallocator.is_idle()
+            && self.preallocator.is_nearly_exhausted()
+            && (self.preallocator.is_reclaiming() || self.reclaim_segments(now_us))
     }
 
     /// Requests a roll if the active segment is used but holds nothing live, so that it can be
     /// freed.
     fn roll_past_empty_segment(&mut self) {
         let active = self.segments.active();
-        // The supply prepares the next segment once the active one is half full.
-        let has_next =
-            active.is_half_full() || (self.supply.is_ready() && !self.compactor.wants_segment());
+        // The preallocator prepares the next segment once the active one is half full.
+        let has_next = active.is_half_full()
+            || (self.preallocator.is_ready() && !self.compactor.wants_segment());
         // The header and one block already fill half of the smallest segment.
         let is_used = active.offset > 2 * UNIT;
 
@@ -85,14 +85,14 @@ impl ReclaimContext<'_> {
             .collect()
     }
 
-    /// Begins a pass of compaction if one is worthwhile. Returns whether a later review may decide
+    /// Begins a pass of compaction if one is worthwhile. Returns whether a later cleanup may decide
     /// otherwise.
     fn plan_compaction(&mut self, now_us: u64) -> bool {
         let slice_entries = self.checkpoints.slice_entries() / 4;
         let cx = CompactionContext {
             index: self.index,
             segments: self.segments,
-            supply: self.supply,
+            preallocator: self.preallocator,
             writer: self.writer,
             space: self.space,
         };
@@ -100,7 +100,7 @@ impl ReclaimContext<'_> {
     }
 }
 
-/// Schedules and runs reviews. A *review* frees empty segments, and starts compaction or a
+/// Schedules and runs cleanups. Each frees empty segments, and starts compaction or a
 /// checkpoint if that is worthwhile.
 #[derive(Debug)]
 pub(super) struct Reclaimer {
@@ -109,8 +109,8 @@ pub(super) struct Reclaimer {
     segment_bytes: u64,
     /// After this long without a batch the log counts as idle.
     idle_us: u64,
-    /// `None` if a review would find nothing new.
-    review_at_us: Option<u64>,
+    /// `None` if a cleanup would find nothing new.
+    cleanup_at_us: Option<u64>,
     /// When the last block with a shard's batch was built.
     last_batch_us: u64,
     /// The checkpoint before the newest, once this run has written one.
@@ -125,45 +125,46 @@ impl Reclaimer {
             is_enabled,
             segment_bytes,
             idle_us,
-            review_at_us: Some(now_us),
+            cleanup_at_us: Some(now_us),
             last_batch_us: now_us,
             older: None,
         }
     }
 
-    /// The interval between reviews.
-    pub(super) fn review_us(&self) -> u64 {
-        (self.segment_bytes / REVIEW_BYTES_PER_US).clamp(MIN_REVIEW_US, MAX_REVIEW_US)
+    /// The interval between cleanups.
+    pub(super) fn cleanup_us(&self) -> u64 {
+        (self.segment_bytes / CLEANUP_BYTES_PER_US).clamp(MIN_CLEANUP_US, MAX_CLEANUP_US)
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.review_at_us
+        self.cleanup_at_us
     }
 
-    /// Schedules a review no later than `at_us`. Returns whether that changed the deadline.
+    /// Schedules a cleanup no later than `at_us`. Returns whether that changed the deadline.
     fn schedule(&mut self, at_us: u64) -> bool {
-        let is_earlier = self.is_enabled && self.review_at_us.is_none_or(|planned| planned > at_us);
+        let is_earlier =
+            self.is_enabled && self.cleanup_at_us.is_none_or(|planned| planned > at_us);
         if is_earlier {
-            self.review_at_us = Some(at_us);
+            self.cleanup_at_us = Some(at_us);
         }
         is_earlier
     }
 
-    /// Schedules a review within one interval. Returns whether that changed the deadline.
+    /// Schedules a cleanup within one interval. Returns whether that changed the deadline.
     #[inline]
     pub(super) fn schedule_soon(&mut self, now_us: u64) -> bool {
-        self.schedule(now_us + self.review_us())
+        self.schedule(now_us + self.cleanup_us())
     }
 
-    /// Returns whether a review must happen now.
-    pub(super) fn begin_review(&mut self, now_us: u64) -> bool {
-        let due = self.review_at_us.take_if(|at_us| *at_us <= now_us);
+    /// Returns whether a cleanup must happen now.
+    pub(super) fn begin_cleanup(&mut self, now_us: u64) -> bool {
+        let due = self.cleanup_at_us.take_if(|at_us| *at_us <= now_us);
         due.is_some() && self.is_enabled
     }
 
     /// Frees empty segments, and starts compaction or a checkpoint if that would free more. Returns
-    /// whether it scheduled another review.
-    pub(super) fn review(&mut self, cx: &mut ReclaimContext<'_>, now_us: u64) -> bool {
+    /// whether it scheduled another cleanup.
+    pub(super) fn cleanup(&mut self, cx: &mut ReclaimContext<'_>, now_us: u64) -> bool {
         let is_idle = now_us >= self.idle_from_us();
         if is_idle || cx.space.is_tight() {
             cx.compactor.close_empty_cold_segment(cx.index);
@@ -173,7 +174,7 @@ impl Reclaimer {
         let mut is_rescheduled = false;
         if is_idle {
             cx.roll_past_empty_segment();
-            cx.supply.release_surplus();
+            cx.preallocator.release_surplus();
         } else {
             is_rescheduled |= self.schedule(self.idle_from_us());
         }
@@ -229,7 +230,7 @@ impl Reclaimer {
             }
         }
 
-        cx.segments.free(&unneeded, covered, cx.supply);
+        cx.segments.free(&unneeded, covered, cx.preallocator);
     }
 
     fn request_early_checkpoint(&self, cx: &mut ReclaimContext<'_>, now_us: u64) {

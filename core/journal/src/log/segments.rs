@@ -3,7 +3,7 @@
 use crate::block::UNIT;
 use crate::checkpointer::SegmentInfo;
 use crate::compaction::COLD_END;
-use crate::supply::{Segment, Supply};
+use crate::preallocator::{Preallocator, Segment};
 use packhorse_model::SortedMap;
 
 /// The flush of a block of this size takes about as long in fresh space as in pre-written space.
@@ -15,7 +15,7 @@ const MIN_PRE_WRITE_BYTES: u64 = 64 << 10;
 const MIN_PRE_WRITE_STEPS: u64 = 16;
 
 /// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the
-/// supply's next segment active.
+/// preallocator's next segment active.
 pub(super) struct Segments {
     active: Segment,
     /// By id, including the active one.
@@ -85,8 +85,13 @@ impl Segments {
 
     /// Rolls before the block `number` of `bytes`. Returns false and blocks the log if no segment
     /// is ready for it.
-    pub(super) fn roll(&mut self, number: u64, bytes: u64, supply: &mut Supply) -> bool {
-        let Some(segment) = supply.take(bytes) else {
+    pub(super) fn roll(
+        &mut self,
+        number: u64,
+        bytes: u64,
+        preallocator: &mut Preallocator,
+    ) -> bool {
+        let Some(segment) = preallocator.take(bytes) else {
             self.blocked_bytes = Some(bytes);
             return false;
         };
@@ -138,17 +143,17 @@ impl Segments {
         self.total_bytes += size;
     }
 
-    /// Returns segments to the supply. From now on, a start needs a checkpoint that covers the
-    /// block `covered`.
-    pub(super) fn free(&mut self, ids: &[u32], covered: u64, supply: &mut Supply) {
+    /// Returns segments to the preallocator. From now on, a start needs a checkpoint that covers
+    /// the block `covered`.
+    pub(super) fn free(&mut self, ids: &[u32], covered: u64, preallocator: &mut Preallocator) {
         for id in ids {
             let info = self.all.remove(id).expect("only a segment in use is freed");
             self.total_bytes -= info.size;
-            supply.set_covered_block(covered);
-            supply.recycle(*id, info.size);
+            preallocator.set_covered_block(covered);
+            preallocator.recycle(*id, info.size);
         }
         if !ids.is_empty() {
-            supply.end_recycling();
+            preallocator.end_recycling();
         }
     }
 }

@@ -5,8 +5,8 @@ use super::shards::Shards;
 use crate::compaction::Occupancy;
 use crate::index::Index;
 use crate::io::FileName;
+use crate::preallocator::Preallocator;
 use crate::space::{Space, SpaceMonitor};
-use crate::supply::Supply;
 use packhorse_store::{Capacity, Event};
 
 /// Longest delay of a batch that nobody waits for.
@@ -54,10 +54,10 @@ impl DiskSpace {
             .map_or(Capacity::UNLIMITED, SpaceMonitor::capacity)
     }
 
-    pub(super) fn report(&self, supply: &Supply) -> Option<Space> {
+    pub(super) fn report(&self, preallocator: &Preallocator) -> Option<Space> {
         self.monitor
             .as_ref()
-            .map(|monitor| monitor.space(supply.spare_count()))
+            .map(|monitor| monitor.space(preallocator.spare_count()))
     }
 
     pub(super) fn is_tight(&self) -> bool {
@@ -122,16 +122,16 @@ impl DiskSpace {
         &mut self,
         available: Option<u64>,
         now_us: u64,
-        supply: &mut Supply,
+        preallocator: &mut Preallocator,
         shards: &mut Shards,
     ) {
         self.update(shards, |monitor| monitor.measured(available, now_us));
         if self.is_tight() {
-            supply.release_surplus();
+            preallocator.release_surplus();
         }
         if self.is_low() {
             for name in self.attic.drain(..) {
-                supply.discard(name);
+                preallocator.discard(name);
             }
         }
     }

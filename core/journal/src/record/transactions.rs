@@ -14,7 +14,7 @@ use packhorse_model::{
     Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Body, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Redelivery, Stored,
+    Ahead, Body, Decide, Heuristic, HeuristicOutcome, Numbers, Op, PartTotals, Redelivery, Stored,
     TxnOp, TxnPart,
 };
 use std::cell::Cell;
@@ -29,7 +29,7 @@ const COMMIT: u8 = 1;
 /// Flags of a part.
 const AHEAD: u8 = 1;
 const NUMBERS: u8 = 2;
-const FIGURES: u8 = 4;
+const TOTALS: u8 = 4;
 
 /// Kinds of operations.
 const ADD: u8 = 1;
@@ -144,7 +144,7 @@ pub(crate) struct Part {
     pub(crate) queue: QueueId,
     pub(crate) ahead: Ahead,
     pub(crate) numbers: Option<Numbers>,
-    pub(crate) figures: Figures,
+    pub(crate) totals: PartTotals,
     pub(crate) works: Vec<Work<BatchContent>>,
 }
 
@@ -264,8 +264,8 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             put_xid(out, &prepare.xid);
             put_bytes(out, prepare.client.as_bytes());
             put_u32(out, prepare.parts.len() as u32);
-            for (queue, part, figures) in &prepare.parts {
-                put_part(out, *queue, part, Some(figures), content, large);
+            for (queue, part, totals) in &prepare.parts {
+                put_part(out, *queue, part, Some(totals), content, large);
             }
         }),
         Op::Decide(decide) => {
@@ -386,11 +386,11 @@ pub(crate) fn put_txn(out: &mut Vec<u8>, txn: TxnId) {
 pub(crate) fn read_txn(reader: &mut Reader<'_>) -> Result<TxnId, Malformed> {
     let run = reader.u64()?;
     let number = reader.u64()?;
-    let home = reader.u32()?;
+    let coordinator = reader.u32()?;
     Ok(TxnId {
         run,
         number,
-        home: ShardId(u16::try_from(home).map_err(|_| Malformed)?),
+        home: ShardId(u16::try_from(coordinator).map_err(|_| Malformed)?),
     })
 }
 
@@ -423,12 +423,12 @@ pub(crate) fn read_id(reader: &mut Reader<'_>) -> Result<[u8; 16], Malformed> {
 }
 
 /// Encodes a transaction's work in one queue: the queue, flags for the optional fields, those
-/// fields, and the operations. Only a prepare has the totals in `figures`.
+/// fields, and the operations. Only a prepare has `totals`.
 fn put_part(
     out: &mut Vec<u8>,
     queue: QueueId,
     part: &TxnPart,
-    figures: Option<&Figures>,
+    totals: Option<&PartTotals>,
     content: &Content<'_>,
     large: &mut Vec<LargeId>,
 ) {
@@ -445,7 +445,7 @@ fn put_part(
 
     put_u64(out, queue.0);
     let flags = flag_if(*ahead != Ahead::default(), AHEAD) | flag_if(numbers.is_some(), NUMBERS);
-    out.push(flags | flag_if(figures.is_some(), FIGURES));
+    out.push(flags | flag_if(totals.is_some(), TOTALS));
 
     if *ahead != Ahead::default() {
         put_u32(out, ahead.records);
@@ -454,11 +454,11 @@ fn put_part(
     if let Some(numbers) = numbers {
         put_numbers(out, numbers);
     }
-    if let Some(Figures {
+    if let Some(PartTotals {
         adds,
         removes,
         bytes,
-    }) = figures
+    }) = totals
     {
         put_u64s(out, &[*adds, *removes, *bytes]);
     }
@@ -469,7 +469,7 @@ fn put_part(
 fn read_part(reader: &mut Reader<'_>) -> Result<Part, Malformed> {
     let queue = QueueId(reader.u64()?);
     let flags = reader.u8()?;
-    if flags & !(AHEAD | NUMBERS | FIGURES) != 0 {
+    if flags & !(AHEAD | NUMBERS | TOTALS) != 0 {
         return Err(Malformed);
     }
 
@@ -486,9 +486,9 @@ fn read_part(reader: &mut Reader<'_>) -> Result<Part, Malformed> {
     } else {
         Some(read_numbers(reader)?)
     };
-    let figures = match flags & FIGURES {
-        0 => Figures::default(),
-        _ => Figures {
+    let totals = match flags & TOTALS {
+        0 => PartTotals::default(),
+        _ => PartTotals {
             adds: reader.u64()?,
             removes: reader.u64()?,
             bytes: reader.u64()?,
@@ -499,7 +499,7 @@ fn read_part(reader: &mut Reader<'_>) -> Result<Part, Malformed> {
         queue,
         ahead,
         numbers,
-        figures,
+        totals,
         works: read_works(reader, read_content)?,
     })
 }

@@ -5,10 +5,10 @@ use crate::block::{self, BlockHeader, UNIT};
 use crate::checkpointer::Summary;
 use crate::compaction::COLD_RUN;
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::io::{Dir, DiskOp, FileName};
+use crate::preallocator::Preallocator;
+use crate::replay_state::ReplayState;
 use crate::segment::{HeaderState, SegmentHeader};
-use crate::supply::Supply;
 use packhorse_model::sort_by_key;
 
 /// How many of the last segments are read past the page cache, because they may hold a block whose
@@ -42,14 +42,14 @@ impl Files {
             .unwrap_or(1)
     }
 
-    pub(super) fn recycle_unused(&mut self, supply: &mut Supply) {
+    pub(super) fn recycle_unused(&mut self, preallocator: &mut Preallocator) {
         for name in self.garbage.drain(..) {
-            supply.discard(name);
+            preallocator.discard(name);
         }
         for (name, size) in self.unused.drain(..) {
             match name {
-                FileName::Segment(id) => supply.recycle(id, size),
-                name => supply.discard(name),
+                FileName::Segment(id) => preallocator.recycle(id, size),
+                name => preallocator.discard(name),
             }
         }
     }
@@ -129,7 +129,7 @@ impl Files {
                 let to = FileName::Segment(header.id);
                 if names.iter().any(|(other, _)| *other == to) || disk.misnamed.contains_key(&to) {
                     let what = format!("another file has the same segment number: {to}");
-                    return Err(damaged(name, 0, what, &Fold::default()));
+                    return Err(damaged(name, 0, what, &ReplayState::default()));
                 }
                 disk.misnamed.insert(to, name);
             }
@@ -162,7 +162,7 @@ impl Files {
             _ => false,
         };
         let has_first_block = bytes.get(UNIT as usize..).is_some_and(block::has_magic);
-        let damage = |what: &str| damaged(name, 0, what.into(), &Fold::default());
+        let damage = |what: &str| damaged(name, 0, what.into(), &ReplayState::default());
 
         match SegmentHeader::decode(bytes) {
             HeaderState::Valid(header) => return Ok(Some(header)),

@@ -9,9 +9,9 @@ use crate::checkpoint::{self, Header, HeldSegment, LogPosition};
 use crate::checkpointer::Summary;
 use crate::compaction::COLD_END;
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::io::{Dir, DiskOp, FileName};
+use crate::replay_state::ReplayState;
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
 use packhorse_model::sort_by_key;
@@ -29,7 +29,7 @@ pub(super) struct Replay {
     /// The position in `found.segments` of the first segment that was replayed.
     pub(super) tail_at: usize,
     pub(super) log_head: Option<LogHead>,
-    pub(super) fold: Fold,
+    pub(super) replay_state: ReplayState,
     pub(super) end: LogEnd,
 }
 
@@ -47,11 +47,14 @@ pub(super) fn replay(
     let found = Files::find(disk, store, summary.as_ref())?;
     checkpoint_files.check_coverage(&found, summary.as_ref())?;
 
-    let (mut fold, held, checkpoint) = match newest {
+    let (mut replay_state, held, checkpoint) = match newest {
         Some(LoadedCheckpoint {
-            fold, held, header, ..
-        }) => (fold, held, Some(header)),
-        None => (Fold::new(remember), Vec::new(), None),
+            replay_state,
+            held,
+            header,
+            ..
+        }) => (replay_state, held, Some(header)),
+        None => (ReplayState::new(remember), Vec::new(), None),
     };
 
     let is_held = |segment: &&FoundSegment| {
@@ -75,7 +78,7 @@ pub(super) fn replay(
             segment,
             has_covered_blocks,
             is_small,
-            &mut fold,
+            &mut replay_state,
         )?;
     }
 
@@ -94,19 +97,26 @@ pub(super) fn replay(
         let what =
             "the segment is missing or blank, but the checkpoint says that the log continues in it"
                 .into();
-        return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
+        return Err(damaged(
+            FileName::Segment(place.segment),
+            0,
+            what,
+            &replay_state,
+        ));
     }
 
     let log_head = verify::read_head(disk, store)?;
     let mut scan = Scan::new(
         disk,
         &found.segments[tail_at..],
-        fold,
+        replay_state,
         checkpoint.as_ref(),
         log_head,
     );
     scan.run()?;
-    let Scan { fold, end, .. } = scan;
+    let Scan {
+        replay_state, end, ..
+    } = scan;
 
     if let Some(LogPosition { place, block, .. }) = checkpoint.map(|header| header.position)
         && end.ends[0].offset > u64::from(place.offset)
@@ -129,7 +139,7 @@ pub(super) fn replay(
             &segment,
             has_covered_blocks,
             is_small,
-            &mut Fold::default(),
+            &mut ReplayState::default(),
         )?;
     }
 
@@ -141,7 +151,7 @@ pub(super) fn replay(
         checkpoint,
         tail_at,
         log_head,
-        fold,
+        replay_state,
         end,
     })
 }
@@ -151,7 +161,7 @@ struct LoadedCheckpoint {
     header: Header,
     summary: Summary,
     held: Vec<HeldSegment>,
-    fold: Fold,
+    replay_state: ReplayState,
 }
 
 /// The state of the two checkpoint files.
@@ -219,15 +229,15 @@ impl CheckpointFiles {
                 continue;
             };
 
-            let mut fold = Fold::new(remember);
-            if let Ok(held) = fold.load(header.next_queue, &sections) {
+            let mut replay_state = ReplayState::new(remember);
+            if let Ok(held) = replay_state.load(header.next_queue, &sections) {
                 let summary =
                     Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
                 found.newest = Some(LoadedCheckpoint {
                     header,
                     summary,
                     held,
-                    fold,
+                    replay_state,
                 });
                 break;
             }
@@ -292,28 +302,30 @@ fn read_all(
 ///
 /// The blocks that the checkpoint covers are read too, with `always_read` or if the file is
 /// truncated. They are also read if the checkpoint lists entries by sequence only, as old formats
-/// do. Those entries are then added to `fold`.
+/// do. Those entries are then added to `replay_state`.
 fn check_held_segment(
     disk: &mut Disk<'_>,
     segments: &[FoundSegment],
     held: &HeldSegment,
     has_covered_blocks: bool,
     always_read: bool,
-    fold: &mut Fold,
+    replay_state: &mut ReplayState,
 ) -> Result<(), JournalError> {
     let name = FileName::Segment(held.id);
-    let damage = |offset, what: &str, fold: &Fold| Err(damaged(name, offset, what.into(), fold));
+    let damage = |offset, what: &str, replay_state: &ReplayState| {
+        Err(damaged(name, offset, what.into(), replay_state))
+    };
     let Some(segment) = segments.iter().find(|segment| segment.header.id == held.id) else {
         return damage(
             0,
             "the segment is missing or blank, but the checkpoint references messages in it",
-            fold,
+            replay_state,
         );
     };
 
     let SegmentHeader { salt, run, .. } = segment.header;
     if salt != held.salt {
-        return damage(0, "the segment does not match the checkpoint", fold);
+        return damage(0, "the segment does not match the checkpoint", replay_state);
     }
 
     // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are
@@ -321,7 +333,7 @@ fn check_held_segment(
     if held.end == COLD_END {
         let what = "the segment is truncated, but the checkpoint references messages in it";
         return if segment.is_truncated() {
-            damage(segment.size, what, fold)
+            damage(segment.size, what, replay_state)
         } else {
             Ok(())
         };
@@ -341,7 +353,7 @@ fn check_held_segment(
             return damage(
                 offset,
                 "a block that the checkpoint covers cannot be read",
-                fold,
+                replay_state,
             );
         };
         if header.run != run
@@ -351,7 +363,7 @@ fn check_held_segment(
             return damage(
                 offset,
                 "a block that the checkpoint covers is missing",
-                fold,
+                replay_state,
             );
         }
 
@@ -362,14 +374,14 @@ fn check_held_segment(
             return damage(
                 offset,
                 "a block that the checkpoint covers cannot be read",
-                fold,
+                replay_state,
             );
         }
 
         window.adapt_to(&header);
         let content = content_at(held.id, offset, &header);
         if held.listed > 0 {
-            found += fold
+            found += replay_state
                 .fill(&meta, content)
                 .map_err(|_| unknown_record(held.id, header.number))?;
         }
@@ -381,7 +393,7 @@ fn check_held_segment(
         return damage(
             offset,
             "the segment lacks messages that the checkpoint references",
-            fold,
+            replay_state,
         );
     }
     Ok(())

@@ -5,11 +5,11 @@ use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::crc;
 use crate::checkpoint::Header;
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::index::Place;
 use crate::io::FileName;
 use crate::record::stop_meta;
+use crate::replay_state::ReplayState;
 use crate::transactions::ApplyError;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -87,7 +87,7 @@ pub(super) struct Scan<'a, 'd> {
     pub(super) disk: &'a mut Disk<'d>,
     pub(super) segments: &'a [FoundSegment],
     pub(super) window: Window,
-    pub(super) fold: Fold,
+    pub(super) replay_state: ReplayState,
     /// Blocks up to this number are known to have been confirmed.
     pub(super) durable: u64,
     /// Blocks that were read but not applied, because they may still prove to be a torn tail.
@@ -123,20 +123,20 @@ pub(super) struct SegmentEnd {
 }
 
 impl<'a, 'd> Scan<'a, 'd> {
-    /// Starts a scan after `checkpoint`, or at the first block of the log if there is none. `fold`
-    /// holds the state at that point.
+    /// Starts a scan after `checkpoint`, or at the first block of the log if there is none.
+    /// `replay_state` holds the state at that point.
     pub(super) fn new(
         disk: &'a mut Disk<'d>,
         segments: &'a [FoundSegment],
-        fold: Fold,
+        replay_state: ReplayState,
         checkpoint: Option<&Header>,
         head: Option<LogHead>,
     ) -> Scan<'a, 'd> {
-        // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are
-        // durable.
-        let cut = segments
+        // A start has read all blocks before its truncation point, and the blocks that a checkpoint
+        // reflects are durable.
+        let truncation_point = segments
             .iter()
-            .filter(|segment| segment.header.cut)
+            .filter(|segment| segment.header.starts_run)
             .map(|segment| segment.header.first - 1)
             .max()
             .unwrap_or(0);
@@ -153,13 +153,13 @@ impl<'a, 'd> Scan<'a, 'd> {
             stopped: position.is_some_and(|position| position.stopped),
             ..LogEnd::default()
         };
-        let durable = cut.max(checkpoint.map_or(0, |header| header.seen));
+        let durable = truncation_point.max(checkpoint.map_or(0, |header| header.seen));
 
         Scan {
             disk,
             segments,
             window: Window::default(),
-            fold,
+            replay_state,
             durable,
             pending: VecDeque::new(),
             stop,
@@ -187,7 +187,7 @@ impl<'a, 'd> Scan<'a, 'd> {
 
         for at in from..self.segments.len() {
             let header = self.segments[at].header;
-            if header.cut && self.end.number < header.first {
+            if header.starts_run && self.end.number < header.first {
                 return Err(self.damage("a block that an earlier recovery read is missing"));
             }
 
@@ -214,7 +214,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn limit(&self, at: usize) -> u64 {
         self.segments[at + 1..]
             .iter()
-            .find(|segment| segment.header.cut)
+            .find(|segment| segment.header.starts_run)
             .map_or(u64::MAX, |segment| segment.header.first)
     }
 
@@ -273,12 +273,18 @@ impl<'a, 'd> Scan<'a, 'd> {
 
     pub(super) fn apply(&mut self, block: &PendingBlock) -> Result<(), JournalError> {
         let id = self.segments[block.segment].header.id;
-        self.fold
+        self.replay_state
             .apply_with(&block.meta, content_of(id, block), &mut |extent| {
                 self.disk.read_page(extent)
             })
             .map_err(|error| {
-                apply_error(error, id, block.offset, block.header.number, &self.fold)
+                apply_error(
+                    error,
+                    id,
+                    block.offset,
+                    block.header.number,
+                    &self.replay_state,
+                )
             })?;
 
         self.end.time = Some((block.header.broker_ms, block.header.wall_ms));
@@ -374,7 +380,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn has_intact_bodies(&mut self, block: &PendingBlock) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);
-        let bodies = Fold::bodies_of(&block.meta, content)
+        let bodies = ReplayState::bodies_of(&block.meta, content)
             .map_err(|_| unknown_record(id, block.header.number))?;
         let bytes = self.bytes(block.segment, block.offset, block.header.length)?;
         Ok(bodies.iter().all(|(place, length, sum)| {
@@ -403,7 +409,7 @@ pub(super) fn apply_error(
     segment: u32,
     offset: u64,
     block: u64,
-    fold: &Fold,
+    replay_state: &ReplayState,
 ) -> JournalError {
     match error {
         ApplyError::Malformed => unknown_record(segment, block),
@@ -411,7 +417,7 @@ pub(super) fn apply_error(
             FileName::Segment(segment),
             offset,
             format!("block {block}: {what}"),
-            fold,
+            replay_state,
         ),
         ApplyError::Page { place, queue, what } => {
             let segment = FileName::Segment(place.segment).to_string();

@@ -8,8 +8,8 @@ use crate::block::UNIT;
 use crate::error::JournalError;
 use crate::head::LogHead;
 use crate::io::{Dir, DiskOp, FileName, Slot, Volume};
+use crate::preallocator::Preallocator;
 use crate::space::SpaceMonitor;
-use crate::supply::Supply;
 
 /// A trimmed segment keeps this many bytes behind its last block, which tells it from one that was
 /// truncated by accident.
@@ -78,13 +78,13 @@ pub(super) struct TailSegment<'a> {
 /// space.
 pub(super) fn make_space<'a>(
     disk: &mut Disk<'_>,
-    supply: &mut Supply,
+    preallocator: &mut Preallocator,
     monitor: &SpaceMonitor,
     segment_bytes: u64,
     tail: impl Iterator<Item = TailSegment<'a>>,
 ) -> Result<(), JournalError> {
-    let free_bytes = reclaim(disk, supply)?;
-    let is_exhausted = free_bytes < segment_bytes && supply.spare_count() == 0;
+    let free_bytes = reclaim(disk, preallocator)?;
+    let is_exhausted = free_bytes < segment_bytes && preallocator.spare_count() == 0;
 
     for TailSegment {
         segment,
@@ -102,20 +102,20 @@ pub(super) fn make_space<'a>(
     }
 
     if is_exhausted {
-        supply.discard(FileName::Ballast);
+        preallocator.discard(FileName::Ballast);
     }
-    reclaim(disk, supply)?;
+    reclaim(disk, preallocator)?;
     Ok(())
 }
 
-/// Recycles or deletes now the files that the supply would otherwise deal with after the start.
-/// Returns the free bytes.
-fn reclaim(disk: &mut Disk<'_>, supply: &mut Supply) -> Result<u64, JournalError> {
-    for step in supply.take_recycling_steps() {
+/// Recycles or deletes now the files that the preallocator would otherwise deal with after the
+/// start. Returns the free bytes.
+fn reclaim(disk: &mut Disk<'_>, preallocator: &mut Preallocator) -> Result<u64, JournalError> {
+    for step in preallocator.take_recycling_steps() {
         disk.run(step)?;
     }
     let free_bytes = disk.measure()?.map_or(0, |volume| volume.free_bytes);
-    supply.set_free_bytes(free_bytes);
+    preallocator.set_free_bytes(free_bytes);
     Ok(free_bytes)
 }
 

@@ -8,7 +8,7 @@ use packhorse_model::{
     ContentFormat, Head, HeadFlags, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Commit, Decide, Figures, Numbers, Op, Prepare, Store, Stored, TxOps, TxnOp,
+    Ahead, Batch, Commit, Decide, Numbers, Op, PartTotals, Prepare, Store, Stored, TxOps, TxnOp,
     TxnPart,
 };
 
@@ -102,7 +102,7 @@ fn prepare() -> Op {
     let parts = vec![(
         QUEUE,
         ahead(),
-        Figures {
+        PartTotals {
             adds: 2,
             removes: 0,
             bytes: 8,

@@ -5,11 +5,11 @@ use super::{Disk, FoundSegment, READ_BYTES, Replay, Scan, damaged, find_store, r
 use crate::block::{self, UNIT};
 use crate::bytes_io::Rng;
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, FileName};
 use crate::large;
 use crate::repair::content::LargeHeader;
+use crate::replay_state::ReplayState;
 use packhorse_model::{Map, SortedMap};
 use packhorse_store::Remember;
 
@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 20;
 
 /// The state at the end of the log.
 pub(crate) struct Replayed {
-    pub(crate) fold: Fold,
+    pub(crate) replay_state: ReplayState,
     /// Broker time and wall time of the last block, in ms.
     pub(crate) time: Option<(u64, i64)>,
     /// The file and offset of an incomplete last write.
@@ -37,9 +37,11 @@ pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, J
         misnamed: SortedMap::new(),
     };
     let store = find_store(&mut disk, &mut Rng::new(0), None)?;
-    let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
+    let Replay {
+        replay_state, end, ..
+    } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
     Ok(Replayed {
-        fold,
+        replay_state,
         time: end.time,
         torn: end.torn,
         corrected: end.corrected,
@@ -84,13 +86,13 @@ pub(super) fn holds_blocks(
 /// other damage, but such a file has valid checksums.
 pub(super) fn check_large_files(
     disk: &mut Disk<'_>,
-    fold: &Fold,
+    replay_state: &ReplayState,
     store: [u8; 16],
     is_strict: bool,
 ) -> Result<(), JournalError> {
     let sizes: Map<FileName, u64> = disk.list(Dir::Large)?.into_iter().collect();
     let mut problems = Vec::new();
-    for (id, length) in fold.large() {
+    for (id, length) in replay_state.large() {
         let name = FileName::Large(id.0);
         let Some(&size) = sizes.get(&name) else {
             if is_strict {
@@ -161,7 +163,7 @@ impl Scan<'_, '_> {
                     FileName::Segment(last.header.id),
                     offset,
                     what,
-                    &self.fold,
+                    &self.replay_state,
                 ))
             }
             _ => Ok(()),
@@ -183,7 +185,7 @@ impl Scan<'_, '_> {
             .map(|head| head.segment);
         if let Some(id) = head.filter(|id| find(*id).is_none()) {
             let what = format!("the file is missing, blank or replaced; {what}");
-            return damaged(FileName::Segment(id), 0, what, &self.fold);
+            return damaged(FileName::Segment(id), 0, what, &self.replay_state);
         }
 
         // Otherwise the candidates reach from the last readable segment to the next one with
@@ -223,6 +225,6 @@ impl Scan<'_, '_> {
                 names.join(" or ")
             );
         }
-        damaged(name, offset, what, &self.fold)
+        damaged(name, offset, what, &self.replay_state)
     }
 }

@@ -4,9 +4,9 @@ use super::layout::SegmentFile;
 use super::source::Source;
 use crate::block::{BlockHeader, HEADER, UNIT, has_magic};
 use crate::bytes_io::crc;
-use crate::fold::Fold;
 use crate::index::Place;
 use crate::recover::{POLYNOMIAL, flipped_bit};
+use crate::replay_state::ReplayState;
 use bytes::Bytes;
 
 const WINDOW_BYTES: u32 = 256 * 1024;
@@ -127,7 +127,7 @@ impl Blocks {
         let mut meta = damaged.to_vec();
         meta[bit / 8] ^= 1 << (bit % 8);
 
-        for (place, length, checksum) in Fold::bodies_of(&meta, content).ok()? {
+        for (place, length, checksum) in ReplayState::bodies_of(&meta, content).ok()? {
             let body = self.read(source, place.offset.into(), length);
             if crc(0, &body) != checksum {
                 return None;

@@ -7,10 +7,10 @@ use crate::block::UNIT;
 use crate::bytes_io::crc;
 use crate::checkpoint::{self, Header, HeldSegment};
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, FileName, Slot, Subject};
 use crate::page::Extent;
+use crate::replay_state::ReplayState;
 use crate::segment::{HeaderState, SegmentHeader, decode_store};
 use bytes::Bytes;
 use packhorse_model::{SortedMap, sort_by_key};
@@ -223,9 +223,9 @@ impl Layout {
     pub(super) fn load_checkpoint(
         &self,
         source: &mut Source<'_>,
-    ) -> Option<(Header, Fold, Vec<HeldSegment>)> {
+    ) -> Option<(Header, ReplayState, Vec<HeldSegment>)> {
         let (slot, header) = self.checkpoint?;
-        load(source, slot, &header).map(|(fold, held)| (header, fold, held))
+        load(source, slot, &header).map(|(replay_state, held)| (header, replay_state, held))
     }
 
     /// Reads part of a file, finding a segment under whatever name it has.
@@ -270,17 +270,21 @@ impl Layout {
     }
 }
 
-fn load(source: &mut Source<'_>, slot: Slot, header: &Header) -> Option<(Fold, Vec<HeldSegment>)> {
+fn load(
+    source: &mut Source<'_>,
+    slot: Slot,
+    header: &Header,
+) -> Option<(ReplayState, Vec<HeldSegment>)> {
     let bytes = source.read(
         FileName::Checkpoint(slot),
         UNIT,
         header.length.try_into().ok()?,
     );
-    let mut fold = Fold::new(Remember::unexpiring());
-    let held = fold
+    let mut replay_state = ReplayState::new(Remember::unexpiring());
+    let held = replay_state
         .load(header.next_queue, &checkpoint::sections(header, &bytes)?)
         .ok()?;
-    Some((fold, held))
+    Some((replay_state, held))
 }
 
 /// Tells the `STORE` file of a newer format from one with a damaged version field.

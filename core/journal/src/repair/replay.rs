@@ -8,12 +8,12 @@ use crate::block::UNIT;
 use crate::checkpoint::{Header, HeldSegment};
 use crate::compaction::COLD_RUN;
 use crate::error::JournalError;
-use crate::fold::Fold;
-use crate::fold::tolerant::Tolerance;
 use crate::index::Place;
 use crate::io::FileName;
 use crate::record::{RunEnd, start_meta};
 use crate::recover::Replayed;
+use crate::replay_state::ReplayState;
+use crate::replay_state::tolerant::Tolerance;
 use crate::transactions::ApplyError;
 use packhorse_model::SortedSet;
 use packhorse_store::{RESERVE, Remember};
@@ -54,13 +54,13 @@ fn replay_once(
     findings: &mut Findings,
     copies: ColdCopies,
 ) -> Result<Replayed, JournalError> {
-    let (checkpoint, mut fold) = match layout.load_checkpoint(source) {
-        Some((header, mut fold, held)) => {
-            find_listed(source, layout, &held, &mut fold)?;
-            rebuild_pages(source, layout, &header, &mut fold, findings)?;
-            (Some(header), fold)
+    let (checkpoint, mut replay_state) = match layout.load_checkpoint(source) {
+        Some((header, mut replay_state, held)) => {
+            find_listed(source, layout, &held, &mut replay_state)?;
+            rebuild_pages(source, layout, &header, &mut replay_state, findings)?;
+            (Some(header), replay_state)
         }
-        None => (None, Fold::new(Remember::unexpiring())),
+        None => (None, ReplayState::new(Remember::unexpiring())),
     };
 
     let position = checkpoint.map(|header| header.position);
@@ -72,12 +72,12 @@ fn replay_once(
     let last_checkpointed = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
     let mut highest_written = last_checkpointed.max(layout.head.map_or(0, |head| head.block));
-    let mut tolerance = Tolerance::new(&fold);
+    let mut tolerance = Tolerance::new(&replay_state);
     let mut corrected = Vec::new();
 
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
         if let Some(header) = file.header
-            && header.cut
+            && header.starts_run
         {
             highest_written = highest_written.max(header.first - 1);
         }
@@ -92,7 +92,7 @@ fn replay_once(
                 if copies == ColdCopies::Apply
                     && let Some(meta) = block.meta
                 {
-                    fold.apply_copies(&meta, block.content, &mut tolerance)?;
+                    replay_state.apply_copies(&meta, block.content, &mut tolerance)?;
                 }
                 return Ok(());
             }
@@ -127,7 +127,7 @@ fn replay_once(
             chain = block.sum;
             run = header.run;
             time = Some((header.broker_ms, header.wall_ms));
-            fold.apply_tolerantly(
+            replay_state.apply_tolerantly(
                 &meta,
                 block.content,
                 &mut |extent| layout.read_page(source, extent),
@@ -148,26 +148,30 @@ fn replay_once(
     }
 
     if !findings.gaps.is_empty() {
-        reconcile_gaps(&mut fold, &mut tolerance, findings);
+        reconcile_gaps(&mut replay_state, &mut tolerance, findings);
     }
 
     findings.problems.append(&mut tolerance.problems);
     Ok(Replayed {
-        fold,
+        replay_state,
         time,
         torn: None,
         corrected,
     })
 }
 
-/// Makes the fold consistent, and reports the sequences that the gaps may have held.
-fn reconcile_gaps(fold: &mut Fold, tolerance: &mut Tolerance, findings: &mut Findings) {
-    let renamed = fold.reconcile(tolerance);
-    for (id, first, last) in tolerance.skipped_sequences(fold) {
+/// Makes the replay state consistent, and reports the sequences that the gaps may have held.
+fn reconcile_gaps(
+    replay_state: &mut ReplayState,
+    tolerance: &mut Tolerance,
+    findings: &mut Findings,
+) {
+    let renamed = replay_state.reconcile(tolerance);
+    for (id, first, last) in tolerance.skipped_sequences(replay_state) {
         let id = renamed.get(&id).copied().unwrap_or(id);
-        if fold.has_queue(id) {
+        if replay_state.has_queue(id) {
             findings.possibly_lost.push(Sequences {
-                queue: fold.queue_name(id).clone(),
+                queue: replay_state.queue_name(id).clone(),
                 first,
                 last,
             });
@@ -178,16 +182,17 @@ fn reconcile_gaps(fold: &mut Fold, tolerance: &mut Tolerance, findings: &mut Fin
 /// Applies what a start applies, so that dispatched messages count a delivery and unfinished
 /// transactions are dropped.
 pub(super) fn end_run(
-    fold: &mut Fold,
+    replay_state: &mut ReplayState,
     source: &mut Source<'_>,
     layout: &Layout,
 ) -> Result<(), JournalError> {
-    fold.apply_with(
-        &start_meta(0, RESERVE, RunEnd::Stop),
-        Place::default(),
-        &mut |extent| layout.read_page(source, extent),
-    )
-    .map_err(|error| failure(error, FileName::Store))
+    replay_state
+        .apply_with(
+            &start_meta(0, RESERVE, RunEnd::Stop),
+            Place::default(),
+            &mut |extent| layout.read_page(source, extent),
+        )
+        .map_err(|error| failure(error, FileName::Store))
 }
 
 /// The error for what cannot be skipped: a record of a newer format, or a page that was readable a
@@ -220,8 +225,8 @@ fn for_each_block(
         .range((Bound::Excluded(file.id), Bound::Unbounded))
         .filter_map(|(_, file)| file.header);
     let limit = later
-        .find(|header| header.cut)
-        .map_or(u64::MAX, |cut| cut.first);
+        .find(|header| header.starts_run)
+        .map_or(u64::MAX, |header| header.first);
 
     let mut blocks = Blocks::new(*file, salt, offset);
     while let Some(block) = blocks
@@ -238,7 +243,7 @@ fn find_listed(
     source: &mut Source<'_>,
     layout: &Layout,
     held: &[HeldSegment],
-    fold: &mut Fold,
+    replay_state: &mut ReplayState,
 ) -> Result<(), JournalError> {
     for held in held.iter().filter(|held| held.listed > 0) {
         let Some(file) = layout.segments.get(&held.id) else {
@@ -248,12 +253,12 @@ fn find_listed(
             if let Some(meta) = block.meta
                 && block.header.number < held.end
             {
-                fold.fill(&meta, block.content)?;
+                replay_state.fill(&meta, block.content)?;
             }
             Ok(())
         })?;
     }
-    fold.add_unlocated_listed();
+    replay_state.add_unlocated_listed();
     Ok(())
 }
 
@@ -262,14 +267,14 @@ fn rebuild_pages(
     source: &mut Source<'_>,
     layout: &Layout,
     checkpoint: &Header,
-    fold: &mut Fold,
+    replay_state: &mut ReplayState,
     findings: &mut Findings,
 ) -> Result<(), JournalError> {
-    let pages = fold.take_damaged_pages(&mut |extent| layout.read_page(source, extent));
+    let pages = replay_state.take_damaged_pages(&mut |extent| layout.read_page(source, extent));
     let mut segments = SortedSet::new();
     for (id, page) in &pages {
         let place = page.extent.place;
-        let queue = fold.queue_name(*id).clone();
+        let queue = replay_state.queue_name(*id).clone();
         let file = FileName::Segment(place.segment);
         let what = page.describe_damage(&queue);
         let problem = format!("{file} is damaged at byte {}: {what}", place.offset);
@@ -296,7 +301,7 @@ fn rebuild_pages(
         segments.extend(layout.segments.range(oldest..=newest).map(|(id, _)| *id));
     }
 
-    let mut history = Fold::new(Remember::default());
+    let mut history = ReplayState::new(Remember::default());
     let mut tolerance = Tolerance::new(&history);
     // This replay begins in the middle of the log, so all that precedes it counts as a gap.
     let follows_checkpoint = false;
@@ -320,6 +325,6 @@ fn rebuild_pages(
         history.trim_to(&pages);
     }
 
-    fold.replace_pages(&pages, &mut history);
+    replay_state.replace_pages(&pages, &mut history);
     Ok(())
 }

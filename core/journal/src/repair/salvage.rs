@@ -104,8 +104,9 @@ impl Inspection<'_> {
         )?
         .log;
 
-        let mut importer = Importer::begin(Driver { log, disk, now }, &self.fold.directory())?;
-        let queues: Vec<QueueId> = self.fold.queue_ids().collect();
+        let mut importer =
+            Importer::begin(Driver { log, disk, now }, &self.replay_state.directory())?;
+        let queues: Vec<QueueId> = self.replay_state.queue_ids().collect();
         self.walk(&queues, &mut |_, item| {
             match item {
                 Item::Large(op) => {
@@ -125,10 +126,10 @@ impl Inspection<'_> {
         })?;
 
         if self.findings.has_losses() {
-            self.fold.release_stale_handovers();
+            self.replay_state.release_stale_handovers();
         }
         let facts = self
-            .fold
+            .replay_state
             .other_facts()
             .into_iter()
             .filter_map(|fact| match fact {

@@ -4,12 +4,12 @@ use super::content::{self, LargeHeader, READ_BYTES};
 use super::replay::failure;
 use super::{Inspection, Messages};
 use crate::error::JournalError;
-use crate::fold::Fold;
 use crate::index::{Place, Stored};
 use crate::io::FileName;
 use crate::page::Paged;
+use crate::replay_state::ReplayState;
 use bytes::Bytes;
-use packhorse_model::{Companion, EntryKey, LargeId, Map, QueueId, Sequence, TxnId};
+use packhorse_model::{EntryKey, LargeId, Map, QueueId, RetentionQueue, Sequence, TxnId};
 use packhorse_store::{LargeOp, RecoveredEntry, RecoveredOp, RecoveredWork};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -29,7 +29,7 @@ pub(super) enum Item {
 }
 
 /// Returns whether the walk is to continue.
-pub(super) type Visit<'a> = &'a mut dyn FnMut(&Fold, Item) -> Result<bool, JournalError>;
+pub(super) type Visit<'a> = &'a mut dyn FnMut(&ReplayState, Item) -> Result<bool, JournalError>;
 
 /// The message that an operation adds, with its index as the sequence.
 pub(super) fn added_entry(op: &RecoveredOp) -> Option<RecoveredEntry> {
@@ -75,7 +75,8 @@ impl Inspection<'_> {
     /// Visits the entries of `queues`, each queue in order, and then the operations that prepared
     /// XA branches have on these queues. Returns false if `visit` has stopped the walk.
     ///
-    /// Entries that turn out to be damaged are removed from the replayed state, `self.fold`.
+    /// Entries that turn out to be damaged are removed from the replayed state,
+    /// `self.replay_state`.
     pub(super) fn walk(
         &mut self,
         queues: &[QueueId],
@@ -105,7 +106,7 @@ impl Inspection<'_> {
         } = walk;
         for (queue, position) in losses {
             let Messages { first, last, .. } = self.findings.lost[position];
-            self.fold.remove_entries(queue, first, last);
+            self.replay_state.remove_entries(queue, first, last);
         }
         Ok(!is_stopped)
     }
@@ -141,14 +142,15 @@ impl Walk<'_, '_> {
                 && let Some(from) = *from
             {
                 let Inspection {
-                    fold,
+                    replay_state,
                     layout,
                     source,
                     ..
                 } = &mut *self.inspection;
-                let entries = fold.entries_from(queues[position], from, limit, &mut |extent| {
-                    layout.read_page(source, extent)
-                });
+                let entries =
+                    replay_state.entries_from(queues[position], from, limit, &mut |extent| {
+                        layout.read_page(source, extent)
+                    });
                 *ahead = entries
                     .map_err(|error| failure(error, FileName::Store))?
                     .into();
@@ -222,7 +224,7 @@ impl Walk<'_, '_> {
                 Item::Large(_) => unreachable!("large content is not batched"),
             }
 
-            self.is_stopped = !(self.visit)(&self.inspection.fold, item)?;
+            self.is_stopped = !(self.visit)(&self.inspection.replay_state, item)?;
         }
         Ok(())
     }
@@ -233,16 +235,16 @@ impl Walk<'_, '_> {
         let EntryKey { queue, sequence } = entry.key;
         let Inspection {
             findings,
-            fold,
+            replay_state,
             source,
             ..
         } = &mut *self.inspection;
         source.progress.messages += 1;
         if is_intact {
-            if !fold.is_hidden(queue) {
+            if !replay_state.is_hidden(queue) {
                 findings.messages += 1;
                 findings.bytes += entry.content.length();
-            } else if queue != queue.source().companion(Companion::Index) {
+            } else if queue != queue.source().retention_queue(RetentionQueue::Index) {
                 findings.retained += 1;
             }
 
@@ -254,8 +256,8 @@ impl Walk<'_, '_> {
             if txn.is_none() {
                 self.losses.push((queue, findings.lost.len()));
             }
-            let queue = fold.queue_name(queue).clone();
-            let branch = txn.and_then(|txn| fold.xid(txn)).cloned();
+            let queue = replay_state.queue_name(queue).clone();
+            let branch = txn.and_then(|txn| replay_state.xid(txn)).cloned();
             findings.lost.push(Messages {
                 queue,
                 branch,
@@ -280,7 +282,7 @@ impl Walk<'_, '_> {
         let Inspection {
             layout,
             source,
-            fold,
+            replay_state,
             findings,
             ..
         } = &mut *self.inspection;
@@ -288,20 +290,20 @@ impl Walk<'_, '_> {
         let header = content::large_header(read, id, &layout.store);
         let mut is_intact = header != LargeHeader::Foreign;
         if is_intact {
-            (self.visit)(fold, Item::Large(LargeOp::Begin { id }))?;
+            (self.visit)(replay_state, Item::Large(LargeOp::Begin { id }))?;
             for part in content::large_parts(read, id, length) {
                 let Some(bytes) = part else {
                     is_intact = false;
                     break;
                 };
-                (self.visit)(fold, Item::Large(LargeOp::Chunk { id, bytes }))?;
+                (self.visit)(replay_state, Item::Large(LargeOp::Chunk { id, bytes }))?;
             }
             let end = if is_intact {
                 LargeOp::End { id }
             } else {
                 LargeOp::Abort { id }
             };
-            (self.visit)(fold, Item::Large(end))?;
+            (self.visit)(replay_state, Item::Large(end))?;
         }
 
         if !is_intact || header != LargeHeader::Intact {

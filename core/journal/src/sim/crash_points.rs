@@ -102,7 +102,7 @@ pub fn crash_everywhere_on(
 ) -> Tally {
     let mut tally = Tally::default();
     disk.set_slow(workload.slow);
-    let mut player = match Player::open(disk, workload, seed, Model::default()) {
+    let mut player = match WorkloadDriver::open(disk, workload, seed, Model::default()) {
         Ok(player) => player,
         Err(error) => {
             tally.failures.push(format!(
@@ -121,7 +121,7 @@ pub fn crash_everywhere_on(
         player.sim.settle();
         let mut state = player.state().clone();
         state.start();
-        player = match Player::open(
+        player = match WorkloadDriver::open(
             player.sim.disk().crash(CrashMode::Kill, 0),
             workload,
             seed + earlier_run,
@@ -340,7 +340,7 @@ impl Case<'_> {
         states: &[Model],
         confirmed: usize,
         starts: usize,
-    ) -> Result<Player, String> {
+    ) -> Result<WorkloadDriver, String> {
         self.tally.recoveries += 1;
         let seed = self.rng.next();
         let workload = self.point.workload;
@@ -366,7 +366,7 @@ impl Case<'_> {
                             "only {kept} batches are there, {confirmed} were told durable"
                         ));
                     }
-                    None => return Ok(Player::new(sim, workload, seed, state)),
+                    None => return Ok(WorkloadDriver::new(sim, workload, seed, state)),
                     Some(difference) if kept >= confirmed => {
                         nearest = format!("with {kept} batches {difference}")
                     }
@@ -416,7 +416,7 @@ fn open(
 
 /// Drives a workload: submits its batches, keeps the model of each prefix, and collects the store's
 /// events.
-pub struct Player {
+pub struct WorkloadDriver {
     sim: Sim,
     handles: Vec<SimStore>,
     pub(super) rng: Rng,
@@ -434,14 +434,19 @@ pub struct Player {
     answers: Vec<Event>,
 }
 
-impl Player {
-    fn open(disk: SimDisk, workload: &Workload, seed: u64, state: Model) -> Result<Player, String> {
+impl WorkloadDriver {
+    fn open(
+        disk: SimDisk,
+        workload: &Workload,
+        seed: u64,
+        state: Model,
+    ) -> Result<WorkloadDriver, String> {
         let (sim, _) = open(disk, workload, seed).map_err(|(error, _)| error.to_string())?;
-        Ok(Player::new(sim, workload, seed, state))
+        Ok(WorkloadDriver::new(sim, workload, seed, state))
     }
 
-    fn new(sim: Sim, workload: &Workload, seed: u64, state: Model) -> Player {
-        Player {
+    fn new(sim: Sim, workload: &Workload, seed: u64, state: Model) -> WorkloadDriver {
+        WorkloadDriver {
             handles: (0..workload.shards)
                 .map(|shard| sim.handle(ShardId(shard)))
                 .collect(),
@@ -482,11 +487,11 @@ impl Player {
     /// Allocates a new transaction id.
     pub(super) fn draw_txn(&mut self) -> TxnId {
         self.next_txn += 1;
-        let home = ShardId((self.rng.next() % self.handles.len() as u64) as u16);
+        let coordinator = ShardId((self.rng.next() % self.handles.len() as u64) as u16);
         TxnId {
             run: self.handles[0].run(),
             number: self.next_txn,
-            home,
+            home: coordinator,
         }
     }
 
@@ -505,8 +510,8 @@ impl Player {
         self.tickets.push((shard, ticket));
     }
 
-    /// Writes a large message's file. A batch may refer to it once [`Player::take_synced`] has
-    /// returned it.
+    /// Writes a large message's file. A batch may refer to it once [`WorkloadDriver::take_synced`]
+    /// has returned it.
     pub(super) fn large(&mut self, shard: u16, length: u64, abort: bool) {
         self.next_large += 1;
         let id = packhorse_model::LargeId(self.next_large);

@@ -12,7 +12,7 @@ use crate::head::LogHead;
 use crate::io::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult,
 };
-use crate::sim::trouble::{Failure, Struck, Trouble, Troubles};
+use crate::sim::injection::{Failure, FaultHit, InjectedFault, InjectedFaults};
 use bytes::Bytes;
 use packhorse_model::{Planted, planted};
 use std::collections::BTreeMap;
@@ -151,7 +151,7 @@ pub struct SimDisk {
     crash_on: Option<(OpFilter, u64, When)>,
     crashed: bool,
     faults: Vec<SimFault>,
-    troubles: Troubles,
+    injected_faults: InjectedFaults,
     free_bytes: Option<u64>,
     volume: Option<SimVolume>,
     slow: u64,
@@ -175,7 +175,7 @@ impl SimDisk {
             crash_on: None,
             crashed: false,
             faults: Vec::new(),
-            troubles: Troubles::default(),
+            injected_faults: InjectedFaults::default(),
             free_bytes: None,
             volume: None,
             slow: 1,
@@ -215,14 +215,14 @@ impl SimDisk {
     }
 
     /// Makes the next operations of a kind fail or take longer.
-    pub fn plant_trouble(&mut self, trouble: Trouble) {
-        self.troubles.plant(trouble);
+    pub fn inject_fault(&mut self, injection: InjectedFault) {
+        self.injected_faults.plant(injection);
     }
 
     /// Cancels the remaining occurrences of one injected fault. If it is delaying running
     /// operations, returns the virtual time in µs at which the last of them ends.
     pub fn spare(&mut self, id: u64) -> Option<u64> {
-        self.troubles.spare(id);
+        self.injected_faults.spare(id);
         self.running
             .iter()
             .rev()
@@ -230,14 +230,14 @@ impl SimDisk {
             .map(|((at, _), _)| *at)
     }
 
-    /// Cancels the remaining occurrences of all faults added with [`SimDisk::plant_trouble`].
+    /// Cancels the remaining occurrences of all faults added with [`SimDisk::inject_fault`].
     pub fn repair(&mut self) {
-        self.troubles.clear();
+        self.injected_faults.clear();
     }
 
     /// Appends the operations that an injected fault or a full disk has hit since the last call.
-    pub fn take_struck(&mut self, out: &mut Vec<Struck>) {
-        self.troubles.take_struck(out);
+    pub fn take_fault_hits(&mut self, out: &mut Vec<FaultHit>) {
+        self.injected_faults.take_fault_hits(out);
     }
 
     /// Returns whether an operation is running, or a file other than `HEAD` has unsynced writes.
@@ -466,10 +466,10 @@ impl SimDisk {
 
         // Apply the faults that select operations by kind instead of by number.
         let mut stalled = 0;
-        match self.troubles.strike(&op) {
-            Some(Failure::Slow(trouble, delay_us)) => {
+        match self.injected_faults.strike(&op) {
+            Some(Failure::Slow(injection, delay_us)) => {
                 stalled = delay_us;
-                running.slowed_by = Some(trouble);
+                running.slowed_by = Some(injection);
             }
             Some(Failure::Write) => {
                 self.write_partially(op, &mut running);
@@ -493,7 +493,7 @@ impl SimDisk {
 
         if let Err(error) = self.apply_to_cache(&op, &mut running) {
             if error.kind == IoErrorKind::NoSpace {
-                self.troubles.no_space();
+                self.injected_faults.no_space();
             }
             running.result = Err(error);
         }
@@ -743,7 +743,7 @@ impl SimDisk {
                 crashed: false,
                 running: BTreeMap::new(),
                 faults: Vec::new(),
-                troubles: self.troubles.lasting(),
+                injected_faults: self.injected_faults.lasting(),
                 slow: 1,
                 ..self.clone()
             };
@@ -768,7 +768,7 @@ impl SimDisk {
         after.next_file = self.next_file;
         after.free_bytes = self.free_bytes;
         after.volume = self.volume;
-        after.troubles = self.troubles.lasting();
+        after.injected_faults = self.injected_faults.lasting();
         for file in names.values() {
             let before = &self.files[file];
             let data = match mode {
@@ -858,7 +858,7 @@ impl BlockingDisk for SimDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::trouble::{Effect, Verb};
+    use crate::sim::injection::{Effect, Verb};
 
     const NAME: FileName = FileName::Segment(1);
 
@@ -1112,7 +1112,7 @@ mod tests {
                 rng: Rng::new(seed),
                 ..disk()
             };
-            disk.plant_trouble(Trouble {
+            disk.inject_fault(InjectedFault {
                 id: 1,
                 verb: Verb::Write,
                 effect: Effect::Error,
@@ -1144,7 +1144,7 @@ mod tests {
     fn a_failed_sync_may_leave_its_writes_to_the_next_one() {
         let mut disk = disk();
         write(&mut disk, 0, 3, 512, false);
-        disk.plant_trouble(Trouble {
+        disk.inject_fault(InjectedFault {
             id: 1,
             verb: Verb::Sync,
             effect: Effect::Unsynced,

@@ -37,7 +37,8 @@ pub(crate) struct Entry {
 pub(crate) struct Suspect {
     crashes: u32,
     passed: u32,
-    /// Set if the suspect has an exact mark in this run, to whether it has passed its probation.
+    /// Set if the suspect has an exact mark in this run, to whether it has passed its isolation
+    /// period.
     marked: Option<bool>,
 }
 
@@ -262,7 +263,7 @@ impl Model {
                         marks: Vec::new(),
                     };
                     self.queues.insert(*id, queue);
-                    if !id.is_companion() {
+                    if !id.is_retention_queue() {
                         self.next_queue = id.0 + 1;
                     }
                 }
@@ -381,8 +382,8 @@ impl Model {
                 .iter()
                 .any(|&(first, last)| (first..=last).contains(&key.sequence));
             // A suspect that was dispatched in this run is blamed for the crash, unless it had
-            // passed its probation. Other suspects lose their blame, and any other marked entry
-            // becomes one.
+            // passed its isolation period. Other suspects lose their blame, and any other marked
+            // entry becomes one.
             match &mut entry.suspect {
                 Some(Suspect {
                     crashes,
@@ -430,7 +431,10 @@ impl Model {
 
     /// Returns the ids of all queues.
     pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> + '_ {
-        self.queues.keys().copied().filter(|id| !id.is_companion())
+        self.queues
+            .keys()
+            .copied()
+            .filter(|id| !id.is_retention_queue())
     }
 
     /// Returns the sequence numbers of a queue's entries that no branch holds.

@@ -6,7 +6,7 @@ mod pages;
 mod transactions;
 
 use crate::checkpointer::Checkpoints;
-use crate::sim::Player;
+use crate::sim::WorkloadDriver;
 use crate::sim::model::Payload;
 use bytes::Bytes;
 use packhorse_model::{
@@ -34,7 +34,7 @@ pub struct Workload {
     /// The number of turns in the tested run.
     pub turns: u64,
     /// Generates one turn. Turn numbers keep counting after a crash.
-    pub turn: fn(&mut Player, u64),
+    pub turn: fn(&mut WorkloadDriver, u64),
 }
 
 /// All workloads.
@@ -219,7 +219,7 @@ pub fn workloads() -> Vec<Workload> {
 }
 
 /// Decides every branch that is in doubt.
-pub(super) fn end_branches(player: &mut Player) {
+pub(super) fn end_branches(player: &mut WorkloadDriver) {
     while let Some((xid, branch)) = transactions::in_doubt(player) {
         let commit = player.below(3) > 0;
         transactions::decide(player, xid, &branch, commit, 1);
@@ -242,7 +242,7 @@ fn head(priority: u8, persistent: bool) -> Head {
 }
 
 /// Returns a random queue of `shard`, and creates one if there is none.
-fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
+fn queue_of(player: &mut WorkloadDriver, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
     let own: Vec<QueueId> = player
         .state()
         .queues()
@@ -255,7 +255,7 @@ fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> 
 }
 
 /// Adds to `batch` the creation of a queue, with the next unused id that `shard` owns.
-fn create(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
+fn create(player: &mut WorkloadDriver, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
     let first = player.state().next_queue().max(1);
     let id = (first..)
         .map(QueueId)
@@ -272,7 +272,13 @@ fn create(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> Qu
 }
 
 /// Adds to `batch` a message of `bytes` bytes with a random priority.
-fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize, volatile: bool) {
+fn enqueue(
+    player: &mut WorkloadDriver,
+    batch: &mut Batch,
+    queue: QueueId,
+    bytes: usize,
+    volatile: bool,
+) {
     let sequence = player.draw_sequence(queue);
     let body: Vec<u8> = (0..bytes)
         .map(|i| (i as u64 * 31 + sequence) as u8)
@@ -295,7 +301,7 @@ fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize,
 }
 
 /// Returns a random entry that an earlier batch stored in `queue`.
-fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
+fn some_entry(player: &mut WorkloadDriver, queue: QueueId) -> Option<EntryKey> {
     let all = player.state().sequences(queue);
     if all.is_empty() {
         return None;
@@ -305,7 +311,7 @@ fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
 }
 
 /// Sends one small message per turn, and acknowledges one in every third turn.
-fn small_confirms(player: &mut Player, turn: u64) {
+fn small_confirms(player: &mut WorkloadDriver, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
     let bytes = [0, 1, 200, 1024][player.below(4) as usize];
@@ -319,7 +325,7 @@ fn small_confirms(player: &mut Player, turn: u64) {
 }
 
 /// Submits several batches from each of three shards, so that they share blocks.
-fn group_commit(player: &mut Player, _turn: u64) {
+fn group_commit(player: &mut WorkloadDriver, _turn: u64) {
     for shard in 0..3 {
         for _ in 0..player.below(4) {
             let mut batch = Batch::default();
@@ -338,7 +344,7 @@ fn group_commit(player: &mut Player, _turn: u64) {
 
 /// Messages with producer numbers in random order or with duplicate ids, and producer
 /// registrations.
-fn numbered(player: &mut Player, turn: u64) {
+fn numbered(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, shard, 2);
@@ -378,7 +384,7 @@ fn numbered(player: &mut Player, turn: u64) {
 }
 
 /// Enqueues the large messages whose files have become durable, and writes or aborts another.
-fn large_messages(player: &mut Player, turn: u64) {
+fn large_messages(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, shard, 2);
@@ -412,7 +418,7 @@ fn large_messages(player: &mut Player, turn: u64) {
 }
 
 /// Creates, fills, reconfigures and deletes queues.
-fn queues_come_and_go(player: &mut Player, turn: u64) {
+fn queues_come_and_go(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let queue = if turn.is_multiple_of(3) {
@@ -463,7 +469,7 @@ fn letter(sequence: Sequence) -> Box<Overlay> {
 }
 
 /// Adds to `batch` the move of an entry to the queue `to`, as a dead letter.
-fn relocate(player: &mut Player, batch: &mut Batch, from: EntryKey, to: QueueId) {
+fn relocate(player: &mut WorkloadDriver, batch: &mut Batch, from: EntryKey, to: QueueId) {
     let to = EntryKey {
         queue: to,
         sequence: player.draw_sequence(to),
@@ -481,7 +487,7 @@ fn relocate(player: &mut Player, batch: &mut Batch, from: EntryKey, to: QueueId)
 }
 
 /// Sends messages on both shards, and moves one to a queue of the other shard.
-fn relocations(player: &mut Player, turn: u64) {
+fn relocations(player: &mut WorkloadDriver, turn: u64) {
     for shard in 0..2 {
         let mut batch = Batch::default();
         let queue = queue_of(player, &mut batch, shard, 2);
@@ -503,7 +509,7 @@ fn relocations(player: &mut Player, turn: u64) {
 }
 
 /// Sends messages that fill a segment every few turns.
-fn segment_changes(player: &mut Player, turn: u64) {
+fn segment_changes(player: &mut WorkloadDriver, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
     // Occasionally write a block that is larger than a segment.
@@ -521,7 +527,7 @@ fn segment_changes(player: &mut Player, turn: u64) {
 
 /// A steady flow through two queues. A few messages stay, so that free segments appear between live
 /// ones.
-fn steady_flow(player: &mut Player, turn: u64) {
+fn steady_flow(player: &mut WorkloadDriver, turn: u64) {
     let mut batch = Batch::default();
     if turn < 2 {
         create(player, &mut batch, 0, 1);
@@ -566,7 +572,7 @@ fn steady_flow(player: &mut Player, turn: u64) {
 
 /// Entries are redelivered, relocated repeatedly and acknowledged while checkpoints are being
 /// taken.
-fn changes(player: &mut Player, turn: u64) {
+fn changes(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     if turn < 4 || turn.is_multiple_of(16) {
@@ -628,7 +634,7 @@ fn changes(player: &mut Player, turn: u64) {
 
 /// Earlier crashes have made marked entries suspects. They get exact marks and every other kind of
 /// operation.
-fn suspects(player: &mut Player, turn: u64) {
+fn suspects(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, shard, 2);
@@ -685,7 +691,7 @@ fn suspects(player: &mut Player, turn: u64) {
 }
 
 /// Requests bodies from every queue while batches are still being flushed.
-fn loads_during_flushes(player: &mut Player, turn: u64) {
+fn loads_during_flushes(player: &mut WorkloadDriver, turn: u64) {
     group_of_two(player);
     let ids: Vec<QueueId> = player.state().queues().collect();
     for queue in ids {
@@ -708,7 +714,7 @@ fn loads_during_flushes(player: &mut Player, turn: u64) {
 }
 
 /// Submits a batch on each of two shards, with four messages and at most one acknowledgement.
-fn group_of_two(player: &mut Player) {
+fn group_of_two(player: &mut WorkloadDriver) {
     for shard in 0..2 {
         let mut batch = Batch::default();
         let queue = queue_of(player, &mut batch, shard, 2);
@@ -723,7 +729,7 @@ fn group_of_two(player: &mut Player) {
 }
 
 /// Submits mostly batches that no client waits for: dispatch marks, returns and acknowledgements.
-fn lazy_acknowledgements(player: &mut Player, turn: u64) {
+fn lazy_acknowledgements(player: &mut WorkloadDriver, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
     if turn.is_multiple_of(6) {
@@ -767,7 +773,7 @@ fn lazy_acknowledgements(player: &mut Player, turn: u64) {
 }
 
 /// Submits so many bytes at once that flushes overlap, and acknowledges the oldest messages.
-fn big_blocks(player: &mut Player, _turn: u64) {
+fn big_blocks(player: &mut WorkloadDriver, _turn: u64) {
     for _ in 0..6 {
         let mut batch = Batch::default();
         let queue = queue_of(player, &mut batch, 0, 1);
@@ -787,7 +793,7 @@ fn big_blocks(player: &mut Player, _turn: u64) {
 }
 
 /// Mixes random operations on three shards with large messages and loads.
-fn everything(player: &mut Player, turn: u64) {
+fn everything(player: &mut WorkloadDriver, turn: u64) {
     for shard in 0..3 {
         for _ in 0..player.below(3) {
             let mut batch = Batch::default();

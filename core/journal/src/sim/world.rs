@@ -162,11 +162,11 @@ impl Sim {
         let mut world = self.world.borrow_mut();
         world.start_due_ops(observe);
 
-        // A periodic review of the segments does not count as an event, but the operations that it
+        // A periodic cleanup of the segments does not count as an event, but the operations that it
         // starts do.
         while let Some(at) = world
             .next_event_us()
-            .filter(|at| world.is_only_a_review(*at))
+            .filter(|at| world.is_only_a_cleanup(*at))
         {
             world.step_to(at);
             world.start_due_ops(observe);
@@ -277,10 +277,10 @@ impl World {
         deadlines.chain(self.disk.next_completion()).min()
     }
 
-    /// Returns whether the event at `at_us` is the periodic review of segments, with no disk
+    /// Returns whether the event at `at_us` is the periodic cleanup of segments, with no disk
     /// completion or index work beside it.
-    fn is_only_a_review(&self, at_us: u64) -> bool {
-        self.log.next_review_us() == Some(at_us)
+    fn is_only_a_cleanup(&self, at_us: u64) -> bool {
+        self.log.next_cleanup_us() == Some(at_us)
             && self.disk.next_completion() != Some(at_us)
             && !self.log.is_behind()
     }

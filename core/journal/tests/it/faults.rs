@@ -2,7 +2,9 @@
 //! confirms nothing more, or the error affects only that operation.
 
 use bytes::Bytes;
-use packhorse_journal::sim::{CrashMode, Effect, Sim, SimDisk, SimFault, SimStore, Trouble, Verb};
+use packhorse_journal::sim::{
+    CrashMode, Effect, InjectedFault, Sim, SimDisk, SimFault, SimStore, Verb,
+};
 use packhorse_journal::{DiskOp, FileName, IoErrorKind, JournalError, Options};
 use packhorse_model::{
     ContentFormat, Head, HeadFlags, LargeId, Now, QueueId, QueueName, QueueSettings, ShardId,
@@ -270,13 +272,13 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
 
     let mut read = |times: u64| -> Vec<usize> {
         if times > 0 {
-            let trouble = Trouble {
+            let injection = InjectedFault {
                 id: 7,
                 verb: Verb::Read,
                 effect: Effect::Error,
                 times,
             };
-            sim.with_disk(|disk| disk.plant_trouble(trouble));
+            sim.with_disk(|disk| disk.inject_fault(injection));
         }
 
         let mut events = Vec::new();

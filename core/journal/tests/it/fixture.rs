@@ -5,13 +5,13 @@ use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Dir, FileName, Options, Slot};
 use packhorse_model::{
-    BrokerId, ClientSession, Companion, Content, ContentFormat, DeadLetter, DuplicateId, EntryKey,
-    Head, HeadFlags, LaneId, LaneRole, LargeId, Now, OnFull, Overlay, ProducerId, QueueId,
-    QueueLimits, QueueName, QueueSettings, Reason, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, Content, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head,
+    HeadFlags, LaneId, LaneRole, LargeId, Now, OnFull, Overlay, ProducerId, QueueId, QueueLimits,
+    QueueName, QueueSettings, Reason, RetentionQueue, ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Blame, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome,
-    LaneOp, LargeOp, Load, LoadLarge, LostPart, Meta, Numbers, Op, Prepare, RESERVE, Recovered,
+    Ahead, Batch, Blame, Commit, Decide, Event, Handover, Heuristic, HeuristicOutcome, LaneOp,
+    LargeOp, Load, LoadLarge, LostPart, Meta, Numbers, Op, PartTotals, Prepare, RESERVE, Recovered,
     RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane, RecoveredOp, RecoveredProducer,
     RecoveredSession, RecoveredWork, Redelivery, Retain, Run, Store, Stored, TxOps, TxnOp, TxnPart,
 };
@@ -549,7 +549,7 @@ fn prepare(batch: &mut Batch, number: u64, parts: Vec<(QueueId, TxnPart)>) {
         (
             queue,
             part,
-            Figures {
+            PartTotals {
                 adds: 2,
                 removes: 1,
                 bytes: 70,
@@ -1240,7 +1240,7 @@ const RETAINED_10: [(FileName, &[u8]); 2] = [
 
 #[test]
 fn retained_copies_are_written_and_read() {
-    let to = A.companion(Companion::Undo);
+    let to = A.retention_queue(RetentionQueue::Undo);
     let mut batch = Batch::default();
     batch.push(Op::QueueCreate {
         id: A,
@@ -1686,7 +1686,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
     let branch = |number, adds, bytes, removes, decided| {
         let parts = vec![(
             C,
-            Figures {
+            PartTotals {
                 adds,
                 removes,
                 bytes,

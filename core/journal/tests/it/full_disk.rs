@@ -6,7 +6,7 @@ use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Points, Sim, SimDisk, crash_everywhere_on, workloads};
 use packhorse_journal::{Checkpoints, Dir, FileName, Options};
 use packhorse_model::{
-    BrokerId, Companion, DuplicateId, LaneId, LaneRole, LargeId, Now, Overlay, ShardId,
+    BrokerId, DuplicateId, LaneId, LaneRole, LargeId, Now, Overlay, RetentionQueue, ShardId,
 };
 use packhorse_store::{Batch, Event, Handover, LaneOp, LargeOp, Op, Retain, Run, Store, Stored};
 use std::ops::Range;
@@ -408,7 +408,7 @@ fn crashes_on_a_tight_volume_leave_a_durable_prefix() {
 #[test]
 fn trimming_each_shortfall_keeps_producers_going() {
     const BYTES: u64 = 3_000;
-    let to = QUEUE.companion(Companion::History);
+    let to = QUEUE.retention_queue(RetentionQueue::History);
     let mut rig = Rig::new(1);
     let mut retained = 0..0;
 

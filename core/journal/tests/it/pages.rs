@@ -9,8 +9,8 @@ use packhorse_model::{
     EntryKey, Head, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
-    Batch, Commit, Decide, Event, Figures, LoadEntries, Numbers, Op, Prepare, RESERVE, Recovered,
-    RecoveredEntry, Store, Stored, TxnOp, TxnPart, UncleanExit,
+    Batch, Commit, Decide, Event, LoadEntries, Numbers, Op, PartTotals, Prepare, RESERVE,
+    Recovered, RecoveredEntry, Store, Stored, TxnOp, TxnPart, UncleanExit,
 };
 use std::ops::Range;
 
@@ -193,7 +193,7 @@ fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
             ops,
             ..TxnPart::default()
         },
-        Figures::default(),
+        PartTotals::default(),
     )];
     batch.push(Op::Prepare(Box::new(Prepare {
         txn,

@@ -239,14 +239,14 @@ fn one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
         let (sim, report) = start(disk).unwrap();
 
         let in_body = bit >= meta * 8;
-        let mended = if in_body {
+        let corrected = if in_body {
             vec![]
         } else {
             vec![(name.to_string(), at as u64)]
         };
         assert_eq!(
             (report.messages, report.torn, report.mended),
-            (10, None, mended),
+            (10, None, corrected),
             "bit {bit}"
         );
         let all: Vec<u64> = (0..10).collect();

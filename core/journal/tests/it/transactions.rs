@@ -6,8 +6,8 @@ use packhorse_journal::FileName;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, When};
 use packhorse_model::{EntryKey, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid};
 use packhorse_store::{
-    Ahead, Batch, Commit, Decide, Event, Figures, Load, Numbers, Op, Prepare, RESERVE, Recovered,
-    RecoveredWork, Store, Stored, TxOps, TxnOp, TxnPart,
+    Ahead, Batch, Commit, Decide, Event, Load, Numbers, Op, PartTotals, Prepare, RESERVE,
+    Recovered, RecoveredWork, Store, Stored, TxOps, TxnOp, TxnPart,
 };
 
 fn started(disk: SimDisk) -> Sim {
@@ -145,7 +145,7 @@ fn in_doubt() -> Sim {
         let parts = vec![(
             QUEUE,
             part,
-            Figures {
+            PartTotals {
                 adds: 9,
                 removes: 2,
                 bytes: 9 * 1500,
@@ -656,7 +656,7 @@ fn a_large_branch_is_recovered_in_order_across_checkpoints() {
                 ahead,
                 ..TxnPart::default()
             },
-            Figures {
+            PartTotals {
                 adds: u64::from(count),
                 removes: 0,
                 bytes: 0,

@@ -41,7 +41,7 @@ wire_struct! {
         pub deliveries: u32,
         /// Deliveries that count towards the delivery limit.
         pub attempts: u32,
-        /// Its sequence number in its home queue.
+        /// Its sequence number in its origin queue.
         pub home_sequence: u64,
         /// The encoded [`crate::Route`], including this transfer.
         pub route: &'a [u8],

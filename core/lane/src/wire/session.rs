@@ -72,7 +72,7 @@ wire_struct! {
         pub on_demand: bool,
         /// Whether a source leaves its own consumers time to take a message.
         pub prefer_local: bool,
-        /// How far from home a message may be taken.
+        /// How far from its origin a message may be taken.
         pub max_hops: u8,
         /// Maximum unconfirmed messages per lane.
         pub window: u32,

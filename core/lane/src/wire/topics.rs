@@ -13,8 +13,8 @@ wire_enum! {
     pub enum TopicFrame {
         /// All that the sender wants over this session. It replaces the previous list.
         1 => Interests(interests: Vec<Interest>),
-        /// For the forwarder of the named topic and this audience.
-        2 => Advert { audience: Audience, advert: Advert },
+        /// For the forwarder of the named topic and this subscriber set.
+        2 => Advert { audience: SubscriberSet, advert: Advert },
         /// Between nodes of a cluster: the durable subscription whose definition has this hash was
         /// removed.
         3 => Unsubscribed { key: u64 },
@@ -28,7 +28,7 @@ wire_enum! {
         6 => Standing(standing: Standing),
         /// Between nodes of a cluster, from version 4 on: the durable interests that the sender
         /// knows of a third node.
-        7 => Hearsay { node: BrokerId, interests: Vec<Interest> },
+        7 => Gossip { node: BrokerId, interests: Vec<Interest> },
         /// Between nodes of a cluster, from version 4 on: the sender's queues of virtual topics.
         8 => VirtualQueues(names: Vec<QueueName>),
         /// Between nodes of a cluster, from version 4 on: asks for `Synced` once the earlier frames
@@ -78,7 +78,7 @@ wire_enum! {
     /// The subscriptions that one copy of a message travels to. A broker is named by the value of
     /// its [`crate::Tag`].
     #[derive(Copy, PartialOrd, Ord)]
-    pub enum Audience {
+    pub enum SubscriberSet {
         /// All subscriptions of a broker.
         1 => Broker(broker: u64),
         /// The subscriptions of a cluster node that are neither durable nor shared.
@@ -90,16 +90,16 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// What an audience subscribes to, and the way to it.
+    /// What a subscriber set subscribes to, and the way to it.
     #[derive(PartialOrd, Ord)]
     pub struct Interest {
         /// The name of a topic, or a pattern.
         pub topic: QueueName,
         /// Who subscribes.
-        pub audience: Audience,
+        pub audience: SubscriberSet,
         /// The selector, if any.
         pub selector: Option<String>,
-        /// Whether messages must be kept for as long as the audience is unreachable.
+        /// Whether messages must be kept for as long as the subscriber set is unreachable.
         pub durable: bool,
         /// Whether a connection on the way is down.
         pub interrupted: bool,

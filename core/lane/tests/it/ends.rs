@@ -40,7 +40,7 @@ fn copies_of_a_lineage_do_not_descend_from_each_other() {
 }
 
 #[test]
-fn a_route_stays_bounded_and_remembers_home() {
+fn a_route_stays_bounded_and_remembers_origin() {
     let broker = |n| BrokerId([n; 16]);
     let mut route = Route::new(broker(0), QueueId(7));
     for n in (1..=255).chain([0, 255]) {
@@ -53,5 +53,5 @@ fn a_route_stays_bounded_and_remembers_home() {
         [0, 1, 255].map(|n| route.hops_to(broker(n))),
         [Some(0), None, Some(3)]
     );
-    assert!(route.is_home(broker(0), QueueId(7)) && !route.is_home(broker(0), QueueId(8)));
+    assert!(route.is_origin(broker(0), QueueId(7)) && !route.is_origin(broker(0), QueueId(8)));
 }

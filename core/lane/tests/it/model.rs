@@ -51,7 +51,7 @@ enum Entry {
     /// Sent under this epoch and number, and not resolved yet.
     Moving(u64, u64),
     /// Available again, and last sent under this epoch and number.
-    Home(u64, u64),
+    Returned(u64, u64),
     Gone,
 }
 
@@ -134,7 +134,7 @@ enum Fault {
     /// A proposal arrives again after its answer.
     RepeatProposal,
     DeleteQueue,
-    ReturnHome(usize),
+    ReturnToOrigin(usize),
 }
 
 /// The model: the rule that it drops, if any, and its bounds.
@@ -184,8 +184,8 @@ impl Lane {
 
         for entry in &mut log.entries {
             let is_named = match *entry {
-                Entry::Home(..) if !self.drops(Rule::LeftByNumber) => false,
-                Entry::Moving(sent_in, number) | Entry::Home(sent_in, number) => {
+                Entry::Returned(..) if !self.drops(Rule::LeftByNumber) => false,
+                Entry::Moving(sent_in, number) | Entry::Returned(sent_in, number) => {
                     sent_in == epoch && numbers.contains(&number)
                 }
                 Entry::Available | Entry::Gone => false,
@@ -324,12 +324,12 @@ impl Lane {
             }
             Fault::DeleteQueue => {}
             // The lane back is modeled as one atomic step.
-            Fault::ReturnHome(message) => {
+            Fault::ReturnToOrigin(message) => {
                 state.target.written.copies[message] -= 1;
                 state.target.durable.copies[message] -= 1;
                 let entry = &mut state.source.written.entries[message];
                 *entry = match *entry {
-                    Entry::Moving(epoch, number) => Entry::Home(epoch, number),
+                    Entry::Moving(epoch, number) => Entry::Returned(epoch, number),
                     _ => Entry::Available,
                 };
                 state.source.flush(&mut state.network);
@@ -357,7 +357,7 @@ impl Model for Lane {
         let is_available = |message: &usize| {
             matches!(
                 source.written.entries[*message],
-                Entry::Available | Entry::Home(..)
+                Entry::Available | Entry::Returned(..)
             )
         };
         let next_to_leave = if is_active {
@@ -394,7 +394,7 @@ impl Model for Lane {
         }
         for message in 0..self.messages {
             if target.durable.copies[message] > 0 {
-                faults.push(Fault::ReturnHome(message));
+                faults.push(Fault::ReturnToOrigin(message));
             }
         }
         steps.extend(faults.into_iter().map(Step::Fault));
@@ -443,7 +443,7 @@ impl Model for Lane {
         vec![
             Property::always(EXACTLY_ONCE, |_, State { source, target, .. }: &State| {
                 (0..MESSAGES).all(|message| match source.written.entries[message] {
-                    Entry::Available | Entry::Home(..) => target.written.copies[message] == 0,
+                    Entry::Available | Entry::Returned(..) => target.written.copies[message] == 0,
                     Entry::Moving(..) => target.written.copies[message] <= 1,
                     Entry::Gone => {
                         (

@@ -178,7 +178,7 @@ fn version_1_is_written_and_read_unchanged() {
 fn version_4_is_written_and_read_unchanged() {
     let interest = Interest {
         topic: name(),
-        audience: Audience::Subscription { cluster: 1, key: 2 },
+        audience: SubscriberSet::Subscription { cluster: 1, key: 2 },
         selector: Some("x = 1".into()),
         durable: true,
         interrupted: false,
@@ -192,7 +192,7 @@ fn version_4_is_written_and_read_unchanged() {
         Frame::Topic(TopicFrame::Standing(Standing::Searching)),
         Frame::Topic(TopicFrame::Standing(Standing::SeedsAnswered)),
         Frame::Topic(TopicFrame::Standing(Standing::Joined)),
-        Frame::Topic(TopicFrame::Hearsay {
+        Frame::Topic(TopicFrame::Gossip {
             node: BROKER,
             interests: vec![interest],
         }),

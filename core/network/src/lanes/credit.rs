@@ -137,12 +137,12 @@ impl QueueLanes {
             return;
         }
 
-        let ceiling = queue
+        let hard_limit = queue
             .settings()
             .limits
             .max_bytes
             .map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
-        let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
+        let max_message_bytes = env.cx.config.max_message_bytes.min(hard_limit);
         let pressure = env.cx.storage.pressure();
 
         // A consumer that cannot receive for now gets no messages from other nodes, where other
@@ -223,7 +223,7 @@ impl QueueLanes {
             {
                 count = 0;
             }
-            if self.is_returning_leftovers(pairing) {
+            if self.is_returning_unconsumed(pairing) {
                 count = 0;
                 self.incoming[at].revoke_credit(env);
             }

@@ -8,8 +8,8 @@ use packhorse_lane::Phase;
 use packhorse_lane::wire::{Response, ToSource};
 use packhorse_model::{BrokerId, QueueName, Sequence};
 
-/// How often an erasure checks whether its defunct queue has ended.
-const DEFUNCT_INTERVAL_MS: u64 = 1_000;
+/// How often an erasure checks whether its terminating queue has ended.
+const TERMINATING_INTERVAL_MS: u64 = 1_000;
 
 /// Fences the lane's last epoch, if its target is connected. The answer has the final floor.
 pub(super) fn ask_target(env: &mut Env<'_>, lane: &mut Outgoing, name: &QueueName) {
@@ -49,9 +49,9 @@ pub(super) fn erase_duplicates(env: &mut Env<'_>, outgoing: &[Outgoing]) {
             if is_abandoned {
                 env.cx.in_transit.remove(&mut env.cx.storage, id);
             }
-        } else if env.queues.get_even_if_defunct(env.id).is_some() {
+        } else if env.queues.get_even_if_terminating(env.id).is_some() {
             // The queue may not have retained the messages yet.
-            env.revisit_at(env.now_ms() + DEFUNCT_INTERVAL_MS);
+            env.revisit_at(env.now_ms() + TERMINATING_INTERVAL_MS);
         } else if let Some(sequences) = env.cx.in_transit.begin_erasure(id) {
             let query = correction(env, id.peer, sequences);
             env.queues

@@ -34,12 +34,12 @@ impl Pairing {
             return 0;
         }
         env.queue()
-            .map_or(0, |queue| Interleaving::appetite(queue, selector))
+            .map_or(0, |queue| Interleaving::extra_demand(queue, selector))
     }
 }
 
 impl QueueLanes {
-    /// Starts, continues or ends *interleaving*, in which messages from nodes without consumers
+    /// Starts, continues or ends interleaving, in which messages from nodes without consumers
     /// take turns with the local backlog. Otherwise they would wait for as long as that backlog
     /// lasts.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {

@@ -1,18 +1,19 @@
-//! A *forwarder* is the queue of one topic's messages for one *audience*: a broker, a node, or one
-//! subscription of a cluster. Forwarders live on the registry shard.
+//! A *forwarder* is the queue of one topic's messages for one subscriber set: a broker, a node, or
+//! one subscription of a cluster. Forwarders live on the registry shard.
 //!
 //! The publisher's broker puts one copy into it. Lanes push that to the forwarder of the same topic
-//! and audience on the next broker, and the last one fans it out. Nothing is copied on the way, so
-//! no ring of bridges duplicates it.
+//! and subscriber set on the next broker, and the last one fans it out. Nothing is copied on the
+//! way, so no ring of bridges duplicates it.
 
 use super::interests::{
-    GRACE_MS, Interests, Way, audience_of, is_in_own_cluster, is_same_subscription, key_of, own_tag,
+    GRACE_MS, Interests, TopicRoute, is_in_own_cluster, is_same_subscription, key_of, own_tag,
+    subscriber_set_of,
 };
 use super::{Env, Host};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, Session};
 use packhorse_engine::queues::QueueSet;
-use packhorse_lane::wire::{Audience, Terms, Wire};
+use packhorse_lane::wire::{SubscriberSet, Terms, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_queue::{DiscardReason, Queue};
 use packhorse_routing::Names;
@@ -26,13 +27,13 @@ enum Role {
     Origin,
     /// Only gets messages from other brokers, to send them on or to fan them out.
     Recipient,
-    /// Its audience has unsubscribed or cannot be reached any more.
+    /// Its subscriber set has unsubscribed or cannot be reached any more.
     Orphan,
 }
 
 #[derive(Debug)]
 pub(super) struct Forwarder {
-    pub(super) audience: Audience,
+    pub(super) subscriber_set: SubscriberSet,
     role: Role,
     next_hop: Option<BrokerId>,
     /// Whether the messages stay when the forwarder becomes an orphan. A lost route does not prove
@@ -48,16 +49,16 @@ pub(super) struct Forwarder {
 pub(super) struct Backlog<'a> {
     pub(super) id: QueueId,
     pub(super) topic: &'a QueueName,
-    pub(super) audience: Audience,
+    pub(super) subscriber_set: SubscriberSet,
     pub(super) next_hop: Option<BrokerId>,
     pub(super) is_orphan: bool,
     pub(super) messages: u64,
 }
 
 impl Forwarder {
-    fn new(audience: Audience) -> Forwarder {
+    fn new(subscriber_set: SubscriberSet) -> Forwarder {
         Forwarder {
-            audience,
+            subscriber_set,
             role: Role::Orphan,
             next_hop: None,
             is_kept: false,
@@ -66,15 +67,16 @@ impl Forwarder {
     }
 
     fn store(&self, cx: &mut Context, id: QueueId) {
-        let value = Some((self.audience, (self.is_kept, self.next_hop)).encode());
+        let value = Some((self.subscriber_set, (self.is_kept, self.next_hop)).encode());
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), value);
     }
 
-    /// Handles the loss of the route to the audience. `ways` are the topic's remaining routes.
-    fn make_orphan(&mut self, ways: &SortedMap<Audience, Way<'_>>) {
+    /// Handles the loss of the route to the subscriber set. `routes` are the topic's remaining
+    /// routes.
+    fn make_orphan(&mut self, routes: &SortedMap<SubscriberSet, TopicRoute<'_>>) {
         self.role = Role::Orphan;
 
-        let is_for_one_subscription = key_of(self.audience).is_some();
+        let is_for_one_subscription = key_of(self.subscriber_set).is_some();
         if is_for_one_subscription && !self.is_kept {
             self.next_hop = None;
             return;
@@ -83,10 +85,10 @@ impl Forwarder {
         // Keep sending the remaining messages, because only the subscriber's broker knows whether
         // they are still wanted. Without a next hop, use the route to the same subscription under
         // another cluster name.
-        let renamed = ways
-            .iter()
-            .find(|(other, way)| way.durable && is_same_subscription(**other, self.audience));
-        self.next_hop = self.next_hop.or(renamed.map(|(_, way)| way.next_hop()));
+        let renamed = routes.iter().find(|(other, route)| {
+            route.durable && is_same_subscription(**other, self.subscriber_set)
+        });
+        self.next_hop = self.next_hop.or(renamed.map(|(_, route)| route.next_hop()));
     }
 
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
@@ -104,7 +106,7 @@ impl Forwarder {
 #[derive(Debug, Default)]
 pub(super) struct Forwarders {
     by_id: SortedMap<QueueId, Forwarder>,
-    by_topic: SortedMap<QueueName, SortedMap<Audience, QueueId>>,
+    by_topic: SortedMap<QueueName, SortedMap<SubscriberSet, QueueId>>,
     topics: Names<QueueId>,
     /// When to look again at forwarders that were unused, in monotonic milliseconds.
     deadlines: SortedSet<(u64, QueueId)>,
@@ -115,8 +117,8 @@ impl Forwarders {
         self.by_id.get(&id)
     }
 
-    pub(super) fn find(&self, topic: &QueueName, audience: Audience) -> Option<QueueId> {
-        self.by_topic.get(topic)?.get(&audience).copied()
+    pub(super) fn find(&self, topic: &QueueName, subscriber_set: SubscriberSet) -> Option<QueueId> {
+        self.by_topic.get(topic)?.get(&subscriber_set).copied()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -147,14 +149,14 @@ impl Forwarders {
         if let Some(queue) = QueueId::decode(&meta.key)
             .ok()
             .and_then(|id| queues.get(id))
-            && let Ok(audience) = Audience::get(&mut value)
+            && let Ok(subscriber_set) = SubscriberSet::get(&mut value)
         {
-            // Earlier versions stored only the audience.
+            // Earlier versions stored only the subscriber set.
             let (is_kept, next_hop) = Wire::decode(value).unwrap_or((true, None));
             let forwarder = Forwarder {
                 is_kept,
                 next_hop,
-                ..Forwarder::new(audience)
+                ..Forwarder::new(subscriber_set)
             };
             self.insert(queue.id(), queue.name(), forwarder);
         }
@@ -164,21 +166,26 @@ impl Forwarders {
         self.by_topic
             .entry(topic.clone())
             .or_default()
-            .insert(forwarder.audience, id);
+            .insert(forwarder.subscriber_set, id);
         self.topics.insert(topic, id);
         self.by_id.insert(id, forwarder);
     }
 
     /// Creates a forwarder unless it exists. It does nothing before the next [`Forwarders::route`].
-    pub(super) fn require(&mut self, host: &mut Host<'_>, topic: &QueueName, audience: Audience) {
-        if self.find(topic, audience).is_none()
+    pub(super) fn require(
+        &mut self,
+        host: &mut Host<'_>,
+        topic: &QueueName,
+        subscriber_set: SubscriberSet,
+    ) {
+        if self.find(topic, subscriber_set).is_none()
             && let Some(queue) = host
                 .topology
                 .new_forwarder(host.cx, topic, self.by_id.len())
         {
             let forwarder = Forwarder {
-                is_kept: !is_in_own_cluster(host.cx, audience),
-                ..Forwarder::new(audience)
+                is_kept: !is_in_own_cluster(host.cx, subscriber_set),
+                ..Forwarder::new(subscriber_set)
             };
             forwarder.store(host.cx, queue.id);
             self.insert(queue.id, topic, forwarder);
@@ -202,7 +209,7 @@ impl Forwarders {
         };
 
         let mut others = self.by_topic.remove(queue.name()).unwrap_or_default();
-        others.remove(&forwarder.audience);
+        others.remove(&forwarder.subscriber_set);
         self.topics.remove(queue.name(), id);
         if !others.is_empty() {
             self.by_topic.insert(queue.name().clone(), others);
@@ -212,29 +219,30 @@ impl Forwarders {
         queues.delete(cx, id, reason);
     }
 
-    /// Gives a forwarder's messages to another audience, which has no forwarder for the topic yet.
+    /// Gives a forwarder's messages to another subscriber set, which has no forwarder for the topic
+    /// yet.
     pub(super) fn readdress(
         &mut self,
         cx: &mut Context,
         topic: &QueueName,
         id: QueueId,
-        audience: Audience,
+        subscriber_set: SubscriberSet,
         next_hop: BrokerId,
     ) {
         let forwarder = Forwarder {
             next_hop: Some(next_hop),
             is_kept: true,
-            ..Forwarder::new(audience)
+            ..Forwarder::new(subscriber_set)
         };
         forwarder.store(cx, id);
         self.by_id.insert(id, forwarder);
 
-        let audiences = self.by_topic.entry(topic.clone()).or_default();
-        audiences.retain(|_, other| *other != id);
-        audiences.insert(audience, id);
+        let subscriber_sets = self.by_topic.entry(topic.clone()).or_default();
+        subscriber_sets.retain(|_, other| *other != id);
+        subscriber_sets.insert(subscriber_set, id);
     }
 
-    /// Keeps the messages of a forwarder even if its audience becomes unreachable.
+    /// Keeps the messages of a forwarder even if its subscriber set becomes unreachable.
     pub(super) fn keep(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(forwarder) = self.by_id.get_mut(&id)
             && !forwarder.is_kept
@@ -261,12 +269,14 @@ impl Forwarders {
                 forwarder.next_hop.is_some()
             };
             let Forwarder {
-                audience, next_hop, ..
+                subscriber_set,
+                next_hop,
+                ..
             } = *forwarder;
             (is_due && messages > 0).then_some(Backlog {
                 id,
                 topic,
-                audience,
+                subscriber_set,
                 next_hop,
                 is_orphan,
                 messages,
@@ -288,11 +298,11 @@ impl Forwarders {
             queues,
         } = host;
 
-        // Divide the topic's audiences into those served here and those at other brokers.
-        let mut ways = interests.ways(cx, topic, &|_| true);
-        let mut local = local_audiences(cx, queues, topic, &ways);
-        ways.retain(|audience, _| !local.contains(audience));
-        self.follow_renamed_clusters(queues, topic, &mut local, &mut ways);
+        // Divide the topic's subscriber sets into those served here and those at other brokers.
+        let mut routes = interests.routes(cx, topic, &|_| true);
+        let mut local = local_subscriber_sets(cx, queues, topic, &routes);
+        routes.retain(|subscriber_set, _| !local.contains(subscriber_set));
+        self.follow_renamed_clusters(queues, topic, &mut local, &mut routes);
 
         let source = topology
             .directory()
@@ -300,29 +310,29 @@ impl Forwarders {
             .map(|topic| topic.id)
             .filter(|id| queues.get(*id).is_some());
         if let Some(source) = source {
-            self.require_all(host, interests, topic, source, &ways);
+            self.require_all(host, interests, topic, source, &routes);
         }
 
         let Host { cx, queues, .. } = host;
         let mut changed = Vec::new();
-        for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
+        for (&subscriber_set, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let forwarder = self.by_id.get_mut(&id).expect("the indexes agree");
-            let way = ways.get(&audience);
+            let route = routes.get(&subscriber_set);
 
-            // The topic feeds the forwarder of a remote audience. The forwarder of a local audience
-            // delivers to the subscriptions here.
-            let selectors = way.and_then(parse_selectors).unwrap_or_default();
-            let feeding_topic = if way.is_some() { source } else { None };
+            // The topic feeds the forwarder of a remote subscriber set. The forwarder of a local
+            // subscriber set delivers to the subscriptions here.
+            let selectors = route.and_then(parse_selectors).unwrap_or_default();
+            let feeding_topic = if route.is_some() { source } else { None };
             queues.topics_mut().feed_forwarder(
                 id,
                 feeding_topic,
                 selectors,
-                way.and_then(|way| way.cluster_key),
+                route.and_then(|route| route.cluster_key),
             );
             queues.topics_mut().deliver_forwarded(
                 cx,
                 id,
-                local.contains(&audience).then_some(audience),
+                local.contains(&subscriber_set).then_some(subscriber_set),
             );
 
             // Update the forwarder's role and next hop, and note what has changed.
@@ -332,22 +342,22 @@ impl Forwarders {
                 is_kept: was_kept,
                 ..
             } = *forwarder;
-            if let Some(way) = way {
+            if let Some(route) = route {
                 forwarder.role = if source.is_some() {
                     Role::Origin
                 } else {
                     Role::Recipient
                 };
-                forwarder.next_hop = Some(way.next_hop());
-                let is_remote_durable = way.durable && !is_in_own_cluster(cx, audience);
+                forwarder.next_hop = Some(route.next_hop());
+                let is_remote_durable = route.durable && !is_in_own_cluster(cx, subscriber_set);
                 forwarder.is_kept = is_remote_durable
-                    || (was_kept && way.is_interrupted() && has_messages(queues, id));
-            } else if local.contains(&audience) {
+                    || (was_kept && route.is_interrupted() && has_messages(queues, id));
+            } else if local.contains(&subscriber_set) {
                 forwarder.role = Role::Recipient;
                 forwarder.next_hop = None;
                 forwarder.is_kept = false;
             } else {
-                forwarder.make_orphan(&ways);
+                forwarder.make_orphan(&routes);
             }
 
             let has_new_hop = forwarder.next_hop != old_hop;
@@ -361,7 +371,7 @@ impl Forwarders {
         changed
     }
 
-    /// Creates a forwarder for each remote audience in `ways`. Then tells the local topic,
+    /// Creates a forwarder for each remote subscriber set in `routes`. Then tells the local topic,
     /// `source`, whether a durable subscription is left without one.
     fn require_all(
         &mut self,
@@ -369,35 +379,35 @@ impl Forwarders {
         interests: &Interests,
         topic: &QueueName,
         source: QueueId,
-        ways: &SortedMap<Audience, Way<'_>>,
+        routes: &SortedMap<SubscriberSet, TopicRoute<'_>>,
     ) {
-        for audience in ways.keys() {
-            self.require(host, topic, *audience);
+        for subscriber_set in routes.keys() {
+            self.require(host, topic, *subscriber_set);
         }
-        let is_missing = |(audience, way): (&Audience, &Way<'_>)| {
-            way.durable && self.find(topic, *audience).is_none()
+        let is_missing = |(subscriber_set, route): (&SubscriberSet, &TopicRoute<'_>)| {
+            route.durable && self.find(topic, *subscriber_set).is_none()
         };
-        let lacks_one = interests.is_incomplete() || ways.iter().any(is_missing);
+        let lacks_one = interests.is_incomplete() || routes.iter().any(is_missing);
         host.queues
             .topics_mut()
             .set_lacks_forwarder(source, lacks_one);
     }
 
-    /// Keeps forwarders working after their audience's cluster was renamed.
+    /// Keeps forwarders working after their subscriber set's cluster was renamed.
     ///
-    /// A subscription's audience includes its cluster's name, so a rename makes it a new audience.
-    /// A forwarder that still has messages for the old audience takes over the route to the new
-    /// one. It gets the new messages too, which keeps them in order.
+    /// A subscription's subscriber set includes its cluster's name, so a rename makes it a new
+    /// subscriber set. A forwarder that still has messages for the old subscriber set takes over
+    /// the route to the new one. It gets the new messages too, which keeps them in order.
     fn follow_renamed_clusters(
         &self,
         queues: &QueueSet,
         topic: &QueueName,
-        local: &mut SortedSet<Audience>,
-        ways: &mut SortedMap<Audience, Way<'_>>,
+        local: &mut SortedSet<SubscriberSet>,
+        routes: &mut SortedMap<SubscriberSet, TopicRoute<'_>>,
     ) {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let Some(key) = key_of(old) else { continue };
-            if ways.contains_key(&old) || local.contains(&old) {
+            if routes.contains_key(&old) || local.contains(&old) {
                 continue;
             }
 
@@ -412,39 +422,43 @@ impl Forwarders {
                 continue;
             }
 
-            let is_same = |(new, way): &(&Audience, &Way<'_>)| {
+            let is_same = |(new, route): &(&SubscriberSet, &TopicRoute<'_>)| {
                 key_of(**new) == Some(key)
-                    && way.durable
+                    && route.durable
                     && self.find(topic, **new).is_none()
-                    && next_hop.is_none_or(|peer| peer == way.next_hop())
+                    && next_hop.is_none_or(|peer| peer == route.next_hop())
             };
-            let renamed = ways.iter().find(is_same).map(|(new, _)| *new);
+            let renamed = routes.iter().find(is_same).map(|(new, _)| *new);
             if let Some(new) = renamed
                 && has_messages(queues, id)
-                && let Some(way) = ways.remove(&new)
+                && let Some(route) = routes.remove(&new)
             {
-                ways.insert(old, way);
+                routes.insert(old, route);
             }
         }
     }
 }
 
-/// Returns the audiences of a topic that this broker serves itself.
-fn local_audiences(
+/// Returns the subscriber sets of a topic that this broker serves itself.
+fn local_subscriber_sets(
     cx: &Context,
     queues: &QueueSet,
     topic: &QueueName,
-    ways: &SortedMap<Audience, Way<'_>>,
-) -> SortedSet<Audience> {
+    routes: &SortedMap<SubscriberSet, TopicRoute<'_>>,
+) -> SortedSet<SubscriberSet> {
     let bindings = || queues.topics().bindings_of(topic);
-    let mut local = vec![Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))];
-    local.extend(bindings().map(|binding| audience_of(cx, binding)));
+    let mut local = vec![
+        SubscriberSet::Broker(own_tag(cx)),
+        SubscriberSet::Node(own_tag(cx)),
+    ];
+    local.extend(bindings().map(|binding| subscriber_set_of(cx, binding)));
 
-    // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
+    // The cluster's name may be configured only after recovery, so `subscriber_set_of` is not
+    // enough.
     let keys = SortedSet::from_iter(bindings().filter_map(Binding::digest));
-    for (audience, way) in ways {
-        if way.cluster_key.is_some_and(|key| keys.contains(&key)) {
-            local.push(*audience);
+    for (subscriber_set, route) in routes {
+        if route.cluster_key.is_some_and(|key| keys.contains(&key)) {
+            local.push(*subscriber_set);
         }
     }
     SortedSet::from_iter(local)
@@ -454,10 +468,10 @@ fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
     queues.get(id).is_some_and(|queue| queue.occupancy().0 > 0)
 }
 
-/// Parses an audience's selectors. Returns `None` if it gets every message, because one of its
+/// Parses a subscriber set's selectors. Returns `None` if it gets every message, because one of its
 /// subscriptions has no valid selector.
-fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
-    let distinct = SortedSet::from_iter(way.selectors.iter().copied());
+fn parse_selectors(route: &TopicRoute<'_>) -> Option<Vec<Arc<Selector>>> {
+    let distinct = SortedSet::from_iter(route.selectors.iter().copied());
     distinct
         .iter()
         .map(|text| Selector::parse((*text)?).ok().map(Arc::new))

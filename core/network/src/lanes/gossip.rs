@@ -1,6 +1,6 @@
 //! The subscriptions on nodes that have not reported them themselves. Registry only.
 //!
-//! *Gossip* about a node comes from a third node, in a [`TopicFrame::Hearsay`], or from the
+//! Gossip about a node comes from a third node, in a [`TopicFrame::Gossip`], or from the
 //! database. It may be out of date, so it only adds durable interests, and only while that node is
 //! not connected. The node's next list corrects them.
 
@@ -98,7 +98,7 @@ impl Gossip {
         for (node, interests) in SortedMap::from_iter(former.chain(current)) {
             let hash = stable_hash(&interests.encode());
             if sent.insert(node, hash) != Some(hash) {
-                outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
+                outlets.send_topic(to.id, TopicFrame::Gossip { node, interests });
             }
         }
     }

@@ -148,7 +148,7 @@ impl Lanes {
                 }
             }
             if request.step == HoldStep::End {
-                self.shared.agenda.push(id);
+                self.shared.visit_schedule.push(id);
             }
         }
         Ok(moving)

@@ -161,8 +161,10 @@ impl Lanes {
             }
 
             ServiceEvent::MembersChanged(_) => self.review(),
-            ServiceEvent::CurrencyChanged | ServiceEvent::ClaimsLost => self.visit_ordered_queues(),
-            ServiceEvent::Timer(queue) => self.shared.agenda.push(QueueId(queue)),
+            ServiceEvent::ReadLeaseChanged | ServiceEvent::ClaimsLost => {
+                self.visit_ordered_queues()
+            }
+            ServiceEvent::Timer(queue) => self.shared.visit_schedule.push(QueueId(queue)),
 
             // A node of an older release asks for a home, and repeats that until it is upgraded.
             ServiceEvent::Request(caller, _) => cx.respond(caller, Vec::new()),
@@ -186,7 +188,7 @@ impl Lanes {
     fn visit_ordered_queues(&mut self) {
         for (id, queue_lanes) in self.by_queue.iter() {
             if queue_lanes.ordering.is_some() {
-                self.shared.agenda.push(*id);
+                self.shared.visit_schedule.push(*id);
             }
         }
     }

@@ -298,7 +298,7 @@ impl Incoming {
 
         if self.route != transfer.route {
             self.is_returning = Route::decode(transfer.route)
-                .is_ok_and(|route| route.is_home(env.broker(), env.id));
+                .is_ok_and(|route| route.is_origin(env.broker(), env.id));
             self.route = Bytes::copy_from_slice(transfer.route);
         }
 
@@ -410,16 +410,16 @@ impl Incoming {
 
         // Credit reserves nothing, because local producers and other lanes fill the same queue.
         let fits = env.queue().is_some_and(|queue| {
-            let is_below_ceiling = || {
+            let is_below_hard_limit = || {
                 queue.takes(length)
-                    || queue.exceeds_ceiling(length).is_none()
+                    || queue.exceeds_hard_limit(length).is_none()
                     || queue.free_for_backlog(length).is_some()
             };
             let is_unlimited =
                 !queue.limited() || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
             is_unlimited
                 || (capacity_for_peers(queue, length) > 0
-                    && is_below_ceiling()
+                    && is_below_hard_limit()
                     && !via.is_some_and(|via| would_displace(via, queue, length)))
         });
         let is_allowed = via.is_some_and(|via| {
@@ -450,7 +450,7 @@ impl Incoming {
             head,
             deliveries,
             attempts,
-            home_sequence,
+            home_sequence: origin_sequence,
             overlay,
             ..
         } = transfer;
@@ -485,14 +485,14 @@ impl Incoming {
         };
 
         // A message that returns to this queue gets its old position back, if that is free.
-        let occupant = self.occupant(env, home_sequence);
+        let occupant = self.occupant(env, origin_sequence);
         let resumes_position = self.is_returning && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
         let may_be_duplicate = occupant.is_some_and(|state| state != State::Moving);
         let deliveries = deliveries.saturating_add(may_be_duplicate.into());
         let origin = Origin {
             route: self.route.clone(),
-            sequence: home_sequence,
+            sequence: origin_sequence,
         };
         let arrival = Arrival {
             lane: self.id,

@@ -273,7 +273,7 @@ impl Lanes {
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
 
-            Frame::Custody {
+            Frame::OrderStatus {
                 source,
                 target,
                 report,
@@ -416,7 +416,7 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
     match frame {
         Frame::ToTarget { target: queue, .. }
         | Frame::DuplicateIds { target: queue, .. }
-        | Frame::Custody { target: queue, .. }
+        | Frame::OrderStatus { target: queue, .. }
         | Frame::Consumers { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert {

@@ -1,7 +1,7 @@
 //! What other brokers subscribe to, and what this broker tells them. Registry only.
 //!
-//! An *interest* says that an audience wants a topic's messages. Brokers pass interests on and add
-//! themselves to each one's path, which prevents loops. Durable interests are stored, so that
+//! An *interest* says that a subscriber set wants a topic's messages. Brokers pass interests on and
+//! add themselves to each one's path, which prevents loops. Durable interests are stored, so that
 //! messages are kept for a peer that is down.
 
 use super::topics::{AwaitedBridges, is_on_every_node};
@@ -11,7 +11,7 @@ use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, Defined, Session, SessionRef, cluster_terms};
 use packhorse_engine::queues::QueueSet;
-use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
+use packhorse_lane::wire::{Interest, MAX_FRAME_BYTES, SubscriberSet, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
 use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet, sort_by};
 use packhorse_routing::subscribes_to;
@@ -152,7 +152,7 @@ impl Table {
     }
 }
 
-/// Orders the ways to one audience. The lowest is best.
+/// Orders the routes to one subscriber set. The lowest is best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_interrupted: bool,
@@ -160,25 +160,25 @@ struct Rank {
     next_hop: BrokerId,
 }
 
-/// The best route to an audience, and which of a topic's messages the audience wants.
-pub(super) struct Way<'a> {
-    /// The audience's key, if it is a subscription of this node's own cluster.
+/// The best route to a subscriber set, and which of a topic's messages the subscriber set wants.
+pub(super) struct TopicRoute<'a> {
+    /// The subscriber set's key, if it is a subscription of this node's own cluster.
     pub(super) cluster_key: Option<u64>,
     rank: Rank,
-    /// Whether the audience has a durable subscription.
+    /// Whether the subscriber set has a durable subscription.
     pub(super) durable: bool,
     pub(super) selectors: Vec<Option<&'a str>>,
 }
 
-impl Way<'_> {
-    /// Returns the way over a bridge that has never connected, which takes every message.
+impl TopicRoute<'_> {
+    /// Returns the route over a bridge that has never connected, which takes every message.
     fn awaiting(next_hop: BrokerId) -> Self {
         let rank = Rank {
             is_interrupted: true,
             path_length: 1,
             next_hop,
         };
-        Way {
+        TopicRoute {
             cluster_key: None,
             rank,
             durable: false,
@@ -464,14 +464,15 @@ impl Interests {
             .min()
     }
 
-    /// Returns the audiences of a topic at other brokers, as far as usable neighbors lead to them.
-    pub(super) fn ways<'a>(
+    /// Returns the subscriber sets of a topic at other brokers, as far as usable neighbors lead to
+    /// them.
+    pub(super) fn routes<'a>(
         &'a self,
         cx: &Context,
         topic: &'a QueueName,
         is_usable: NeighborFilter<'_>,
-    ) -> SortedMap<Audience, Way<'a>> {
-        let mut ways = SortedMap::new();
+    ) -> SortedMap<SubscriberSet, TopicRoute<'a>> {
+        let mut routes = SortedMap::new();
         for (neighbor, table) in &self.tables {
             if !is_usable(neighbor) || !table.received.allows(cx, topic) {
                 continue;
@@ -483,32 +484,32 @@ impl Interests {
                     path_length: interest.path.len(),
                     next_hop: neighbor.peer,
                 };
-                let new = Way {
+                let new = TopicRoute {
                     rank,
                     selectors: Vec::new(),
                     cluster_key: None,
                     durable: false,
                 };
-                let way = ways.entry(interest.audience).or_insert(new);
+                let route = routes.entry(interest.audience).or_insert(new);
 
-                if let Audience::Subscription { key, .. } = interest.audience
+                if let SubscriberSet::Subscription { key, .. } = interest.audience
                     && neighbor.is_node()
                     && interest.hops == 0
                 {
-                    way.cluster_key = Some(key);
+                    route.cluster_key = Some(key);
                 }
-                way.durable |= interest.durable;
-                way.rank = way.rank.min(rank);
-                way.selectors.push(interest.selector.as_deref());
+                route.durable |= interest.durable;
+                route.rank = route.rank.min(rank);
+                route.selectors.push(interest.selector.as_deref());
             }
         }
 
-        for (neighbor, audience) in self.awaited.covering(topic) {
+        for (neighbor, subscriber_set) in self.awaited.covering(topic) {
             if is_usable(&neighbor) {
-                ways.insert(audience, Way::awaiting(neighbor.peer));
+                routes.insert(subscriber_set, TopicRoute::awaiting(neighbor.peer));
             }
         }
-        ways
+        routes
     }
 
     /// Returns what this broker wants over a session, for itself and for the brokers behind it.
@@ -600,28 +601,28 @@ pub(super) fn own_tag(cx: &Context) -> u64 {
     Tag::from(cx.storage.broker_id()).value
 }
 
-/// Returns the audience that a local subscription belongs to.
-pub(super) fn audience_of(cx: &Context, binding: &Binding) -> Audience {
+/// Returns the subscriber set that a local subscription belongs to.
+pub(super) fn subscriber_set_of(cx: &Context, binding: &Binding) -> SubscriberSet {
     let Some(cluster) = own_cluster(cx) else {
-        return Audience::Broker(own_tag(cx));
+        return SubscriberSet::Broker(own_tag(cx));
     };
     match binding.digest() {
-        None => Audience::Node(own_tag(cx)),
-        Some(key) => Audience::Subscription { cluster, key },
+        None => SubscriberSet::Node(own_tag(cx)),
+        Some(key) => SubscriberSet::Subscription { cluster, key },
     }
 }
 
-/// Returns the hash of the definition, if the audience is one subscription.
-pub(super) fn key_of(audience: Audience) -> Option<u64> {
-    if let Audience::Subscription { key, .. } = audience {
+/// Returns the hash of the definition, if the subscriber set is one subscription.
+pub(super) fn key_of(subscriber_set: SubscriberSet) -> Option<u64> {
+    if let SubscriberSet::Subscription { key, .. } = subscriber_set {
         Some(key)
     } else {
         None
     }
 }
 
-/// Returns whether two audiences are the same subscription, whatever its cluster is called.
-pub(super) fn is_same_subscription(a: Audience, b: Audience) -> bool {
+/// Returns whether two subscriber sets are the same subscription, whatever its cluster is called.
+pub(super) fn is_same_subscription(a: SubscriberSet, b: SubscriberSet) -> bool {
     key_of(a).is_some() && key_of(a) == key_of(b)
 }
 
@@ -633,15 +634,15 @@ fn own_cluster(cx: &Context) -> Option<u64> {
         .map(|cluster| stable_hash(cluster.name.as_bytes()))
 }
 
-pub(super) fn is_in_own_cluster(cx: &Context, audience: Audience) -> bool {
-    matches!(audience, Audience::Subscription { cluster, .. } if Some(cluster) == own_cluster(cx))
+pub(super) fn is_in_own_cluster(cx: &Context, subscriber_set: SubscriberSet) -> bool {
+    matches!(subscriber_set, SubscriberSet::Subscription { cluster, .. } if Some(cluster) == own_cluster(cx))
 }
 
 /// Gives another node's interest the current name of this cluster, unless it came over a bridge and
 /// so belongs to another cluster.
 fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
     if interest.hops == 0
-        && let Audience::Subscription { cluster, .. } = &mut interest.audience
+        && let SubscriberSet::Subscription { cluster, .. } = &mut interest.audience
     {
         *cluster = own_cluster(cx).unwrap_or(*cluster);
     }
@@ -650,7 +651,7 @@ fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
 fn local_interest(cx: &Context, binding: &Binding) -> Interest {
     Interest {
         topic: binding.topic.as_name().clone(),
-        audience: audience_of(cx, binding),
+        audience: subscriber_set_of(cx, binding),
         selector: binding.selector_text().map(String::from),
         durable: binding.is_durable(),
         interrupted: false,
@@ -679,7 +680,7 @@ fn sort(interests: &mut Vec<Interest>) {
 }
 
 /// Returns what an interest asks for, without the path that it took.
-fn subject(interest: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
+fn subject(interest: &Interest) -> (&QueueName, SubscriberSet, &Option<String>, bool) {
     (
         &interest.topic,
         interest.audience,
@@ -692,8 +693,8 @@ fn has_wildcards(interest: &Interest) -> bool {
     Pattern::of_topic(&interest.topic).has_wildcards()
 }
 
-/// Keeps the best way for each interest. A list that is too long loses its selectors, and then its
-/// topics. That only costs traffic, because the subscriber's broker filters again.
+/// Keeps the best route for each interest. A list that is too long loses its selectors, and then
+/// its topics. That only costs traffic, because the subscriber's broker filters again.
 fn condense(mut interests: Vec<Interest>) -> Vec<Interest> {
     let steps: [fn(&mut Interest); 3] = [
         |_| {},

@@ -31,7 +31,7 @@ use packhorse_engine::mail::{
     Body, HomeChange, HomeRecord, HomeTenure, HomesMail, LanesMail, REGISTRY, SessionRef,
 };
 use packhorse_engine::queues::needs_home;
-use packhorse_lane::wire::CustodyReport;
+use packhorse_lane::wire::OrderReport;
 use packhorse_model::{BrokerId, QueueId, QueueKind};
 use packhorse_queue::{Borrowed, Gate, Queue, Serving};
 use tenure::Tenure;
@@ -111,7 +111,7 @@ impl Visit<'_, '_> {
     }
 
     /// Returns a node's latest report, or an empty one if it has sent none.
-    fn latest_report(&self, node: BrokerId) -> CustodyReport {
+    fn latest_report(&self, node: BrokerId) -> OrderReport {
         self.node(node)
             .and_then(Pairing::latest_report)
             .unwrap_or_default()
@@ -140,8 +140,8 @@ impl Visit<'_, '_> {
     }
 
     /// Returns the part of this node's report that is the same for all other nodes.
-    fn own_report(&self) -> CustodyReport {
-        let mut report = CustodyReport::default();
+    fn own_report(&self) -> OrderReport {
+        let mut report = OrderReport::default();
         let Some(queue) = self.env.queue() else {
             return report;
         };
@@ -301,7 +301,7 @@ impl OrderState {
     }
 
     /// On the home, directs the messages, and changes the home's record when that is due.
-    fn serve(&mut self, visit: &mut Visit<'_, '_>, report: CustodyReport) {
+    fn serve(&mut self, visit: &mut Visit<'_, '_>, report: OrderReport) {
         let Role::Home(home) = &mut self.role else {
             return;
         };
@@ -589,7 +589,7 @@ impl QueueLanes {
         env: &Env<'_>,
         from: SessionRef,
         source: QueueId,
-        report: CustodyReport,
+        report: OrderReport,
     ) {
         if let Some(pairing) = self.pairing(from)
             && pairing.is_node()

@@ -54,9 +54,9 @@ pub(super) struct Outgoing {
     window: u64,
     unconfirmed: VecDeque<UnconfirmedBatch>,
     in_flight_bytes: u64,
-    /// The number after the last leftover that was sent. After a restart, any moving message may be
-    /// one.
-    leftovers_end: u64,
+    /// The number after the last unconsumed message that was sent. After a restart, any moving
+    /// message may be one.
+    unconsumed_end: u64,
     download: Option<Box<Download>>,
     retry_at_ms: u64,
     retry_delay_ms: u64,
@@ -80,7 +80,7 @@ impl Outgoing {
             window: 0,
             unconfirmed: VecDeque::new(),
             in_flight_bytes: 0,
-            leftovers_end: 0,
+            unconsumed_end: 0,
             download: None,
             retry_at_ms: 0,
             retry_delay_ms: 0,
@@ -102,7 +102,7 @@ impl Outgoing {
         };
 
         Outgoing {
-            leftovers_end: if moving.is_empty() { 0 } else { moving.end },
+            unconsumed_end: if moving.is_empty() { 0 } else { moving.end },
             source: Source::recover(lane.epoch, used, moving),
             waiting_since_ms: now_ms,
             ..Outgoing::new(lane.id)
@@ -130,9 +130,9 @@ impl Outgoing {
         }
     }
 
-    /// Returns whether [leftovers](super::leftovers) are on their way to the target.
-    pub(super) fn has_leftovers(&self) -> bool {
-        self.source.moving().start < self.leftovers_end
+    /// Returns whether [unconsumed messages](super::unconsumed) are on their way to the target.
+    pub(super) fn has_unconsumed(&self) -> bool {
+        self.source.moving().start < self.unconsumed_end
             && !matches!(self.source.phase(), Phase::Conflict(_))
     }
 

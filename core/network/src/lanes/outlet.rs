@@ -4,8 +4,8 @@
 //! its orderings: a handover is durable before the message is sent, an arrival before its confirm,
 //! and a fence before its answer. Only flow control may go at once, if it overtakes nothing.
 
-use super::agenda::UniqueFifo;
 use super::pacer::Pacer;
+use super::visit_schedule::UniqueFifo;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use packhorse_lane::wire::{Frame, LaneRefusal, PACING_VERSION, ToSource, TopicFrame};

@@ -1,4 +1,4 @@
-//! What a queue and its namesake at the other end of one session know about each other.
+//! What a queue and the one of the same name at the other end of one session know about each other.
 //!
 //! Each sends an *advert* once it has supply or demand, and whenever its state changes after that.
 //! A broker keeps nothing for a name that it has no queue for: if the queue comes into use later,
@@ -22,7 +22,7 @@ use packhorse_content as content;
 use packhorse_engine::mail::{Principal, Session};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{
-    Advert, Audience, CATALOG_VERSION, Frame, LOG_VERSION, LaneRefusal, QueueState, TopicFrame,
+    Advert, CATALOG_VERSION, Frame, LOG_VERSION, LaneRefusal, QueueState, SubscriberSet, TopicFrame,
 };
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub(super) struct Pairing {
     /// Only for a temporary name: how far to look it up through this peer.
     pub(super) lookup_hops: Option<u8>,
     /// Only for a forwarder.
-    pub(super) audience: Option<Audience>,
+    pub(super) subscriber_set: Option<SubscriberSet>,
     pub(super) restrictions: Restrictions,
     pub(super) reports: Reports,
     pub(super) turns: PeerTurns,
@@ -142,11 +142,11 @@ impl Pairing {
             has_known_credit: false,
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
-            audience: env
+            subscriber_set: env
                 .shared
                 .forwarders
                 .get(env.id)
-                .map(|forwarder| forwarder.audience),
+                .map(|forwarder| forwarder.subscriber_set),
             restrictions: Restrictions::default(),
             reports: Reports::default(),
             turns: PeerTurns::default(),
@@ -532,8 +532,11 @@ impl Pairing {
             answer,
             state,
         };
-        let frame = match self.audience {
-            Some(audience) => Frame::Topic(TopicFrame::Advert { audience, advert }),
+        let frame = match self.subscriber_set {
+            Some(subscriber_set) => Frame::Topic(TopicFrame::Advert {
+                audience: subscriber_set,
+                advert,
+            }),
             None => Frame::Advert(advert),
         };
         env.shared

@@ -242,7 +242,7 @@ impl QueueLanes {
         }
 
         if let Some(demand) = env.queues.demand(env.id) {
-            let demand = self.demand_at_home(env).unwrap_or(demand);
+            let demand = self.demand_at_creating_broker(env).unwrap_or(demand);
             self.activity.update(env, demand);
         } else {
             // The queue was deleted.
@@ -260,7 +260,7 @@ impl QueueLanes {
             lane.send_chunks(env);
         }
         if let Some(name) = self.name.clone() {
-            self.send_with_leftovers(env, &name);
+            self.send_with_unconsumed(env, &name);
             self.report_last_credit(env);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);

@@ -1,10 +1,9 @@
-//! Messages for a temporary destination of another broker. In this module, *home* means that
-//! broker.
+//! Messages for a temporary destination of another broker.
 //!
 //! They enter a *proxy*: a transient queue of the same name on the registry shard. The proxy looks
-//! the name up at its peers, which create proxies in turn until the home answers with demand.
-//! Ordinary lanes then follow that demand, without any record. A proxy ends when the destination
-//! does, or when it has long had no way to a home outside the cluster.
+//! the name up at its peers, which create proxies in turn until the creating broker answers with
+//! demand. Ordinary lanes then follow that demand, without any record. A proxy ends when the
+//! destination does, or when it has long had no way to a creating broker outside the cluster.
 
 use super::inlet::relays;
 use super::pairing::Pairing;
@@ -21,13 +20,13 @@ use std::sync::Arc;
 pub(super) const ADVERT_KIND: u8 = 2;
 /// How far a lookup goes.
 const MAX_HOPS: u8 = 16;
-/// How long a proxy keeps its messages without a way to the home.
+/// How long a proxy keeps its messages without a way to the creating broker.
 const UNREACHABLE_MS: u64 = 30_000;
 
 /// The extra state of a queue with a temporary name.
 #[derive(Debug)]
 pub(super) struct ReplyPath {
-    home: BrokerId,
+    creating_broker: BrokerId,
     /// How far this proxy's lookups may go.
     hops: u8,
     /// Since when no peer has had demand.
@@ -38,7 +37,7 @@ impl ReplyPath {
     pub(super) fn new(name: &QueueName) -> Option<Box<ReplyPath>> {
         Temporary::parse(name.as_str()).map(|parts| {
             Box::new(ReplyPath {
-                home: parts.home,
+                creating_broker: parts.home,
                 hops: MAX_HOPS,
                 lost_ms: None,
             })
@@ -54,13 +53,13 @@ pub(super) fn reply_session(
     session: &Session,
     name: &QueueName,
 ) -> Option<Arc<Session>> {
-    let home = Temporary::parse(name.as_str())?.home;
+    let creating_broker = Temporary::parse(name.as_str())?.home;
     if session.plain || session.terms.exclude.matches(name.as_str()) {
         return None;
     }
 
-    let sends = home != cx.storage.broker_id();
-    let receives = home != session.peer();
+    let sends = creating_broker != cx.storage.broker_id();
+    let receives = creating_broker != session.peer();
     let terms = Terms {
         sends,
         receives,
@@ -124,9 +123,9 @@ impl Lanes {
 impl QueueLanes {
     /// If this broker owns the temporary destination, returns an unlimited demand: it takes replies
     /// whether or not it has consumers.
-    pub(super) fn demand_at_home(&self, env: &Env<'_>) -> Option<Demand> {
-        let is_home = self.reply_path.as_ref()?.home == env.broker();
-        is_home.then(|| Demand {
+    pub(super) fn demand_at_creating_broker(&self, env: &Env<'_>) -> Option<Demand> {
+        let is_creating_broker = self.reply_path.as_ref()?.creating_broker == env.broker();
+        is_creating_broker.then(|| Demand {
             consumers: 1,
             credit: u32::MAX.into(),
             ..Demand::default()
@@ -137,7 +136,7 @@ impl QueueLanes {
     /// destination is gone, and forgets the lanes of which either queue was deleted.
     pub(super) fn maintain_reply_path(&mut self, env: &mut Env<'_>) {
         if let Some(path) = &mut self.reply_path
-            && path.home != env.broker()
+            && path.creating_broker != env.broker()
             && let Some(why) = path.steer(env, &mut self.pairings)
         {
             env.queues.delete_temporary(env.cx, env.id, why);
@@ -179,19 +178,19 @@ impl QueueLanes {
 impl ReplyPath {
     /// Tells the pairings whether to look the name up. Returns the reason if the proxy must end.
     fn steer(&mut self, env: &mut Env<'_>, pairings: &mut [Pairing]) -> Option<&'static str> {
-        let is_home = |pairing: &Pairing| pairing.session.peer() == self.home;
+        let is_creating_broker = |pairing: &Pairing| pairing.session.peer() == self.creating_broker;
         let has_way = pairings
             .iter()
             .any(|pairing| pairing.may_send && pairing.has_demand());
         // A node announces the end of its destinations, so its replies wait for as long as it is a
         // member.
-        let is_node = env.cx.members.others.contains_key(&self.home);
+        let is_node = env.cx.members.others.contains_key(&self.creating_broker);
 
         // The destination's own broker is always believed. Another peer is believed only if no
         // route is left and that broker is outside the cluster.
         let says_gone = |pairing: &Pairing| match pairing.remote.refusal {
-            Some(LaneRefusal::Gone) => is_home(pairing) || !has_way && !is_node,
-            Some(LaneRefusal::NotFound) => is_home(pairing),
+            Some(LaneRefusal::Gone) => is_creating_broker(pairing) || !has_way && !is_node,
+            Some(LaneRefusal::NotFound) => is_creating_broker(pairing),
             _ => false,
         };
         if pairings.iter().any(says_gone) {
@@ -200,10 +199,10 @@ impl ReplyPath {
 
         // Ask the destination's broker if it is connected. Otherwise ask all peers, until one has a
         // route.
-        let is_neighbor = pairings.iter().any(is_home);
+        let is_neighbor = pairings.iter().any(is_creating_broker);
         for pairing in pairings {
             let is_worth_asking = if is_neighbor {
-                is_home(pairing)
+                is_creating_broker(pairing)
             } else {
                 !has_way
             };

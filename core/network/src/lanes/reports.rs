@@ -505,7 +505,7 @@ impl Lanes {
     /// Counts this shard's messages, and those that wait for each disconnected bridge.
     fn count_messages(queues: &QueueSet, survey: &mut Survey) {
         survey.messages += queues.rounds().copies_in_transit();
-        for queue in queues.iter().chain(queues.defunct()) {
+        for queue in queues.iter().chain(queues.terminating()) {
             let stats = queue.stats();
             survey.messages += stats.depth + stats.staged;
             let may_leave = stats.ready > 0

@@ -3,7 +3,7 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use packhorse_lane::wire::{CustodyReport, Frame};
+use packhorse_lane::wire::{Frame, OrderReport};
 use packhorse_model::{BrokerId, Head, HeadFlags, Origin, QueueId, Sequence};
 
 /// The restrictions on the messages that cross one pairing. Each visit derives them anew, and the
@@ -16,7 +16,7 @@ pub(super) struct Restrictions {
     /// The queue has a home, or waits for one.
     pub(super) is_homed: bool,
     /// What this node tells the peer about the queue's home and loans.
-    pub(super) report: CustodyReport,
+    pub(super) report: OrderReport,
 }
 
 /// When messages go to the peer.
@@ -119,7 +119,7 @@ impl SendPolicy {
         }
     }
 
-    pub(super) fn is_leftovers(&self) -> bool {
+    pub(super) fn is_unconsumed(&self) -> bool {
         matches!(self.scope, Scope::PublishedAt(_))
     }
 
@@ -132,13 +132,13 @@ impl SendPolicy {
 /// The latest report in each direction, with the id that the peer's queue had then.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    pub(super) heard: Option<(QueueId, CustodyReport)>,
-    sent: Option<(QueueId, CustodyReport)>,
+    pub(super) heard: Option<(QueueId, OrderReport)>,
+    sent: Option<(QueueId, OrderReport)>,
 }
 
 impl Pairing {
     /// Returns the peer's latest report, unless the queue that sent it has been deleted.
-    pub(super) fn latest_report(&self) -> Option<CustodyReport> {
+    pub(super) fn latest_report(&self) -> Option<OrderReport> {
         self.reports
             .heard
             .filter(|(queue, _)| *queue == self.remote_id && self.remote_exists)
@@ -146,7 +146,7 @@ impl Pairing {
     }
 
     /// Returns a flag of the peer's latest report, or `false` if there is no report.
-    pub(super) fn has_reported(&self, what: fn(CustodyReport) -> bool) -> bool {
+    pub(super) fn has_reported(&self, what: fn(OrderReport) -> bool) -> bool {
         self.latest_report().is_some_and(what)
     }
 
@@ -157,7 +157,7 @@ impl Pairing {
         let report = self.restrictions.report;
         if self.is_node() && self.remote_exists && self.reports.sent != Some((target, report)) {
             self.reports.sent = Some((target, report));
-            let frame = Frame::Custody {
+            let frame = Frame::OrderStatus {
                 source: env.id,
                 target,
                 report,

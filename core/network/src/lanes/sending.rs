@@ -793,7 +793,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
             .and_then(Outgoing::max_message_bytes)
             .unwrap_or(u64::MAX),
         // A forwarder follows its route even back to where a message came from.
-        evacuates: *evacuates || pairing.audience.is_some() || pairing.restrictions.is_homed,
+        evacuates: *evacuates || pairing.subscriber_set.is_some() || pairing.restrictions.is_homed,
         send_policy: pairing.restrictions.send_policy,
         takes_delayed: takes_delayed(env, pairing),
         keeps_persistent: pairing.keeps_persistent,

@@ -61,7 +61,7 @@ impl Lanes {
                 || queues.get(id).is_some_and(Queue::may_have_non_persistent)
             {
                 shutdown.unfinished.insert(id);
-                self.shared.agenda.push(id);
+                self.shared.visit_schedule.push(id);
             }
         }
         shutdown.report_if_finished(cx);

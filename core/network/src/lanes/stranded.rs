@@ -1,7 +1,7 @@
-//! Topic messages whose way to another broker is removed. Registry only.
+//! Topic messages whose route to another broker is removed. Registry only.
 //!
 //! They are *stranded* when no bridge or known node leads to their subscriptions any more. They
-//! stay, with an alarm, until there is a way again or an operator discards them.
+//! stay, with an alarm, until there is a route again or an operator discards them.
 
 use super::Lanes;
 use super::forwarders::Backlog;
@@ -10,7 +10,7 @@ use packhorse_engine::command::{Alarm, NetworkReply, Reply, conflict};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
 use packhorse_engine::queues::QueueSet;
-use packhorse_lane::wire::Audience;
+use packhorse_lane::wire::SubscriberSet;
 use packhorse_model::{QueueId, SortedMap, SortedSet, sort_by};
 use packhorse_queue::DiscardReason;
 
@@ -35,17 +35,18 @@ impl Lanes {
         queues: &'a QueueSet,
         is_gone: NeighborFilter<'_>,
     ) -> Vec<Backlog<'a>> {
-        let mut ways = SortedMap::new();
+        let mut routes = SortedMap::new();
         let is_cut_off = |backlog: &Backlog<'a>| {
             let find = || {
                 self.topics
                     .interests
-                    .ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor))
+                    .routes(cx, backlog.topic, &|neighbor| !is_gone(neighbor))
             };
-            let ways = ways.entry(backlog.topic).or_insert_with(find);
-            let is_renamed = |other: &Audience| is_same_subscription(*other, backlog.audience);
+            let routes = routes.entry(backlog.topic).or_insert_with(find);
+            let is_renamed =
+                |other: &SubscriberSet| is_same_subscription(*other, backlog.subscriber_set);
             backlog.is_orphan
-                || !(ways.contains_key(&backlog.audience) || ways.keys().any(is_renamed))
+                || !(routes.contains_key(&backlog.subscriber_set) || routes.keys().any(is_renamed))
         };
         self.shared
             .forwarders

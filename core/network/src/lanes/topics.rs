@@ -15,7 +15,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use packhorse_engine::queues::QueueSet;
 use packhorse_lane::wire::{
-    Advert, Audience, Interest, LaneRefusal, NamedSubscription, Standing, TopicFrame,
+    Advert, Interest, LaneRefusal, NamedSubscription, Standing, SubscriberSet, TopicFrame,
 };
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_store::{Meta, MetaKind};
@@ -140,7 +140,7 @@ impl Lanes {
             let forwarders = &mut self.shared.forwarders;
             for id in forwarders.route(host, &self.topics.interests, name) {
                 self.by_queue.entry(id).or_default().invalidate_pairings();
-                self.shared.agenda.push(id);
+                self.shared.visit_schedule.push(id);
             }
         }
     }
@@ -152,7 +152,7 @@ impl Lanes {
         }
         for id in ids {
             self.by_queue.entry(id).or_default().invalidate_pairings();
-            self.shared.agenda.push(id);
+            self.shared.visit_schedule.push(id);
         }
     }
 
@@ -179,7 +179,7 @@ impl Lanes {
         self.topics.lapse_ends_ms = host.queues.publisher().update_lapse(host.cx);
 
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
-            self.shared.agenda.push(id);
+            self.shared.visit_schedule.push(id);
         }
         if self.topics.is_outdated && now_ms >= self.topics.paused_until_ms {
             self.send_interests(host.cx, host.queues);
@@ -247,7 +247,7 @@ impl Lanes {
             } else {
                 Vec::new()
             };
-            // Any other way to the same audience is better than one into a draining node.
+            // Any other route to the same subscriber set is better than one into a draining node.
             for interest in &mut wanted {
                 interest.interrupted |= self.shared.draining;
             }
@@ -311,7 +311,7 @@ impl Lanes {
                 self.on_interests(host, from, interests)
             }
 
-            TopicFrame::Hearsay { node, interests }
+            TopicFrame::Gossip { node, interests }
                 if from.is_cluster() && node != host.cx.storage.broker_id() =>
             {
                 let source = Some((from.peer(), from.id));
@@ -354,9 +354,10 @@ impl Lanes {
                     .post(Body::Peers(PeersMail::Heard(from.id, standing)))
             }
 
-            TopicFrame::Advert { audience, advert } => {
-                self.on_forwarder_advert(host, from, audience, advert)
-            }
+            TopicFrame::Advert {
+                audience: subscriber_set,
+                advert,
+            } => self.on_forwarder_advert(host, from, subscriber_set, advert),
             TopicFrame::Named(names) if from.is_cluster() => {
                 let changed = host.subscriptions().set_names_of(from.peer(), names);
                 self.renew_pairings(host.cx, changed);
@@ -391,7 +392,7 @@ impl Lanes {
         &mut self,
         host: &mut Host<'_>,
         from: &Session,
-        audience: Audience,
+        subscriber_set: SubscriberSet,
         advert: Advert,
     ) {
         let topic = &advert.name;
@@ -408,16 +409,16 @@ impl Lanes {
         if is_carried
             && may_send
             && advert.state.supply > 0
-            && self.shared.forwarders.find(topic, audience).is_none()
+            && self.shared.forwarders.find(topic, subscriber_set).is_none()
         {
-            self.shared.forwarders.require(host, topic, audience);
+            self.shared.forwarders.require(host, topic, subscriber_set);
             if from.is_cluster() {
-                self.relay_to_bridge_peer(host.cx, topic, audience);
+                self.relay_to_bridge_peer(host.cx, topic, subscriber_set);
             }
             self.route_topics(host, &pattern);
         }
 
-        if let Some(id) = self.shared.forwarders.find(topic, audience) {
+        if let Some(id) = self.shared.forwarders.find(topic, subscriber_set) {
             self.at(host, id, |queue_lanes, env| {
                 queue_lanes.on_advert(env, from.id, advert, None)
             });
@@ -428,9 +429,13 @@ impl Lanes {
                 LaneRefusal::Unauthorized
             };
             let advert = refusal_of(advert, refusal);
-            self.shared
-                .outlets
-                .send_topic(from.id, TopicFrame::Advert { audience, advert });
+            self.shared.outlets.send_topic(
+                from.id,
+                TopicFrame::Advert {
+                    audience: subscriber_set,
+                    advert,
+                },
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Keeps a broker out of a cluster while joining could remove messages or lock a user out.
 //!
-//! An *applicant* is a broker that has served on its own, and now joins. During the handshake it
-//! offers its definitions to a member, which proposes them in one command. Only then does the
-//! applicant follow the log. After a conflict it closes the connection, and applies again later.
+//! A broker that has served on its own offers its definitions, during the handshake, to a member,
+//! which proposes them in one command. Only then does the joining broker follow the log. After a
+//! conflict it closes the connection, and applies again later.
 
 mod differences;
 mod disputes;
@@ -14,7 +14,7 @@ use super::connection::Stage;
 use super::frames::{Conflict, JoinFrame, Offer};
 use super::handshake::protocol_error;
 use super::proposals::Purpose;
-use super::{Peers, facts};
+use super::{Peers, node_flags};
 use differences::Contribution;
 use disputes::Dispute;
 use packhorse_catalog::{Decision, Key, Kind, LogId, Mode, stable_hash};
@@ -31,14 +31,14 @@ const PAGE_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    pub(super) applicant: Applicant,
-    /// The applicants that this node has kept out.
+    pub(super) join_attempts: JoinAttempts,
+    /// The joining brokers that this node has kept out.
     refused: SortedMap<BrokerId, Dispute>,
 }
 
 /// This broker's own attempts to join.
 #[derive(Debug, Default)]
-pub(super) struct Applicant {
+pub(super) struct JoinAttempts {
     sent: Option<SentApplication>,
     dispute: Dispute,
 }
@@ -52,7 +52,7 @@ struct SentApplication {
     is_admitted: bool,
 }
 
-/// What an applicant has sent over one connection.
+/// What a joining broker has sent over one connection.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedApplication {
     offers: Vec<Offer>,
@@ -61,9 +61,9 @@ pub(super) struct ReceivedApplication {
     awaits_judgment: bool,
 }
 
-impl Applicant {
+impl JoinAttempts {
     pub(super) fn reset(&mut self) {
-        *self = Applicant::default();
+        *self = JoinAttempts::default();
     }
 
     fn offers(&self, cx: &Context) -> Vec<Offer> {
@@ -117,7 +117,7 @@ fn contribution(cx: &Context, node: BrokerId, name: &str, is_restored: bool) -> 
 
     let replaces_abandoned = cx
         .catalog
-        .get(Kind::Node, &facts::abandoned(name))
+        .get(Kind::Node, &node_flags::abandoned(name))
         .is_some();
 
     if was_member && is_restored {
@@ -142,25 +142,26 @@ impl Peers {
             return;
         }
 
-        let has_waited = self.facts.has(facts::NEW);
+        let has_waited = self.node_flags.has(node_flags::NEW);
         let has_definitions = own_definitions::collect(cx)
             .iter()
             .filter(|(key, _)| key.kind != Kind::User || !key.name.starts_with(':'))
             .any(|(key, value)| !has_waited || !own_definitions::is_plain(key, value));
-        let fact = if has_definitions {
-            facts::ALONE
+        let flag = if has_definitions {
+            node_flags::ALONE
         } else {
-            facts::NEW
+            node_flags::NEW
         };
-        self.facts.insert(cx, fact);
+        self.node_flags.insert(cx, flag);
     }
 
     /// Returns whether this broker has served alone, and its settings name a cluster to join.
-    pub(super) fn is_applicant(&self, cx: &Context) -> bool {
+    pub(super) fn is_joiner(&self, cx: &Context) -> bool {
         let Some(cluster) = &cx.network.cluster else {
             return false;
         };
-        self.facts.has(facts::ALONE) && (cx.network.shares_database || !self.is_first_seed(cluster))
+        self.node_flags.has(node_flags::ALONE)
+            && (cx.network.shares_database || !self.is_first_seed(cluster))
     }
 
     pub(super) fn on_join_frame(
@@ -176,14 +177,14 @@ impl Peers {
             .map_err(|_| protocol_error("received a malformed handshake frame"))?;
         let sent = self
             .admission
-            .applicant
+            .join_attempts
             .sent
             .as_mut()
             .filter(|sent| sent.session == session);
 
         match (frame, sent) {
             (JoinFrame::Summary(summary), _) => connection.summary = Some(summary),
-            // The applicant has entered the log by way of another connection.
+            // The joining broker has entered the log by way of another connection.
             _ if connection.stage != Stage::Comparing => {}
             (JoinFrame::Offers(offers), _) => connection.application.offers.extend(offers),
             (JoinFrame::Apply { is_restored }, _) => {
@@ -207,11 +208,11 @@ impl Peers {
         member: BrokerId,
         log: LogId,
     ) {
-        let applicant = &mut self.admission.applicant;
-        applicant
+        let join_attempts = &mut self.admission.join_attempts;
+        join_attempts
             .sent
             .take_if(|sent| !self.connections.contains_key(&sent.session));
-        if applicant
+        if join_attempts
             .sent
             .as_ref()
             .is_some_and(|sent| sent.session != session || !sent.is_admitted)
@@ -220,14 +221,14 @@ impl Peers {
         }
 
         // Clients may have changed a definition since the last offers, which are then repeated.
-        let offers = applicant.offers(cx);
+        let offers = join_attempts.offers(cx);
         let digest = stable_hash(&offers.encode());
-        if applicant
+        if join_attempts
             .sent
             .as_ref()
             .is_none_or(|sent| sent.digest != digest || sent.log != log)
         {
-            applicant.sent = Some(SentApplication {
+            join_attempts.sent = Some(SentApplication {
                 session,
                 log,
                 digest,
@@ -238,10 +239,10 @@ impl Peers {
             return JoinFrame::Apply { is_restored }.send(cx, session);
         }
 
-        applicant.reset();
+        join_attempts.reset();
         if cx.network.shares_database {
-            self.facts.remove(cx, facts::ALONE);
-            cx.open_log(self.facts.has(facts::STALE_LOG));
+            self.node_flags.remove(cx, node_flags::ALONE);
+            cx.open_log(self.node_flags.has(node_flags::STALE_LOG));
         } else {
             self.founding.follow(cx, log, member);
         }
@@ -262,7 +263,7 @@ impl Peers {
         }
 
         let connection = &self.connections[&session];
-        let dispute = &mut self.admission.applicant.dispute;
+        let dispute = &mut self.admission.join_attempts.dispute;
         if let Some(member) = connection.opened.member {
             dispute.others.insert(member, connection.node());
         }
@@ -297,7 +298,7 @@ impl Peers {
         refused.retain(|_, dispute| dispute.is_recent(cx));
         let dispute = refused.entry(node).or_default();
         match differences::compare(cx, &application.offers, contribution, &dispute.conceded) {
-            // This needs no majority, which may depend on the applicant itself.
+            // This needs no majority, which may depend on the joining broker itself.
             Ok(command) if command.operations.is_empty() => self.admit(cx, session),
             Ok(command) => self
                 .proposals

@@ -29,14 +29,14 @@ pub(super) struct Bridges {
 
 /// The dynamic bridges that run on other nodes.
 #[derive(Default)]
-pub(super) struct Elsewhere {
+pub(super) struct RemoteBridges {
     /// The name under which this node waits for each. It is the bridge's own unless that is taken.
     pub(super) names: SortedMap<BridgeKey, QueueName>,
     pub(super) by_name: SortedMap<String, Bridge>,
 }
 
-impl Elsewhere {
-    fn add(&mut self, mut bridge: Bridge, address: String, has_local_namesake: bool) {
+impl RemoteBridges {
+    fn add(&mut self, mut bridge: Bridge, address: String, has_local_same_name: bool) {
         let Ok(mut name) = QueueName::new(&bridge.name) else {
             return;
         };
@@ -51,7 +51,7 @@ impl Elsewhere {
                 return;
             }
             name = known.clone();
-        } else if has_local_namesake || self.by_name.contains_key(&bridge.name) {
+        } else if has_local_same_name || self.by_name.contains_key(&bridge.name) {
             let hash = stable_hash(format!("{name}@{}", key.address).as_bytes());
             name = QueueName::new(&format!("{hash:016x}")).expect("digits are a valid name");
         }
@@ -89,8 +89,8 @@ impl Bridges {
 
     /// Returns the dynamic bridges that run on other nodes. They carry this node's topic messages
     /// too. During an upgrade there are none, because an older node does not say when they connect.
-    pub(super) fn remote(&self, cx: &Context) -> Elsewhere {
-        let mut elsewhere = Elsewhere::default();
+    pub(super) fn remote(&self, cx: &Context) -> RemoteBridges {
+        let mut elsewhere = RemoteBridges::default();
         if cx.mode() != Mode::Log {
             return elsewhere;
         }
@@ -98,8 +98,8 @@ impl Bridges {
         for placement in placement::list(cx, None) {
             let bridge = placement.bridge;
             if bridge.mode == BridgeMode::Dynamic && self.get(cx, &bridge.name).is_none() {
-                let has_local_namesake = false;
-                elsewhere.add(bridge, String::new(), has_local_namesake);
+                let has_local_same_name = false;
+                elsewhere.add(bridge, String::new(), has_local_same_name);
             }
         }
 
@@ -107,8 +107,8 @@ impl Bridges {
             let runs_here = configured(cx, &bridge.name).is_some_and(|own| own.peer == bridge.peer);
             if !runs_here {
                 let address = bridge.peer.to_string();
-                let has_local_namesake = self.get(cx, &bridge.name).is_some();
-                elsewhere.add(bridge, address, has_local_namesake);
+                let has_local_same_name = self.get(cx, &bridge.name).is_some();
+                elsewhere.add(bridge, address, has_local_same_name);
             }
         }
         elsewhere

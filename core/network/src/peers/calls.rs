@@ -35,7 +35,7 @@ impl Peers {
             | ServiceEvent::Defined(..)
             | ServiceEvent::MembersChanged(_)
             | ServiceEvent::LogChanged
-            | ServiceEvent::CurrencyChanged
+            | ServiceEvent::ReadLeaseChanged
             | ServiceEvent::ClaimsLost => {}
             ServiceEvent::Timer(_) => self.begin_survey(cx, Subject::Departure),
 

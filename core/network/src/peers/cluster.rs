@@ -2,7 +2,7 @@
 //! one seed.
 
 use super::connection::{Connection, Stage};
-use super::{Peers, facts, host_port};
+use super::{Peers, host_port, node_flags};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::DialPlan;
 use packhorse_engine::options::{Cluster, HostPort};
@@ -14,7 +14,7 @@ impl Peers {
     /// Returns the seeds, the nodes that have connected before, and those that peers are connected
     /// to.
     pub(super) fn nodes_to_dial(&self, cx: &Context) -> Vec<(DialPlan, Option<BrokerId>)> {
-        if self.apart_stall(cx).is_some() || self.facts.has(facts::FORGOTTEN) {
+        if self.apart_stall(cx).is_some() || self.node_flags.has(node_flags::FORGOTTEN) {
             return Vec::new();
         }
         let Some(cluster) = cx.network.cluster.clone().map(Arc::new) else {

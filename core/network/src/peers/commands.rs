@@ -6,7 +6,7 @@ use super::handshake::MAX_PEERS;
 use super::proposals::{Purpose, takes_commands};
 use super::readiness::Waiter;
 use super::records::KnownPeer;
-use super::{DialKey, Peers, bridges, facts, hex, placement};
+use super::{DialKey, Peers, bridges, hex, node_flags, placement};
 use packhorse_catalog::{Command, Mode, Unavailable};
 use packhorse_engine::command::{
     NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing,
@@ -96,7 +96,7 @@ impl Peers {
                 return Ok(());
             }
             NetworkCommand::RemoveNode(name) => {
-                let is_forgotten = self.facts.has(facts::FORGOTTEN);
+                let is_forgotten = self.node_flags.has(node_flags::FORGOTTEN);
                 return self.removal.request(cx, id, &name, is_forgotten);
             }
             NetworkCommand::AwaitVerification { has_messages } => {
@@ -340,7 +340,7 @@ impl Peers {
                 "this broker is in no cluster, so there is no node to move its messages to".into();
             return Err(conflict("not-clustered", detail));
         }
-        if !draining && cx.network.cluster.is_some() && self.facts.has(facts::REMOVED) {
+        if !draining && cx.network.cluster.is_some() && self.node_flags.has(node_flags::REMOVED) {
             return Err(conflict("node-removed", super::handshake::removed().text));
         }
         self.set_draining(cx, draining);
@@ -378,7 +378,7 @@ impl Peers {
     ) -> Result<(), Refusal> {
         let node = self.find_abandonable(cx, name)?;
         let state = cx.catalog.state();
-        if !state.is_member(node) || facts::is_reachable(cx, node) {
+        if !state.is_member(node) || node_flags::is_reachable(cx, node) {
             self.abandon(cx, node, AbandonCause::Command(Some(id)));
             return Ok(());
         }

@@ -13,7 +13,7 @@ pub(super) use refounding::{Abandoning, Request};
 use super::admission::own_definitions;
 use super::connection::{Connection, Stage};
 use super::frames::{JoinFrame, LogSummary};
-use super::{Peers, facts};
+use super::{Peers, node_flags};
 use former_cluster::FormerCluster;
 use meeting::Step;
 use packhorse_catalog::{Command, LogId, LogPhase, Mode};
@@ -128,7 +128,8 @@ impl Peers {
     fn choose_log(&mut self, cx: &mut Context) -> Option<u64> {
         let network = cx.network.clone();
         let cluster = network.cluster.as_ref()?;
-        if self.stopping || self.facts.has(facts::FORGOTTEN) || !cx.catalog.was_in_force() {
+        if self.stopping || self.node_flags.has(node_flags::FORGOTTEN) || !cx.catalog.was_in_force()
+        {
             return None;
         }
 
@@ -136,7 +137,7 @@ impl Peers {
         if self.founding.started_ms.is_none() {
             self.founding.started_ms = Some(cx.now.mono_ms());
             self.note_own_definitions(cx);
-        } else if self.facts.has(facts::NEW)
+        } else if self.node_flags.has(node_flags::NEW)
             && cx.log.phase() == LogPhase::Missing
             && !network.shares_database
         {
@@ -185,14 +186,14 @@ impl Peers {
             return;
         }
 
-        // Opening a database's log means entering it, which an applicant must not do.
-        if cx.network.shares_database && self.facts.has(facts::ALONE) {
+        // Opening a database's log means entering it, which a joining broker must not do.
+        if cx.network.shares_database && self.node_flags.has(node_flags::ALONE) {
             if !cx.network.other_nodes.is_empty() {
                 return;
             }
-            self.facts.remove(cx, facts::ALONE);
+            self.node_flags.remove(cx, node_flags::ALONE);
         }
-        cx.open_log(self.facts.has(facts::STALE_LOG));
+        cx.open_log(self.node_flags.has(node_flags::STALE_LOG));
 
         if cx.mode() == Mode::Log && cx.catalog.has_local_changes() {
             self.keep_local_changes(cx);
@@ -207,7 +208,7 @@ impl Peers {
             cx.log.contribute(command);
         } else if !has_peers && cx.catalog.state().log_id() != 0 {
             self.founding.found_from_catalog(cx);
-        } else if !self.facts.has(facts::STALE_LOG) {
+        } else if !self.node_flags.has(node_flags::STALE_LOG) {
             for command in own_definitions::made_outside_cluster(cx) {
                 cx.log.contribute(command);
             }
@@ -219,7 +220,7 @@ impl Peers {
         // An upgrading node has no log to drop, and must distrust its catalog at its next start too.
         let has_opened = !matches!(cx.log.phase(), LogPhase::Unopened | LogPhase::Opening);
         if has_opened && cx.mode() != Mode::Upgrading {
-            self.facts.remove(cx, facts::STALE_LOG);
+            self.node_flags.remove(cx, node_flags::STALE_LOG);
         }
 
         if cx.log.has_entered() {
@@ -231,10 +232,10 @@ impl Peers {
             self.founding
                 .following
                 .take_if(|followed| followed.log == log);
-            self.facts.remove(cx, facts::NEW);
+            self.node_flags.remove(cx, node_flags::NEW);
             if has_other_members(cx) {
-                self.facts.remove(cx, facts::ALONE);
-                self.admission.applicant.reset();
+                self.node_flags.remove(cx, node_flags::ALONE);
+                self.admission.join_attempts.reset();
             }
         }
 
@@ -277,7 +278,7 @@ impl Peers {
             next_log: self.founding.refounding.next_log(),
             has_majority,
             is_sole_member: !has_other_members(cx) && !has_follower,
-            has_served_alone: self.facts.has(facts::ALONE),
+            has_served_alone: self.node_flags.has(node_flags::ALONE),
             is_first_seed: self.is_first_seed(cluster),
             reaches_seeds: self.reaches_seeds(cluster),
             is_upgrading: self.founding.was_upgrading && log == 0,
@@ -392,9 +393,9 @@ impl Peers {
     /// Makes this node the one whose log others enter.
     fn start_cluster(&mut self, cx: &mut Context, own: &LogSummary) {
         if own.is_first_seed {
-            self.facts.insert(cx, facts::ALONE);
+            self.node_flags.insert(cx, node_flags::ALONE);
         } else {
-            self.facts.remove(cx, facts::ALONE);
+            self.node_flags.remove(cx, node_flags::ALONE);
         }
         if own.log == 0 {
             self.founding.found_from_catalog(cx);

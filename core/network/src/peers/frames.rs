@@ -13,13 +13,13 @@ wire_enum! {
     pub(super) enum JoinFrame {
         /// Sent once the sender has verified the receiver, and again after each change.
         1 => Summary(summary: LogSummary),
-        /// The next definitions of an applicant.
+        /// The next definitions of a joining broker.
         2 => Offers(offers: Vec<Offer>),
         /// Ends the offers, and asks the receiver to propose them.
         3 => Apply { is_restored: bool },
-        /// The log has the applicant's definitions.
+        /// The log has the joining broker's definitions.
         4 => Admitted,
-        /// The applicant stays out, and nothing has changed.
+        /// The joining broker stays out, and nothing has changed.
         5 => Conflicts(conflicts: Vec<Conflict>),
     }
 }
@@ -54,7 +54,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// One definition of an applicant.
+    /// One definition of a joining broker.
     pub(super) struct Offer {
         pub(super) key: Key,
         /// `None` stands for the missing declaration of a queue.
@@ -65,16 +65,16 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A name that an applicant and the cluster define differently.
+    /// A name that a joining broker and the cluster define differently.
     pub(super) struct Conflict {
         pub(super) key: Key,
         /// Completes a sentence that begins with the kind and the name.
         pub(super) difference: String,
         /// An operator may choose a version, because that replaces no subscription or owner.
         pub(super) is_resolvable: bool,
-        /// How the cluster's version could remove the applicant's messages.
-        pub(super) hazard_to_applicant: Option<Hazard>,
-        /// How the applicant's version could remove the cluster's messages.
+        /// How the cluster's version could remove the joining broker's messages.
+        pub(super) hazard_to_joiner: Option<Hazard>,
+        /// How the joining broker's version could remove the cluster's messages.
         pub(super) hazard_to_cluster: Option<Hazard>,
     }
 }

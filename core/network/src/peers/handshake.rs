@@ -3,13 +3,12 @@
 //! after it has checked the other's.
 //!
 //! A *token* is a number that a broker gives a peer when they first meet, and repeats in each later
-//! handshake. A changed token shows that the broker has abandoned the peer. An *incarnation* is the
-//! id of one run of a broker.
+//! handshake. A changed token shows that the broker has abandoned the peer.
 
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
 use super::records::KnownPeer;
-use super::{Peers, bridges, facts, founding, hex, removal};
+use super::{Peers, bridges, founding, hex, node_flags, removal};
 use packhorse_catalog::Mode;
 use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
@@ -463,7 +462,7 @@ impl Peers {
             if removal::is_complete(cx, hello.broker) {
                 return Err(removed());
             }
-            if self.facts.has(facts::FORGOTTEN) {
+            if self.node_flags.has(node_flags::FORGOTTEN) {
                 return Err(Stall::new("closing", "the node has left the cluster"));
             }
         }
@@ -499,13 +498,13 @@ impl Peers {
     fn check_name(&self, cx: &Context, new: &Connection) -> Result<(), Stall> {
         let name = new.node();
         let is_known = |peer| cx.catalog.state().is_member(peer) || self.known.contains_key(&peer);
-        let is_namesake =
+        let is_same_name =
             |other: &Connection| other.is_node() && other.is_accepted() && other.node() == name;
 
         // A node that is joining cannot tell which of two others was first.
         let is_member = cx.catalog.state().is_member(cx.storage.broker_id());
         let is_taken =
-            name == cx.config.broker_name || (is_member && !self.select(&is_namesake).is_empty());
+            name == cx.config.broker_name || (is_member && !self.select(&is_same_name).is_empty());
         if !is_taken || new.peer().is_some_and(is_known) {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! When a node of a cluster may route topic messages: only once it knows the subscriptions on the
 //! other nodes.
 //!
-//! A node *joins* once, through its seeds, and is not ready before that. After each later start it
-//! *catches up* with the nodes that it knows, but does not wait for those that are down.
+//! A node joins once, through its seeds, and is not ready before that. After each later start it
+//! catches up with the nodes that it knows, but does not wait for those that are down.
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
@@ -88,7 +88,7 @@ impl Peers {
         let state = match &network.cluster {
             Some(cluster) => self.advance_join(cx, cluster),
             None => {
-                self.admission.applicant.reset();
+                self.admission.join_attempts.reset();
                 self.join.settings = None;
                 JoinState::JOINED
             }
@@ -219,7 +219,7 @@ impl Peers {
         let waited_ms = cx.now.mono_ms() - self.join.started_ms;
 
         // A broker that stays out because of conflicts goes on serving its own subscriptions.
-        let is_member = cx.is_current() && cx.mode() != Mode::Single && !self.is_applicant(cx);
+        let is_member = cx.is_current() && cx.mode() != Mode::Single && !self.is_joiner(cx);
         if has_joined || is_member || self.admission.stays_out() {
             if waited_ms < WAIT_MS && self.awaits_subscriptions(cx, cluster, waited_ms) {
                 return JoinState::WAITING;

@@ -1,7 +1,7 @@
 //! The bridges in the catalog, and the nodes that run them. The stored bridges of a node follow
 //! these records.
 
-use super::facts::{self, active_nodes};
+use super::node_flags::{self, active_nodes};
 use super::records::{decode_bridge, encode_bridge};
 use super::{Peers, announcements, bridges};
 use packhorse_catalog::{Command, Disposal, Kind};
@@ -127,7 +127,7 @@ pub(super) fn remove(cx: &Context, name: &str) -> Command {
 
 impl Peers {
     pub(super) fn shares_bridges(&self) -> bool {
-        self.facts.has(facts::BRIDGES_IMPORTED)
+        self.node_flags.has(node_flags::BRIDGES_IMPORTED)
     }
 
     pub(super) fn has_bridge(&self, cx: &Context, name: &str) -> bool {
@@ -201,7 +201,7 @@ impl Peers {
             if cx.network.cluster.is_none() || !self.unimported_bridges(cx).is_empty() {
                 return;
             }
-            self.facts.insert(cx, facts::BRIDGES_IMPORTED);
+            self.node_flags.insert(cx, node_flags::BRIDGES_IMPORTED);
         }
 
         let own = Some(cx.storage.broker_id());
@@ -256,7 +256,7 @@ impl Peers {
         let node = placement.node?;
         let own = cx.storage.broker_id();
         let state = cx.catalog.state();
-        // An applicant's bridges enter the catalog before it does.
+        // A joining broker's bridges enter the catalog before it does.
         let is_lost = state.node(node).is_some() && !state.is_member(node);
         let must_move = if self.draining {
             node == own
@@ -268,8 +268,8 @@ impl Peers {
         }
 
         // A node cannot run two bridges with the same name.
-        let namesakes = list(cx, Some(&placement.bridge.name));
-        let is_free = |node: &BrokerId| namesakes.iter().all(|other| other.node != Some(*node));
+        let same_named = list(cx, Some(&placement.bridge.name));
+        let is_free = |node: &BrokerId| same_named.iter().all(|other| other.node != Some(*node));
         let this_node = if self.draining { None } else { Some(own) };
         active_nodes(cx).chain(this_node).filter(is_free).min()
     }

@@ -16,7 +16,7 @@ const RETRY_MS: u64 = 200;
 pub(super) enum Purpose {
     /// Keeps the marks of nodes and the placements of bridges up to date.
     Upkeep,
-    /// Adds the definitions of the applicant at the other end of this session.
+    /// Adds the definitions of the joining broker at the other end of this session.
     Admission(SessionRef),
     Abandon(Abandoning),
     /// Carries out an operator's command that adds, replaces, starts or stops a bridge.

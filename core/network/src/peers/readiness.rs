@@ -2,7 +2,7 @@
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
-use super::{Peers, admission, facts, founding};
+use super::{Peers, admission, founding, node_flags};
 use packhorse_catalog::LogPhase;
 use packhorse_engine::command::{Alarm, NetworkReply, Refusal, RefusalKind, Reply, Stall};
 use packhorse_engine::context::Context;
@@ -75,8 +75,8 @@ impl Peers {
     /// right.
     pub(super) fn on_accepted_by_node(&mut self, cx: &mut Context) {
         self.readiness.has_met_original = false;
-        self.facts.remove(cx, facts::COPY);
-        self.facts.set(cx, facts::SECRET, secret_hash(cx));
+        self.node_flags.remove(cx, node_flags::COPY);
+        self.node_flags.set(cx, node_flags::SECRET, secret_hash(cx));
     }
 
     /// Records it if a connection has ended because this node was removed or is a copy. `is_member`
@@ -87,14 +87,14 @@ impl Peers {
 
         match why.code {
             "node-removed" if is_verdict => {
-                self.facts.insert(cx, facts::REMOVED);
-                self.facts.insert(cx, facts::FORGOTTEN);
+                self.node_flags.insert(cx, node_flags::REMOVED);
+                self.node_flags.insert(cx, node_flags::FORGOTTEN);
             }
             // This node is not a copy if another has accepted it. With a shared database, the lease
             // already ensures that only one process runs as this node.
             _ if self.has_node_up() || cx.network.shares_database => {}
             "duplicate-broker" | "forked-or-restored" if is_verdict => {
-                self.facts.insert(cx, facts::COPY)
+                self.node_flags.insert(cx, node_flags::COPY)
             }
             "duplicate-broker" if !is_member => {
                 self.readiness.has_met_original |= !self.readiness.is_verified
@@ -106,9 +106,9 @@ impl Peers {
     /// Returns why this node must refuse clients, if it must.
     fn closure(&self, cx: &Context) -> Option<Closure> {
         cx.network.cluster.as_ref()?;
-        if self.facts.has(facts::REMOVED) {
+        if self.node_flags.has(node_flags::REMOVED) {
             Some(Closure::Removed)
-        } else if self.facts.has(facts::COPY) || self.readiness.has_met_original {
+        } else if self.node_flags.has(node_flags::COPY) || self.readiness.has_met_original {
             Some(Closure::Copy)
         } else if self.removal.departure.is_some() {
             Some(Closure::Leaving)
@@ -185,7 +185,7 @@ impl Peers {
         let is_founder = cx.members.is_complete && cx.members.others.is_empty();
         stalls.any(|stall| stall.code == "wrong-secret")
             && !is_founder
-            && self.facts.get(facts::SECRET) != secret_hash(cx)
+            && self.node_flags.get(node_flags::SECRET) != secret_hash(cx)
     }
 
     /// Fails if a load balancer should send no clients here. The refusal names no address, because
@@ -233,7 +233,7 @@ impl Peers {
 /// Returns whether a node has stopped being current just now, and probably because of slow disks or
 /// links. Requests wait until it has caught up, and its clients would gain nothing by moving.
 fn is_briefly_behind(cx: &Context) -> bool {
-    let lapsed_ms = cx.currency.current_until_ms();
+    let lapsed_ms = cx.read_lease.current_until_ms();
     let tolerated_ms = TOLERATED_LAPSE_MS * cx.time_scale();
     let has_just_lapsed = lapsed_ms > 0 && cx.now.mono_ms() - lapsed_ms < tolerated_ms;
 

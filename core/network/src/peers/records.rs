@@ -71,7 +71,7 @@ impl Peers {
                 .bridges
                 .recover_switch(Wire::decode(key)?, Wire::decode(value)?),
             MetaKind::UsersFile => self.users.file = Wire::decode(value)?,
-            MetaKind::NodeFact => self.facts.recover(key, Wire::decode(value)?),
+            MetaKind::NodeFlag => self.node_flags.recover(key, Wire::decode(value)?),
             MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
             _ => return Ok(()),
         }

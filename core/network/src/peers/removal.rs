@@ -4,7 +4,7 @@
 
 use super::calls::{Request, call};
 use super::commands::reply_when_replicated;
-use super::facts::{
+use super::node_flags::{
     self, DRAINING_NODE, REMOVED_NODE, active_nodes, is_marked, is_reachable, mark,
 };
 use super::proposals::takes_commands;
@@ -228,7 +228,7 @@ fn why_needed(cx: &Context) -> Option<&'static str> {
 impl Peers {
     /// Begins this node's removal unless it is under way, and tells the caller what it waits for.
     pub(super) fn on_leave(&mut self, cx: &mut Context, caller: Caller) {
-        if self.removal.departure.is_none() && !self.facts.has(facts::REMOVED) {
+        if self.removal.departure.is_none() && !self.node_flags.has(node_flags::REMOVED) {
             if let Some(reason) = why_needed(cx) {
                 return cx.respond(caller, Response::Refused(reason.into()).encode());
             }
@@ -269,7 +269,7 @@ impl Peers {
         }
 
         self.removal.departure = None;
-        self.facts.insert(cx, facts::REMOVED);
+        self.node_flags.insert(cx, node_flags::REMOVED);
         self.update_readiness(cx);
     }
 
@@ -291,7 +291,7 @@ impl Peers {
             _ => command,
         };
 
-        if self.facts.has(facts::REMOVED) {
+        if self.node_flags.has(node_flags::REMOVED) {
             let node = RemovedNode {
                 name: cx.config.broker_name.clone(),
                 address: cluster.advertise.clone().map(|at| (at.host, at.port)),
@@ -351,7 +351,7 @@ impl Peers {
         };
 
         if node == cx.storage.broker_id() && is_marked(cx, REMOVED_NODE, node) {
-            self.facts.insert(cx, facts::REMOVED);
+            self.node_flags.insert(cx, node_flags::REMOVED);
         } else if is_complete(cx, node) && self.known.contains_key(&node) {
             // The record must be durable first, or a crash would let the node connect as a new one.
             cx.catalog.hold();
@@ -371,7 +371,9 @@ impl Peers {
         if cx.network.cluster.is_none() {
             return;
         }
-        if !self.draining && (self.removal.departure.is_some() || self.facts.has(facts::REMOVED)) {
+        if !self.draining
+            && (self.removal.departure.is_some() || self.node_flags.has(node_flags::REMOVED))
+        {
             self.set_draining(cx, true);
             if cx.network.shares_database {
                 cx.outbox.reply(0, Reply::Network(NetworkReply::Leaving));
@@ -380,7 +382,7 @@ impl Peers {
 
         if cx.log.phase() == LogPhase::Closed && is_marked(cx, REMOVED_NODE, cx.storage.broker_id())
         {
-            self.facts.insert(cx, facts::FORGOTTEN);
+            self.node_flags.insert(cx, node_flags::FORGOTTEN);
         }
     }
 }

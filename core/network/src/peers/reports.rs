@@ -2,7 +2,7 @@
 
 use super::connection::{Connection, Stage};
 use super::dials::Dial;
-use super::{DialKey, Peers, bridges, facts, host_port, placement, remote_bridges, removal};
+use super::{DialKey, Peers, bridges, host_port, node_flags, placement, remote_bridges, removal};
 use packhorse_engine::command::{
     Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply, PeerReport, Reply, Stall, Traffic,
 };
@@ -240,7 +240,7 @@ impl Peers {
         let Some(cluster) = &cx.network.cluster else {
             return Vec::new();
         };
-        if self.facts.has(facts::FORGOTTEN) {
+        if self.node_flags.has(node_flags::FORGOTTEN) {
             return Vec::new();
         }
 

@@ -3,9 +3,9 @@
 //!
 //! The copy may be a drill beside the original. Its bridges would take the original's messages and
 //! send old ones again, and in a cluster it would take the place of an original that is down.
-//! `docs/formats/node-life-cycle.md` lists the facts.
+//! `docs/formats/node-life-cycle.md` lists the flags.
 
-use super::{Peers, facts};
+use super::{Peers, node_flags};
 use packhorse_catalog::stable_hash;
 use packhorse_engine::command::{Alarm, Refusal, RefusalKind, Stall};
 use packhorse_engine::context::Context;
@@ -14,7 +14,7 @@ use packhorse_engine::options::{Bridge, NetworkOptions};
 /// The code of the alarm, and of the reason why a bridge or a node does not connect.
 const CODE: &str = "restored";
 
-// The following are prefixes of facts. Except for `STARTED`, a node has at most one fact of each.
+// The following are prefixes of flags. Except for `STARTED`, a node has at most one flag of each.
 
 /// Followed by the id of the backup that the store was last restored from.
 const BACKUP: &str = "backup:";
@@ -55,23 +55,24 @@ impl Peers {
         let options = &network.restore;
         let mut source = None;
         if let Some(backup) = &options.backup
-            && self.facts.value_of(BACKUP) != Some(backup.as_str())
+            && self.node_flags.value_of(BACKUP) != Some(backup.as_str())
         {
-            self.facts.replace(cx, BACKUP, Some(backup));
+            self.node_flags.replace(cx, BACKUP, Some(backup));
             source = Some(backup);
         }
-        if self.facts.value_of(DATABASE) != options.database.as_deref() {
-            if self.facts.value_of(DATABASE).is_some() {
+        if self.node_flags.value_of(DATABASE) != options.database.as_deref() {
+            if self.node_flags.value_of(DATABASE).is_some() {
                 source = source.or(options.database.as_ref());
             }
-            self.facts
+            self.node_flags
                 .replace(cx, DATABASE, options.database.as_deref());
         }
         if let Some(source) = source {
-            self.facts.replace(cx, RESTORED, Some(&short_hash(source)));
-            self.facts.replace(cx, STARTED, None);
-            self.facts.insert(cx, APART);
-            self.facts.insert(cx, facts::STALE_LOG);
+            self.node_flags
+                .replace(cx, RESTORED, Some(&short_hash(source)));
+            self.node_flags.replace(cx, STARTED, None);
+            self.node_flags.insert(cx, APART);
+            self.node_flags.insert(cx, node_flags::STALE_LOG);
         }
     }
 
@@ -80,32 +81,34 @@ impl Peers {
     fn try_rejoin(&mut self, cx: &mut Context, network: &NetworkOptions) {
         let options = &network.restore;
         if let Some(site) = options.site.as_deref().map(short_hash) {
-            let is_at_last_site = self.facts.value_of(SITE) == Some(site.as_str());
-            if is_at_last_site || self.facts.value_of(RESTORED) == Some(options.rejoin.as_str()) {
-                self.facts.remove(cx, APART);
+            let is_at_last_site = self.node_flags.value_of(SITE) == Some(site.as_str());
+            if is_at_last_site
+                || self.node_flags.value_of(RESTORED) == Some(options.rejoin.as_str())
+            {
+                self.node_flags.remove(cx, APART);
             }
-            if !is_at_last_site && !self.facts.has(APART) {
-                self.facts.replace(cx, SITE, Some(&site));
+            if !is_at_last_site && !self.node_flags.has(APART) {
+                self.node_flags.replace(cx, SITE, Some(&site));
             }
         }
     }
 
     /// Returns whether this broker's store has ever been restored from a backup.
     pub(super) fn was_restored(&self) -> bool {
-        self.facts.value_of(RESTORED).is_some()
+        self.node_flags.value_of(RESTORED).is_some()
     }
 
     /// Returns whether a bridge is enabled, but has not been started since a restore.
     pub(super) fn is_held(&self, bridge: &Bridge) -> bool {
         bridge.enabled
             && self.was_restored()
-            && !self.facts.has(&format!("{STARTED}{}", bridge.name))
+            && !self.node_flags.has(&format!("{STARTED}{}", bridge.name))
     }
 
     /// Notes that an operator has started, added or removed a bridge.
     pub(super) fn set_started(&mut self, cx: &mut Context, name: &str, is_started: bool) {
         if self.was_restored() {
-            self.facts
+            self.node_flags
                 .set(cx, &format!("{STARTED}{name}"), is_started.then_some(1));
         }
     }
@@ -126,10 +129,10 @@ impl Peers {
     /// If a restore keeps this node from dialing and accepting other nodes, returns the
     /// explanation.
     pub(super) fn apart_stall(&self, cx: &Context) -> Option<Stall> {
-        if !self.facts.has(APART) {
+        if !self.node_flags.has(APART) {
             return None;
         }
-        let id = self.facts.value_of(RESTORED)?;
+        let id = self.node_flags.value_of(RESTORED)?;
         let cluster = cx.network.cluster.as_ref()?;
         let has_others = !cluster.seeds.is_empty()
             || !cluster.discovered.is_empty()

@@ -66,7 +66,7 @@ impl SharedUsers {
         match event {
             ServiceEvent::Started | ServiceEvent::Defined(..) if has_users => self.request_sync(cx),
             _ if cx.network.shares_database => {}
-            ServiceEvent::CurrencyChanged if cx.is_current() => self.local = LocalUsers::default(),
+            ServiceEvent::ReadLeaseChanged if cx.is_current() => self.local = LocalUsers::default(),
             ServiceEvent::Decided { .. } => {
                 self.is_proposing = false;
                 self.propose_edits(cx);

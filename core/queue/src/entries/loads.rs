@@ -54,8 +54,8 @@ impl Entries {
         }
 
         // A paged entry may come before this one, and its page must be loaded first.
-        if let Some(barrier) = list.pages.barrier_from(last)
-            && barrier <= slot.sequence
+        if let Some(paged_boundary) = list.pages.paged_boundary_from(last)
+            && paged_boundary <= slot.sequence
         {
             return None;
         }

@@ -99,8 +99,8 @@ impl IndexedEntries {
         let Some((normal, place)) = normal_list.oldest_ready() else {
             // Load the next page of normal entries for a later turn, and deliver high ones
             // meanwhile.
-            let barrier = normal_list.pages.barrier()?;
-            self.pager.want(NORMAL_LEVEL, barrier);
+            let paged_boundary = normal_list.pages.paged_boundary()?;
+            self.pager.want(NORMAL_LEVEL, paged_boundary);
             return None;
         };
 
@@ -114,9 +114,9 @@ impl IndexedEntries {
     /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry
     /// may be paged.
     pub fn first_ready(&mut self) -> Option<Sequence> {
-        self.oldest_ready()
-            .map(|(_, sequence, _)| sequence)
-            .or(self.first_barrier().map(|(barrier, _)| barrier))
+        self.oldest_ready().map(|(_, sequence, _)| sequence).or(self
+            .first_paged_boundary()
+            .map(|(paged_boundary, _)| paged_boundary))
     }
 
     /// Returns the lowest sequence number that is ready or about to be. `first_drawn` is the lowest
@@ -185,10 +185,10 @@ impl IndexedEntries {
             }
         }
 
-        if let Some((barrier, level)) = self.first_barrier()
-            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
+        if let Some((paged_boundary, level)) = self.first_paged_boundary()
+            && oldest.is_none_or(|(_, sequence, _)| paged_boundary < sequence)
         {
-            self.pager.want(level, barrier);
+            self.pager.want(level, paged_boundary);
             return None;
         }
         oldest
@@ -223,8 +223,8 @@ impl IndexedEntries {
             if let Some((_, place)) = list.oldest_ready() {
                 return Some((level, place));
             }
-            if let Some(barrier) = list.pages.barrier() {
-                self.pager.want(level, barrier);
+            if let Some(paged_boundary) = list.pages.paged_boundary() {
+                self.pager.want(level, paged_boundary);
                 return None;
             }
         }
@@ -232,13 +232,18 @@ impl IndexedEntries {
     }
 
     /// The lowest number that may belong to a paged, ready entry, and its level.
-    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
+    pub(crate) fn first_paged_boundary(&self) -> Option<(Sequence, u8)> {
         if !self.has_pager() {
             return None;
         }
 
         (0..10)
-            .filter_map(|level| Some((self.base.reader().list(level)?.pages.barrier()?, level)))
+            .filter_map(|level| {
+                Some((
+                    self.base.reader().list(level)?.pages.paged_boundary()?,
+                    level,
+                ))
+            })
             .min()
     }
 

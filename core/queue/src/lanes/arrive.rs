@@ -1,5 +1,5 @@
-//! Stores messages that arrive over a lane: at the tail, or at their original position if they come
-//! home.
+//! Stores messages that arrive over a lane: at the tail, or at their original position if they
+//! return to their origin.
 
 use super::Lanes;
 use crate::entry::{Event, State};
@@ -45,8 +45,8 @@ pub struct Arrival {
 pub enum Arrived {
     /// The entry has this sequence number, and becomes ready when the turn's batch is durable.
     Stored(Sequence),
-    /// The message came home, but it was reclaimed in doubt and is still here. Only the floor was
-    /// raised, and the caller discards the content.
+    /// The message returned to its origin, but it was reclaimed in doubt and is still here. Only
+    /// the floor was raised, and the caller discards the content.
     Duplicate,
 }
 
@@ -54,7 +54,7 @@ pub enum Arrived {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Tail,
-    Home(Sequence),
+    Original(Sequence),
 }
 
 /// Takes messages from lanes into the queue.
@@ -78,7 +78,7 @@ impl Arrivals<'_, '_> {
             mut deliveries,
             attempts,
             origin,
-            home,
+            home: is_returning,
         } = arrival;
 
         let mut op = self.take_arrive_op(lane, epoch);
@@ -90,8 +90,8 @@ impl Arrivals<'_, '_> {
         };
         *floor = number.saturating_add(1).max(*floor);
 
-        let position = if home {
-            self.vacate_home(lane.peer, origin.sequence, &message, &mut deliveries)
+        let position = if is_returning {
+            self.vacate_original_position(lane.peer, origin.sequence, &message, &mut deliveries)
         } else {
             Some(Position::Tail)
         };
@@ -133,9 +133,9 @@ impl Arrivals<'_, '_> {
         })
     }
 
-    /// Returns whether a message that comes home can have had the position `sequence`, which the
-    /// peer has named. `occupant` is the entry that is there now.
-    fn is_plausible_home(
+    /// Returns whether a message that returns to its origin can have had the position `sequence`,
+    /// which the peer has named. `occupant` is the entry that is there now.
+    fn is_plausible_position(
         &self,
         sequence: Sequence,
         occupant: Option<(u8, Place, State)>,
@@ -160,9 +160,9 @@ impl Arrivals<'_, '_> {
         !self.entries.is_paged(sequence) && was_assigned && !may_belong_to_commit
     }
 
-    /// Frees the original position of a message that comes home, and returns where to store the
+    /// Frees the original position of a returning message, and returns where to store the
     /// message. Returns `None` for a duplicate of an entry that was reclaimed in doubt.
-    fn vacate_home(
+    fn vacate_original_position(
         &mut self,
         peer: BrokerId,
         sequence: Sequence,
@@ -170,7 +170,7 @@ impl Arrivals<'_, '_> {
         deliveries: &mut u32,
     ) -> Option<Position> {
         let occupant = self.entries.find_live(sequence);
-        if !self.is_plausible_home(sequence, occupant, message) {
+        if !self.is_plausible_position(sequence, occupant, message) {
             return Some(Position::Tail);
         }
 
@@ -201,7 +201,7 @@ impl Arrivals<'_, '_> {
                 .withdraw_outcome(sequence, message.content.length(), peer, self.turn),
             None => {}
         }
-        Some(Position::Home(sequence))
+        Some(Position::Original(sequence))
     }
 
     /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it
@@ -226,7 +226,7 @@ impl Arrivals<'_, '_> {
 
         let sequence = match position {
             Position::Tail => self.entries.base.draw(1, self.turn).0,
-            Position::Home(sequence) => sequence,
+            Position::Original(sequence) => sequence,
         };
         let level = head.level();
         let entry = EntryKey {
@@ -293,7 +293,7 @@ impl Arrivals<'_, '_> {
         let sequence = slot.sequence;
         match position {
             Position::Tail => self.entries.base.ensure_list(level).push(slot),
-            Position::Home(_) => self.entries.base.ensure_list(level).reinsert(slot),
+            Position::Original(_) => self.entries.base.ensure_list(level).reinsert(slot),
         };
 
         if self.entries.id().is_transient() {

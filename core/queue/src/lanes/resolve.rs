@@ -1,7 +1,7 @@
 //! Ends handovers: the peer has the entries, or they are taken back.
 //!
 //! A handover is named by lane, epoch and number, never by sequence number, because its entry may
-//! have come home and left again. Numbers without a handover are ignored, so every call can be
+//! have returned and left again. Numbers without a handover are ignored, so every call can be
 //! repeated.
 
 use super::{Lanes, sequences};

@@ -157,11 +157,11 @@ impl Cursor {
             && *from < end
             && list.may_have_ready()
         {
-            let barrier = list
+            let paged_boundary = list
                 .pages
-                .barrier_from(*from)
-                .filter(|barrier| *barrier < end);
-            let limit = barrier.unwrap_or(end);
+                .paged_boundary_from(*from)
+                .filter(|paged_boundary| *paged_boundary < end);
+            let limit = paged_boundary.unwrap_or(end);
             for slot in list.from(*from).take_while(|slot| slot.sequence < limit) {
                 if slot.packed.state() == State::Available {
                     return Ok(Some(slot.sequence));
@@ -170,8 +170,8 @@ impl Cursor {
                 scan.spend(1)?;
             }
 
-            if barrier.is_some() {
-                return Ok(barrier);
+            if paged_boundary.is_some() {
+                return Ok(paged_boundary);
             }
         }
 

@@ -12,7 +12,7 @@ use crate::entries::Entries;
 use crate::entry::State;
 use crate::indexed::Preferred;
 use crate::input::Effect;
-use crate::lanes::{Guests, Verdict};
+use crate::lanes::{RemoteEntries, Verdict};
 use crate::slot::Slot;
 use alloc::vec::Vec;
 use packhorse_model::HeadFlags;
@@ -374,7 +374,7 @@ impl Dispatcher<'_, '_> {
     /// Delivers a consumer's next match, or records what the consumer must wait for.
     fn serve(&mut self, taker: Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
         let Taker { id, index, search } = taker;
-        let has_guests = self.cx.entries.consumers().guests.is_some();
+        let has_remote_entries = self.cx.entries.consumers().interleaving.is_some();
         let (Some(matcher), mut scan) =
             self.cx
                 .entries
@@ -386,7 +386,7 @@ impl Dispatcher<'_, '_> {
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
-            Ok(Some(found)) if has_guests && !matcher.is_gated() => {
+            Ok(Some(found)) if has_remote_entries && !matcher.is_gated() => {
                 return self.deliver_interleaved(found, taker, contents);
             }
             Ok(Some(found)) => {
@@ -446,7 +446,8 @@ impl Dispatcher<'_, '_> {
         Some(preferred)
     }
 
-    /// Delivers a matching [guest](Guests) if it is a guest's turn, and otherwise `first`.
+    /// Delivers a matching [remote entry](RemoteEntries) if it is a remote entry's turn, and
+    /// otherwise `first`.
     #[cold]
     fn deliver_interleaved(
         &mut self,
@@ -460,8 +461,8 @@ impl Dispatcher<'_, '_> {
         let selector = text(selector.as_ref());
         let level = first.position.level();
 
-        let mut guest = None;
-        Guests::choose(self.cx.entries, selector, level, &mut |entries, place| {
+        let mut remote_entry = None;
+        RemoteEntries::choose(self.cx.entries, selector, level, &mut |entries, place| {
             let slot = *entries.slot(level, place);
             let mut steps = SCAN_STEPS;
             let (Some(matcher), mut scan) =
@@ -480,23 +481,23 @@ impl Dispatcher<'_, '_> {
                 Err(_) => return Verdict::Leave,
             };
 
-            // A guest in a group must go to the group's owner, and in the group's order.
+            // A remote entry in a group must go to the group's owner, and in the group's order.
             if let Some(membership) = found.membership {
                 let owner = matcher.groups.owner(membership.group);
                 if owner.is_some_and(|owner| owner != Owner::Consumer(id))
-                    || Guests::follows_other_route(entries, slot.sequence)
+                    || RemoteEntries::follows_other_route(entries, slot.sequence)
                 {
                     return Verdict::Leave;
                 }
             }
 
-            guest = Some(found);
+            remote_entry = Some(found);
             Verdict::Take
         });
 
-        let served = self.deliver_found(guest.unwrap_or(first), taker);
+        let served = self.deliver_found(remote_entry.unwrap_or(first), taker);
         if matches!(served, Served::Delivered) {
-            Guests::on_delivered(self.cx.entries, selector, guest.is_some());
+            RemoteEntries::on_delivered(self.cx.entries, selector, remote_entry.is_some());
         }
         served
     }

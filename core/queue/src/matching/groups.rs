@@ -1,10 +1,10 @@
 //! Message groups. Whoever gets a group's first message owns the group, until it leaves or the
 //! group is closed.
 //!
-//! A search that meets a message of another owner *parks* it and moves on. The owner finds it among
+//! A search that meets a message of another owner parks it and moves on. The owner finds it among
 //! its parked messages, and when the group is released, all searches see it again.
 //!
-//! A paged queue limits its parked messages, to save memory. Beyond the limit a search *skips* the
+//! A paged queue limits its parked messages, to save memory. Beyond the limit a search skips the
 //! message without recording it, so releasing its group must restart all searches.
 
 use super::Digest;

@@ -1,7 +1,7 @@
 //! The consumers of a matching queue, and whose turn it is: the highest priority, then the longest
 //! without a delivery.
 //!
-//! Only *awake* consumers take turns. Of those that share a search, one is woken, and it wakes the
+//! Only awake consumers take turns. Of those that share a search, one is woken, and it wakes the
 //! next when it has been served. So a message costs nothing for consumers that it is not offered
 //! to.
 
@@ -36,15 +36,15 @@ pub(super) struct Member {
 
 /// Sorts the candidates for the role of exclusive consumer, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Seniority {
+struct ExclusiveRank {
     is_exclusive: Reverse<bool>,
     priority: Reverse<i32>,
     id: ConsumerId,
 }
 
 impl Member {
-    fn seniority(&self) -> Seniority {
-        Seniority {
+    fn seniority(&self) -> ExclusiveRank {
+        ExclusiveRank {
             is_exclusive: Reverse(self.options.exclusive),
             priority: self.rank.priority,
             id: self.rank.id,
@@ -58,7 +58,7 @@ pub(super) struct Members {
     all: Vec<Option<Member>>,
     indexes: SortedMap<ConsumerId, u32>,
     /// The order in which members become the exclusive consumer. Passive ones are left out.
-    by_seniority: SortedSet<Seniority>,
+    by_seniority: SortedSet<ExclusiveRank>,
     /// The members that are [`Passive::Polling`].
     polling: SortedSet<ConsumerId>,
     /// For each search, its members that may have credit.

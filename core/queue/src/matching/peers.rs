@@ -38,7 +38,7 @@ pub(super) struct Peer {
     /// The selectors for which groups have moved to the peer.
     claims: SortedSet<String>,
     /// Since when a selector in `claims` has had no consumer, in monotonic milliseconds. Its groups
-    /// are then *orphaned*.
+    /// are then orphaned.
     orphaned_ms: Option<u64>,
     /// The peer only borrows the messages of its groups, and so passes no group on.
     borrows: bool,

@@ -138,8 +138,8 @@ impl Commands {
             let Some((level, sequence, place)) = oldest else {
                 // No resident entry is left to move, but a page that is being loaded may have one.
                 if remaining > 0
-                    && let Some((barrier, _)) = cx.entries.first_barrier()
-                    && barrier < below
+                    && let Some((paged_boundary, _)) = cx.entries.first_paged_boundary()
+                    && paged_boundary < below
                 {
                     return Progress::Blocked;
                 }

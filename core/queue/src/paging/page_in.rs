@@ -322,8 +322,13 @@ impl Pager {
         }
 
         // The run of resident entries ends at the next page.
-        let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
-        let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
+        let paged_boundary = list
+            .pages
+            .paged_boundary_from(from)
+            .unwrap_or(Sequence::MAX);
+        let run = list
+            .from(from)
+            .take_while(|slot| slot.sequence <= paged_boundary);
         let max = max.min(self.load_entries.max(1) as u32);
         let (count, last) = (1..=max).zip(run).last()?;
         let last = last.sequence;
@@ -339,15 +344,15 @@ impl Pager {
         };
         list.pages.touch(from..=from);
 
-        let Some(barrier) = list.pages.barrier_from(from) else {
+        let Some(paged_boundary) = list.pages.paged_boundary_from(from) else {
             return;
         };
         let is_within_one_load = list
             .from(from)
             .nth(self.load_entries as usize)
-            .is_none_or(|slot| slot.sequence >= barrier);
+            .is_none_or(|slot| slot.sequence >= paged_boundary);
         if is_within_one_load {
-            self.want(level, barrier);
+            self.want(level, paged_boundary);
         }
     }
 }

@@ -40,10 +40,10 @@ impl Page {
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     by_last: SortedMap<Sequence, Page>,
-    /// The keys of the *open* pages, which may have a ready entry.
+    /// The keys of the open pages, which may have a ready entry.
     open: SortedSet<Sequence>,
     /// The first sequence number of the first open page.
-    barrier: Option<Sequence>,
+    paged_boundary: Option<Sequence>,
     /// Ranges that were read, the latest first.
     recent: Lazy<VecDeque<RangeInclusive<Sequence>>>,
 }
@@ -51,15 +51,15 @@ pub(crate) struct Pages {
 impl Pages {
     /// Returns the first position that may be a paged, ready entry.
     #[inline]
-    pub(crate) fn barrier(&self) -> Option<Sequence> {
-        self.barrier
+    pub(crate) fn paged_boundary(&self) -> Option<Sequence> {
+        self.paged_boundary
     }
 
     /// Returns the first position at or above `from` that may be a paged, ready entry.
     #[inline]
-    pub(crate) fn barrier_from(&self, from: Sequence) -> Option<Sequence> {
-        if self.barrier? >= from {
-            return self.barrier;
+    pub(crate) fn paged_boundary_from(&self, from: Sequence) -> Option<Sequence> {
+        if self.paged_boundary? >= from {
+            return self.paged_boundary;
         }
         self.open
             .range(from..)
@@ -69,7 +69,7 @@ impl Pages {
 
     /// Returns whether this position may be a paged, ready entry.
     pub(crate) fn may_be_ready(&self, sequence: Sequence) -> bool {
-        self.barrier_from(sequence) == Some(sequence)
+        self.paged_boundary_from(sequence) == Some(sequence)
     }
 
     pub(crate) fn summaries(&self) -> impl Iterator<Item = &Summary> {
@@ -115,13 +115,16 @@ impl Pages {
         let may_have_ready = count > delayed || page.is_overdue;
         if may_have_ready {
             self.open.insert(last);
-            self.barrier = Some(self.barrier.map_or(first, |barrier| barrier.min(first)));
+            self.paged_boundary = Some(
+                self.paged_boundary
+                    .map_or(first, |paged_boundary| paged_boundary.min(first)),
+            );
         }
     }
 
     pub(super) fn remove(&mut self, last: Sequence) -> Page {
         self.open.remove(&last);
-        self.barrier = self
+        self.paged_boundary = self
             .open
             .first()
             .map(|last| self.by_last[last].summary.first);

@@ -12,7 +12,7 @@ use packhorse_model::Outcome;
 /// How the earlier deliveries of an entry ended. Some clients dead-letter by the delivery count, so
 /// their front end must tell failures from interruptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Past {
+pub struct EarlierDeliveries {
     /// The attempts that were charged. With none, the earlier deliveries were only interrupted.
     pub attempts: u32,
     /// The redelivery delay that follows its latest failure.

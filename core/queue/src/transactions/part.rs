@@ -20,7 +20,7 @@ use packhorse_model::{
     Reason, Resident, Sequence, TxnId,
 };
 use packhorse_store::{
-    Ahead, Body, Figures, Numbers, Redelivery, Stored, Ticket, TxOps, TxnOp, TxnPart,
+    Ahead, Body, Numbers, PartTotals, Redelivery, Stored, Ticket, TxOps, TxnOp, TxnPart,
 };
 
 /// A part is written ahead when its unwritten operations reach this size. Bodies, overlays and
@@ -187,7 +187,7 @@ pub(super) struct Part {
     /// The duplicate ids and producer numbers of the added messages.
     pub(super) identities: Vec<Identity>,
     /// Sent messages that are not added, because the queue already has them.
-    pub(super) duplicates: Figures,
+    pub(super) duplicates: PartTotals,
     pub(super) retention: Option<Box<PartRetention>>,
     /// The next add's index.
     next_index: u32,

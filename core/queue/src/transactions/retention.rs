@@ -1,7 +1,8 @@
 //! Retains the entries that a transaction acknowledges.
 //!
-//! The operations travel with the part, and the home shard writes them in the batch of the commit.
-//! A prepared part stores its consumers, so that a commit after a restart can still name them.
+//! The operations travel with the part, and the coordinator shard writes them in the batch of the
+//! commit. A prepared part stores its consumers, so that a commit after a restart can still name
+//! them.
 
 use super::Transactions;
 use super::part::Part;
@@ -23,7 +24,7 @@ pub(super) struct PartRetention {
     actors: Vec<(usize, Actor)>,
     /// The store has `actors`.
     is_stored: bool,
-    /// The time in the operations that were handed to the home shard, if there are any.
+    /// The time in the operations that were handed to the coordinator shard, if there are any.
     left_ms: Option<u64>,
 }
 

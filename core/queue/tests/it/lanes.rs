@@ -191,7 +191,13 @@ impl Node {
         answer.sequence().unwrap()
     }
 
-    fn arrive(&mut self, from: Sequence, home: bool, priority: u8, persistent: bool) -> Arrived {
+    fn arrive(
+        &mut self,
+        from: Sequence,
+        is_returning: bool,
+        priority: u8,
+        persistent: bool,
+    ) -> Arrived {
         self.turn(|queue, turn, _| {
             let message = message(turn, priority, persistent);
             let origin = origin(from);
@@ -204,7 +210,7 @@ impl Node {
                     deliveries: 0,
                     attempts: 2,
                     origin,
-                    home,
+                    home: is_returning,
                 },
                 turn,
             )
@@ -487,7 +493,7 @@ fn a_late_answer_removes_only_spare_copies_of_entries_reclaimed_in_doubt() {
 }
 
 #[test]
-fn a_false_claim_of_home_replaces_nothing() {
+fn a_false_origin_replaces_nothing() {
     let mut node = Node::with_messages(2);
     node.leave(1, |_| true);
 
@@ -593,7 +599,7 @@ fn an_older_message_does_not_replace_one_that_has_its_number() {
 }
 
 #[test]
-fn a_message_that_comes_home_after_its_copy_was_consumed_is_flagged() {
+fn a_message_that_returns_after_its_copy_was_consumed_is_flagged() {
     let mut node = Node::with_messages(1);
     node.leave(1, |_| true);
     node.reclaim(0..1, Reclaim::InDoubt);

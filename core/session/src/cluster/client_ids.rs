@@ -6,13 +6,13 @@
 mod claims;
 mod departed;
 mod first_user;
+mod id_use;
 mod process;
 mod rivals;
-mod tenure;
 mod wire;
 
+pub(crate) use id_use::{claim_name, claimed_id, is_generated};
 pub(crate) use process::process_of;
-pub(crate) use tenure::{claim_name, claimed_id, is_generated};
 
 use crate::links::{Broker, Links};
 use claims::Claims;
@@ -76,7 +76,7 @@ impl ClientIds {
                 }
             }
             ClientIdMail::Release(connection) => {
-                if tenure::is_generated(&id) {
+                if id_use::is_generated(&id) {
                     self.departed.add(&id);
                 }
 

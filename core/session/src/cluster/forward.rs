@@ -152,7 +152,7 @@ impl Branches<'_> {
                     start: None,
                 };
                 match self.cx.access.role(&user)? {
-                    Role::Admin => self.cx.outbox.tell_home(input),
+                    Role::Admin => self.cx.outbox.tell_coordinator(input),
                     _ => self.on_restricted(&user, input),
                 }
             }

@@ -3,8 +3,8 @@
 //! A branch lives on the node that began it. The registry searches the other nodes for any branch
 //! that it lacks.
 //!
-//! The node that has a branch is its *owner*. Within a node, the *home* is the coordinator of XA
-//! branches, which runs on the registry.
+//! The node that has a branch is its *owner*. Within a node, the coordinator of XA branches runs on
+//! the registry.
 
 mod catch_up;
 mod dropped_work;
@@ -16,13 +16,13 @@ mod model;
 mod search;
 mod serve;
 mod shutdown;
-mod sightings;
+mod start_records;
 mod view;
 mod wire;
 mod witness;
 
 pub(super) use majority::is_checked_vote;
-pub use sightings::fuzz as fuzz_xa_starts;
+pub use start_records::fuzz as fuzz_xa_starts;
 
 use crate::links::{Branches, Broker};
 use catch_up::CatchUp;
@@ -39,7 +39,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
 use packhorse_txn::{Cause, Input, Page, Reply, ReplyTo, Scan, SessionInput};
 use search::{Phase, Search, Step};
-use sightings::{STARTS_PER_ANNOUNCEMENT, Sightings, hash};
+use start_records::{STARTS_PER_ANNOUNCEMENT, StartRecords, hash};
 use std::collections::VecDeque;
 use view::View;
 use wire::{Request, Response};
@@ -79,13 +79,13 @@ pub(crate) struct Searches {
     scans: SortedSet<ReplyTo>,
     /// The branches whose owners have yet to learn of dropped work, each with the number of
     /// searches that report it.
-    doomed: SortedMap<Xid, usize>,
+    dropped_work_reports: SortedMap<Xid, usize>,
     /// The calls of other nodes that wait for this node's transaction coordinator, by reply
     /// address.
     callers: SortedMap<ReplyTo, Caller>,
-    sightings: Sightings,
+    start_records: StartRecords,
     catch_up: CatchUp,
-    /// The responses to other nodes that wait until their sightings are durable.
+    /// The responses to other nodes that wait until their start records are durable.
     unflushed_responses: usize,
     finishing: Finishing,
     /// The nodes whose latest call has failed.
@@ -202,7 +202,7 @@ impl<'a> ClusterXa<'a> {
         if self.state.starts_since_announcement >= STARTS_PER_ANNOUNCEMENT {
             self.state.starts_since_announcement = 0;
             let hashes = Vec::from_iter(self.branches.announced().iter().map(hash));
-            self.renew_own_sightings(&hashes);
+            self.renew_own_start_records(&hashes);
             // Compared with no members, every reachable node is new and gets an announcement.
             self.on_members_changed(&Members::default());
         }
@@ -253,7 +253,7 @@ impl<'a> ClusterXa<'a> {
         let cx = &mut *self.branches.cx;
         let Searches {
             searches,
-            sightings,
+            start_records,
             catch_up,
             unresponsive,
             ..
@@ -266,7 +266,10 @@ impl<'a> ClusterXa<'a> {
         search.consult_log(cx, &view);
         let step = search.next_step(&view, unresponsive);
         if let Step::Log = step {
-            match search.xid().and_then(|xid| sightings.log_command(cx, xid)) {
+            match search
+                .xid()
+                .and_then(|xid| start_records.log_command(cx, xid))
+            {
                 Some(command) => {
                     search.is_storing = true;
                     cx.propose(Service::Transactions, token, command);
@@ -347,7 +350,7 @@ impl<'a> ClusterXa<'a> {
                 self.on_members_changed(&before)
             }
             ServiceEvent::LogChanged
-            | ServiceEvent::CurrencyChanged
+            | ServiceEvent::ReadLeaseChanged
             | ServiceEvent::Timer(catch_up::TOKEN)
                 if self.branches.cx.shard() == REGISTRY =>
             {
@@ -360,12 +363,12 @@ impl<'a> ClusterXa<'a> {
             } => {
                 let Searches {
                     catch_up,
-                    sightings,
+                    start_records,
                     ..
                 } = &mut *self.state;
                 catch_up.on_response(
                     self.branches.cx,
-                    sightings,
+                    start_records,
                     from,
                     &result.unwrap_or_default(),
                 );
@@ -413,7 +416,9 @@ impl<'a> ClusterXa<'a> {
 
     fn on_members_changed(&mut self, before: &Members) {
         let members = self.branches.cx.members.clone();
-        self.state.sightings.forget_removed_nodes(self.branches.cx);
+        self.state
+            .start_records
+            .forget_removed_nodes(self.branches.cx);
         self.state
             .unresponsive
             .retain(|node| members.others.contains_key(node));
@@ -482,7 +487,7 @@ impl Branches<'_> {
             self.on_implicit(&user, input, mode == XaMode::Replaying);
         } else if self.cx.access.role(&user) == Some(Role::Admin) {
             self.transactions
-                .on_mail(self.cx, self.queues, TransactionsMail::Home(input));
+                .on_mail(self.cx, self.queues, TransactionsMail::Coordinator(input));
         } else {
             self.on_restricted(&user, input);
         }

@@ -3,15 +3,15 @@
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
 //!
-//! An *overdraft* is credit that a full queue grants beyond its limit, so that an open transaction
+//! A full queue grants extra credit beyond its limit, so that an open transaction
 //! can finish sending and end.
 
 use super::{Broker, Producer, TxnWork};
 use packhorse_engine::config::Config;
 use packhorse_engine::context::CREDIT_TAG;
-use packhorse_engine::mail::{Claim, Overdraft, Request};
+use packhorse_engine::mail::{Claim, ExtraCredit, Request};
 
-/// The overdraft for a transaction that has already failed. The peer learns of the failure only
+/// The extra credit for a transaction that has already failed. The peer learns of the failure only
 /// when it commits, so it needs credit to get that far.
 const FAILED_TXN_CREDIT: u64 = 256;
 const NO_BRIDGE: u32 = u32::MAX;
@@ -26,7 +26,7 @@ pub(super) struct CreditPolicy {
     /// The most credit that the queue allowed when it last answered.
     share: u64,
     /// Set while a request for capacity is unanswered: the credit that the link had when it asked,
-    /// plus any overdrafts since.
+    /// plus any extra credit since.
     asked_with: Option<u32>,
     /// Whether the queue counts this link among its producers.
     registered: bool,
@@ -91,7 +91,7 @@ impl Producer {
             return if revokes { Some(0) } else { None };
         }
 
-        if broker.cx.tallies.awaits(self.link, CREDIT_TAG) {
+        if broker.cx.pending_answers.awaits(self.link, CREDIT_TAG) {
             return None;
         }
         if self.route.limited {
@@ -139,15 +139,15 @@ impl Producer {
         self.renew(broker, granted).or(Some(granted))
     }
 
-    /// Takes an overdraft if the link has no credit and a transaction of its connection needs some
+    /// Takes extra credit if the link has no credit and a transaction of its connection needs some
     /// in order to end.
     #[cold]
-    pub(super) fn on_overdraft(
+    pub(super) fn on_extra_credit(
         &mut self,
         broker: &Broker<'_>,
         txns: &TxnWork,
         credit: u32,
-        offer: &Overdraft,
+        offer: &ExtraCredit,
     ) -> Option<u32> {
         let asked_with = self.credit.asked_with?;
         let pressure = broker.cx.storage.pressure();

@@ -267,9 +267,9 @@ impl Broker<'_> {
         } else {
             // During a partition, two users can choose the same alias. The alias is then ambiguous,
             // so return nothing and leave the caller with the full name.
-            let mut namesakes = self.links.temporaries.index.namesakes(name);
+            let mut same_named = self.links.temporaries.index.same_named(name);
             let found = self.addresses().locate_temporary(name)?;
-            if namesakes.any(|other| other.creator != found.creator) {
+            if same_named.any(|other| other.creator != found.creator) {
                 return None;
             }
             found
@@ -293,13 +293,13 @@ impl Broker<'_> {
         let alias = alias.unwrap_or_else(|| name.as_str().into());
         let creator = self.topology.creator(id).cloned();
 
-        // The new destination must be younger than its namesakes on other nodes, even if the clocks
-        // differ.
+        // The new destination must be younger than those of the same name on other nodes, even if
+        // the clocks differ.
         let earlier = self
             .links
             .temporaries
             .index
-            .namesakes(&name)
+            .same_named(&name)
             .map(|other| other.created_ms.saturating_add(1));
         let created_ms = earlier.fold(self.cx.wall_ms(), u64::max);
         let info = TemporaryInfo {
@@ -343,7 +343,7 @@ impl Broker<'_> {
             .links
             .temporaries
             .index
-            .namesakes(&info.name)
+            .same_named(&info.name)
             .any(|other| other.creator == info.creator);
         if has_moved {
             return None;

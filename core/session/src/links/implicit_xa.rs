@@ -6,7 +6,7 @@
 use super::{Branches, Broker, TxnWork};
 use packhorse_access::Role;
 use packhorse_engine::mail::{
-    Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer, XaMode,
+    Body, CoordinatorInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer, XaMode,
 };
 use packhorse_model::{ConnectionId, Xid};
 use packhorse_txn::state::{State, Verb};
@@ -17,7 +17,7 @@ impl TxnWork {
         &self,
         broker: &mut Broker<'_>,
         connection: ConnectionId,
-        input: HomeInput,
+        input: CoordinatorInput,
     ) {
         broker
             .transactions
@@ -40,7 +40,12 @@ impl TxnWork {
 impl Branches<'_> {
     /// Runs an XA request that came without flags, after inferring its verb from the branch's
     /// state.
-    pub(crate) fn on_implicit(&mut self, user: &Principal, mut input: HomeInput, replays: bool) {
+    pub(crate) fn on_implicit(
+        &mut self,
+        user: &Principal,
+        mut input: CoordinatorInput,
+        replays: bool,
+    ) {
         let is_admin = self.cx.access.role(user) == Some(Role::Admin);
         // Infer nothing for another user's branch, because the answer would reveal its state.
         if let Input::Xa { to, xid, verb, .. } = &mut input
@@ -59,7 +64,7 @@ impl Branches<'_> {
 
         if is_admin {
             self.transactions
-                .on_mail(self.cx, self.queues, TransactionsMail::Home(input));
+                .on_mail(self.cx, self.queues, TransactionsMail::Coordinator(input));
         } else {
             self.on_restricted(user, input);
         }
@@ -68,7 +73,10 @@ impl Branches<'_> {
     /// Returns the verb that a request without flags stands for, or `Err` with the code to answer
     /// at once.
     fn infer_verb(&self, xid: &Xid, verb: Verb, replays: bool) -> Result<Verb, Code> {
-        let (state, outcome) = self.transactions.home().standing(xid, self.cx.broker_ms());
+        let (state, outcome) = self
+            .transactions
+            .coordinator()
+            .standing(xid, self.cx.broker_ms());
 
         // The broker has rolled the branch back, and this start may be meant to join or resume it.
         // A new branch with that xid would commit only the rest of the work.

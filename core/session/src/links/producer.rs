@@ -892,8 +892,8 @@ impl Broker<'_> {
             _ if producer.closed => {}
             ProducerSignal::StoreChanged => return self.renew_credit(producer, credit),
             ProducerSignal::Capacity { share } => return producer.on_capacity(self, credit, share),
-            ProducerSignal::Overdraft(offer) => {
-                return producer.on_overdraft(self, txns, credit, &offer);
+            ProducerSignal::ExtraCredit(offer) => {
+                return producer.on_extra_credit(self, txns, credit, &offer);
             }
             ProducerSignal::SettingsChanged => {
                 producer.route = self.topology.route(producer.route.queue)?;

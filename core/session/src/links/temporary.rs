@@ -1,9 +1,9 @@
 //! Temporary queues and topics. Each ends with the link that created it, and only that link's
 //! connection consumes.
 //!
-//! A temporary name contains the id of the node that created it, its *home*. Other nodes send to it
-//! through a local *proxy* queue. A client that chooses its own names (*aliases*) creates them
-//! again after a failover. Destinations whose names differ only in their home are *namesakes*.
+//! A temporary name contains the id of the node that created it. Other nodes send to it
+//! through a local proxy queue. A client that chooses its own names (aliases) creates them
+//! again after a failover. Their names then differ only in the node.
 
 mod feeds;
 mod index;
@@ -13,8 +13,8 @@ mod wire;
 pub use nodes::TemporaryService;
 
 use super::{Addresses, Broker, TemporaryInfo};
-use index::{Index, home_of};
-use nodes::{Asker, Question, is_joining, missing, possible_homes};
+use index::{Index, creating_node_of};
+use nodes::{Asker, Question, is_joining, missing, possible_creating_nodes};
 use packhorse_access::Role;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
@@ -105,11 +105,11 @@ impl<'a> Addresses<'a> {
     /// node.
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
         let index = &self.temporaries.index;
-        let home = home_of(name)?;
-        // Do not fall back on a namesake while the name's home is unreachable. The home may have
-        // another user's destination under this very name.
-        let is_known = home == self.cx.storage.broker_id()
-            || self.is_reachable(home)
+        let creating_node = creating_node_of(name)?;
+        // Do not fall back on the same name of another node while the name's creating node is
+        // unreachable. The creating node may have another user's destination under this very name.
+        let is_known = creating_node == self.cx.storage.broker_id()
+            || self.is_reachable(creating_node)
             || index.get(name).is_some();
         if is_known { index.current(name) } else { None }
     }
@@ -148,26 +148,28 @@ impl<'a> Addresses<'a> {
     /// Returns whether a temporary destination that has no queue here is certain not to exist
     /// elsewhere either.
     pub(super) fn has_temporary_ended(&self, name: &QueueName) -> bool {
-        let is_alone = !is_joining(self.cx) && possible_homes(self.cx, name).next().is_none();
-        if is_alone && home_of(name) == Some(self.cx.storage.broker_id()) {
+        let is_alone =
+            !is_joining(self.cx) && possible_creating_nodes(self.cx, name).next().is_none();
+        if is_alone && creating_node_of(name) == Some(self.cx.storage.broker_id()) {
             return true;
         }
         self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
     }
 
     /// Checks that `user` may delete `name`, if that is a temporary destination. Only its creator
-    /// and administrators may, and only on its home node.
+    /// and administrators may, and only on its creating node.
     pub(super) fn check_temporary_creator(
         &self,
         user: &Principal,
         name: &QueueName,
     ) -> Result<(), Error> {
         if self.temporaries.index.get(name).is_some()
-            && let Some(home) = home_of(name).and_then(|home| self.cx.members.others.get(&home))
+            && let Some(creating_node) = creating_node_of(name)
+                .and_then(|creating_node| self.cx.members.others.get(&creating_node))
         {
             let text = format!(
                 "the temporary destination \"{name}\" can be deleted only on node \"{}\"",
-                home.name
+                creating_node.name
             );
             return Err(Error::new(ErrorKind::Unauthorized, text));
         }
@@ -311,12 +313,12 @@ impl Broker<'_> {
         // The link is refused either way. The error says whether the destination exists.
         let addresses = self.addresses();
         if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
-            let unreachable_home = if addresses.has_temporary_ended(name) {
+            let unreachable_creating_node = if addresses.has_temporary_ended(name) {
                 None
             } else {
-                possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node))
+                possible_creating_nodes(self.cx, name).find(|node| !addresses.is_reachable(*node))
             };
-            return Err(missing(self.cx, name, unreachable_home));
+            return Err(missing(self.cx, name, unreachable_creating_node));
         }
 
         let text = format!(

@@ -168,7 +168,8 @@ enum QuestionKind {
 }
 
 impl TxnWork {
-    /// Sends a request to the transaction's home. The response comes as `Event::Transaction`.
+    /// Sends a request to the transaction's coordinator. The response comes as
+    /// `Event::Transaction`.
     ///
     /// Before a request that ends the work in a transaction, all its messages must have left the
     /// producers' backlogs, and its consumers must have stopped acquiring.
@@ -213,7 +214,7 @@ impl TxnWork {
                     session: self.scoped(token.session),
                     ..token
                 });
-                // The home knows the transaction under the control link that began it.
+                // The coordinator knows the transaction under the control link that began it.
                 Input::Discharge {
                     to: ReplyTo { control, ..to },
                     txn,
@@ -641,7 +642,7 @@ fn committed_locally(txns: &TxnWork, answer: &TxnAnswer) -> Option<TxnHandle> {
     }
 }
 
-/// Turns a home's reply into the client's response, and begins or ends the association.
+/// Turns a coordinator's reply into the client's response, and begins or ends the association.
 fn respond(
     txns: &mut TxnWork,
     question: Question,

@@ -5,12 +5,12 @@ use super::Branches;
 use packhorse_access::{Access, Right, Role, split_client};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer,
+    Body, CoordinatorInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer,
 };
 use packhorse_model::{ConnectionId, QueueId, QueueKind, TxnId, Xid};
 use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 
-/// Branches read from the home at a time.
+/// Branches read from the coordinator at a time.
 const SCAN_CHUNK: usize = 256;
 
 impl Branches<'_> {
@@ -20,7 +20,7 @@ impl Branches<'_> {
         &mut self,
         connection: ConnectionId,
         user: Principal,
-        input: HomeInput,
+        input: CoordinatorInput,
     ) {
         self.transactions
             .prepare_request(self.cx, self.queues, connection);
@@ -39,7 +39,7 @@ impl Branches<'_> {
 
     /// Runs an XA request of a user who is no administrator, limited to the branches that the user
     /// may decide.
-    pub(crate) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
+    pub(crate) fn on_restricted(&mut self, user: &Principal, input: CoordinatorInput) {
         let answer = match &input {
             Input::Recover {
                 to,
@@ -61,7 +61,7 @@ impl Branches<'_> {
                 return self.transactions.on_mail(
                     self.cx,
                     self.queues,
-                    TransactionsMail::Home(input),
+                    TransactionsMail::Coordinator(input),
                 );
             }
         };
@@ -72,7 +72,7 @@ impl Branches<'_> {
     /// Returns whether the branch exists and `user` may not decide it.
     pub(crate) fn is_foreign(&self, user: &Principal, xid: &Xid) -> bool {
         self.transactions
-            .home()
+            .coordinator()
             .branch(xid, self.cx.broker_ms())
             .is_some_and(|branch| !self.may_decide(user, &branch))
     }
@@ -81,10 +81,11 @@ impl Branches<'_> {
     /// decide.
     pub(crate) fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
         let chunks = std::iter::from_fn(|| {
-            let chunk =
-                self.transactions
-                    .home()
-                    .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
+            let chunk = self.transactions.coordinator().branches(
+                after.as_ref(),
+                SCAN_CHUNK,
+                self.cx.broker_ms(),
+            );
             after = chunk.last()?.xid.clone();
             Some(chunk)
         });
@@ -163,7 +164,11 @@ impl Branches<'_> {
 
     /// Returns whether a transaction has used a right that the `old` login has and the `new` lacks.
     pub(super) fn has_used_lost_right(&self, txn: TxnId, old: &Principal, new: &Principal) -> bool {
-        let Some(view) = self.transactions.home().view(txn, self.cx.broker_ms()) else {
+        let Some(view) = self
+            .transactions
+            .coordinator()
+            .view(txn, self.cx.broker_ms())
+        else {
             return false;
         };
 
@@ -182,10 +187,10 @@ impl Branches<'_> {
     /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared
     /// ones are unaffected.
     pub(super) fn fail_revoked_work(&mut self, before: &Access) {
-        let home = self.transactions.home();
+        let coordinator = self.transactions.coordinator();
         let now_ms = self.cx.broker_ms();
-        let locals = home.locals(None, usize::MAX, now_ms);
-        let branches = home.branches(None, usize::MAX, now_ms);
+        let locals = coordinator.locals(None, usize::MAX, now_ms);
+        let branches = coordinator.branches(None, usize::MAX, now_ms);
 
         for txn in locals.into_iter().chain(branches) {
             let (owner_name, _) = split_client(&txn.client);

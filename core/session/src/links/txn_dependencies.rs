@@ -11,7 +11,7 @@ use packhorse_txn::{Cause, Input};
 /// Minimum new transactions between two removals of those that have ended.
 const CLEANUP_INTERVAL: usize = 64;
 
-/// This is kept at each transaction's home, because an XA branch can outlast its connection.
+/// This is kept at each transaction's coordinator, because an XA branch can outlast its connection.
 #[derive(Debug, Default)]
 pub(super) struct TxnDependencies {
     by_txn: SortedMap<TxnId, Vec<TxnDependency>>,
@@ -122,8 +122,8 @@ impl Broker<'_> {
             cleanup_size,
         } = &mut self.links.txn_dependencies;
         if by_txn.len() >= *cleanup_size {
-            let home = self.transactions.home();
-            by_txn.retain(|txn, _| home.view(*txn, self.cx.broker_ms()).is_some());
+            let coordinator = self.transactions.coordinator();
+            by_txn.retain(|txn, _| coordinator.view(*txn, self.cx.broker_ms()).is_some());
             *cleanup_size = 2 * by_txn.len() + CLEANUP_INTERVAL;
         }
 

@@ -1,5 +1,4 @@
-//! One connection's work in transactions. Each transaction's own state is kept by its coordinator,
-//! which is called its *home*.
+//! One connection's work in transactions. Each transaction's own state is kept by its coordinator.
 
 use super::received_letters::ReceivedLetters;
 use super::recovery::MessageKey;
@@ -57,7 +56,7 @@ struct Association {
     backlog: isize,
     /// Queues with limits that the transaction has sent to without credit.
     limited: SortedSet<QueueId>,
-    /// Exchanges whose use was reported to the transaction's home.
+    /// Exchanges whose use was reported to the transaction's coordinator.
     exchanges: SortedSet<String>,
     /// The same for the sources of messages.
     sources: SortedSet<Source>,
@@ -122,7 +121,8 @@ impl TxnWork {
         };
     }
 
-    /// Returns whether the connection has never turned to a transaction's home or to a full queue.
+    /// Returns whether the connection has never turned to a transaction's coordinator or to a full
+    /// queue.
     pub(crate) fn is_unused(&self) -> bool {
         self.last_question == 0 && self.last_handle == 0 && !self.may_be_blocked
     }

@@ -1,4 +1,4 @@
-//! Distributes advisories to the connections that want them, the *watchers*. Shards and other nodes
+//! Distributes advisories to the connections that want them, the watchers. Shards and other nodes
 //! report events only while a watcher exists.
 
 use super::node_feeds::{Batch, Feeds, Polls};

@@ -36,7 +36,7 @@ pub(super) fn create(broker: &mut Broker<'_>, request: Box<NewAnycastQueue>) {
             .topology
             .require_address(broker.cx, &request.user, address, waiter);
     }
-    if broker.cx.may_await_currency() {
+    if broker.cx.may_await_read_lease() {
         return broker.cx.when_current(Due::mail(REGISTRY, mail(request)));
     }
 

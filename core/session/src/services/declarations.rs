@@ -6,17 +6,17 @@
 
 mod adoption;
 mod auto_delete;
+mod broadcast;
 mod consumers;
 mod creation;
-mod dismissals;
 mod exchanges;
+mod grace_periods;
 mod lock_wait;
 mod owners;
 mod quorum_warnings;
 mod records;
 mod removal;
 mod request;
-mod round;
 mod step;
 mod task;
 mod usage;
@@ -27,9 +27,10 @@ use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
+use broadcast::Call;
 use consumers::Admissions;
-use dismissals::Dismissals;
 use exchanges::change_exchange;
+use grace_periods::GracePeriods;
 use owners::Owners;
 use packhorse_catalog::{Holder, Kind, Lease, Mode};
 use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
@@ -47,7 +48,6 @@ use packhorse_model::{
 };
 use quorum_warnings::QuorumWarnings;
 use request::Request;
-use round::Call;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use step::Step;
@@ -66,7 +66,7 @@ const EXPIRIES_PER_TURN: usize = 256;
 pub(super) struct Declarations {
     leases: Leases,
     consumed: ConsumedQueues,
-    dismissals: Dismissals,
+    grace_periods: GracePeriods,
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
@@ -191,11 +191,11 @@ impl Declarations {
     }
 
     fn add_request(&mut self, broker: &mut Broker<'_>, task: Task) {
-        if let QueueAction::Consume(applicant) = task.request.action
+        if let QueueAction::Consume(pending_consumer) = task.request.action
             && let Some(Requester::Link(link)) = task.request.client
         {
             self.admissions
-                .insert(applicant.key, link, task.request.name.clone());
+                .insert(pending_consumer.key, link, task.request.name.clone());
         }
 
         if let QueueAction::Declare(new, _) = &task.request.action {
@@ -323,7 +323,7 @@ impl Declarations {
         self.consumed.on_redeclared(broker.cx, name);
         self.quorum_warnings.check(broker, name);
         if !is_shared_auto_delete(broker, name) {
-            self.dismissals.remove(broker.cx, name);
+            self.grace_periods.remove(broker.cx, name);
         }
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
@@ -356,7 +356,7 @@ impl Declarations {
 
     pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            self.dismissals.remove(broker.cx, &name);
+            self.grace_periods.remove(broker.cx, &name);
             self.leases.renew(broker, &name);
 
             let mut task = Task::if_unused(broker, name, QueueAction::Collect);
@@ -371,7 +371,7 @@ impl Declarations {
 
             // An exclusive queue stays until its connection ends.
             if is_shared_auto_delete(broker, &name) {
-                self.dismissals.insert(broker.cx, &name);
+                self.grace_periods.insert(broker.cx, &name);
                 self.add_if_unused(broker, name, QueueAction::Collect);
             }
         }
@@ -587,7 +587,8 @@ impl Declarations {
                     // Only this node knows that it waits for a dismissed consumer.
                     Call::CountUsers => {
                         self.is_being_touched(&name)
-                            || (caller.node != broker.env().id && self.dismissals.contains(&name))
+                            || (caller.node != broker.env().id
+                                && self.grace_periods.contains(&name))
                     }
                     Call::CountRivals => self.admissions.has_admitted(queue),
                     _ => false,
@@ -670,8 +671,8 @@ impl Declarations {
                     self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
-            ServiceEvent::Timer(dismissals::TIMER) => {
-                while let Some(name) = self.dismissals.pop_due(broker.cx) {
+            ServiceEvent::Timer(grace_periods::TIMER) => {
+                while let Some(name) = self.grace_periods.pop_due(broker.cx) {
                     self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
@@ -689,9 +690,9 @@ impl Declarations {
                 from,
                 result,
             } if let Some(task) = self.tasks.get_mut(&token) => {
-                let is_last = task.round.on_response(from, result.ok().as_deref());
+                let is_last = task.broadcast.on_response(from, result.ok().as_deref());
                 if is_last {
-                    task.removal.keeps_backlog = self.dismissals.contains(&task.request.name);
+                    task.removal.keeps_backlog = self.grace_periods.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }
@@ -703,7 +704,7 @@ impl Declarations {
                 let step = task.on_decided(&result);
                 self.advance(broker, token, step);
             }
-            ServiceEvent::CurrencyChanged if broker.cx.is_current() => {
+            ServiceEvent::ReadLeaseChanged if broker.cx.is_current() => {
                 broker.topology.record_rights_of_declarers(broker.cx);
                 self.retry_postponed(broker);
                 // A whole run of another node may have passed meanwhile.

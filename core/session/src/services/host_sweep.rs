@@ -3,7 +3,7 @@
 //! This only frees their space early. A message that it misses, as after a crash, is discarded when
 //! it is due.
 
-use super::{Job, SWEEP_COMMAND, dead_letters, delayed};
+use super::{SWEEP_COMMAND, ScheduledJob, dead_letters, delayed};
 use crate::links::Broker;
 use packhorse_content::FIELDS_BYTES;
 use packhorse_engine::command::{
@@ -113,6 +113,8 @@ fn has_lost_host(broker: &Broker<'_>, queue: &str, message: &MessageReport) -> b
     match queue {
         REROUTING_QUEUE => dead_letters::has_lost_host(broker, &message.overlay),
         DELAY_QUEUE => delayed::has_lost_host(broker, content),
-        _ => Job::read(content).is_some_and(|job| job.live_destinations(broker).is_empty()),
+        _ => {
+            ScheduledJob::read(content).is_some_and(|job| job.live_destinations(broker).is_empty())
+        }
     }
 }

@@ -23,7 +23,7 @@ pub(super) const ID_PREFIX: &str = "ID:packhorse-job-";
 pub(super) const MAX_CONTENT_BYTES: usize = LARGE_FROM_BYTES - (64 << 10);
 
 packhorse_lane::wire_struct! {
-    pub(crate) struct Job {
+    pub(crate) struct ScheduledJob {
         pub(super) id: String,
         /// The name of the user who sent the message.
         owner: Option<String>,
@@ -86,10 +86,10 @@ fn host_generations(broker: &Broker<'_>, destinations: &[Address]) -> Vec<u64> {
 
 /// Returns the head and the content of the message that a stored schedule repeats.
 pub fn scheduled_message(job: &[u8]) -> Option<(Head, Bytes)> {
-    Job::read(job).map(|job| (job.head, job.content))
+    ScheduledJob::read(job).map(|job| (job.head, job.content))
 }
 
-impl Job {
+impl ScheduledJob {
     pub(crate) fn queue() -> Address {
         Address::Queue(QueueName::new(SCHEDULER_QUEUE).expect("the name is valid"))
     }
@@ -101,7 +101,7 @@ impl Job {
         route: Option<ExchangeRoute>,
         mut schedule: Schedule,
         message: &Publish<'_>,
-    ) -> Result<Job, Error> {
+    ) -> Result<ScheduledJob, Error> {
         let Some(content) = message
             .payload
             .bytes()
@@ -124,7 +124,7 @@ impl Job {
             route,
         };
         let cx = &mut *broker.cx;
-        Ok(Job {
+        Ok(ScheduledJob {
             id: format!("{ID_PREFIX}{:016x}{:016x}", cx.random(), cx.random()),
             owner: user.user().map(Arc::to_string),
             destinations: to.iter().map(Address::qualified).collect(),
@@ -144,8 +144,8 @@ impl Job {
         })
     }
 
-    pub(super) fn read(content: &[u8]) -> Option<Job> {
-        Job::get(&mut open_envelope(content)?)
+    pub(super) fn read(content: &[u8]) -> Option<ScheduledJob> {
+        ScheduledJob::get(&mut open_envelope(content)?)
             .ok()
             .filter(|job| !job.destinations.is_empty() || job.route().is_some())
     }
@@ -200,7 +200,7 @@ impl Job {
     }
 
     /// Restricts the job to `destinations`, which must be a non-empty subset of
-    /// [`Job::live_destinations`].
+    /// [`ScheduledJob::live_destinations`].
     pub(super) fn keep_destinations(&mut self, broker: &Broker<'_>, destinations: &[Address]) {
         self.destinations = destinations.iter().map(Address::qualified).collect();
         self.origin.host_generations = host_generations(broker, destinations);
@@ -238,7 +238,7 @@ impl Job {
     ///
     /// Missed times are not made up for. If a delivery is a whole period late, the next period
     /// counts from now, and cron times in the past are skipped.
-    pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
+    pub(super) fn successor(self, now_ms: u64) -> Option<ScheduledJob> {
         let Schedule {
             delay_ms,
             period_ms,
@@ -261,7 +261,7 @@ impl Job {
                 .saturating_add(delay_ms)
         };
 
-        Some(Job {
+        Some(ScheduledJob {
             delivered,
             due_ms,
             ..self
@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn the_first_stored_format_still_opens() {
-        let job = Job::read(include_bytes!("../../tests/fixtures/schedule-1.bin")).unwrap();
+        let job =
+            ScheduledJob::read(include_bytes!("../../tests/fixtures/schedule-1.bin")).unwrap();
         assert_eq!(
             (&job.destinations[..], job.delivered, job.ttl_ms),
             (&["queue://q".into()][..], 0, 0)
@@ -294,7 +295,8 @@ mod tests {
 
     #[test]
     fn a_stored_route_through_an_exchange_opens() {
-        let job = Job::read(include_bytes!("../../tests/fixtures/schedule-2.bin")).unwrap();
+        let job =
+            ScheduledJob::read(include_bytes!("../../tests/fixtures/schedule-2.bin")).unwrap();
         assert_eq!(job.route().unwrap().label(), "/exchanges/shop/order.new");
     }
 }

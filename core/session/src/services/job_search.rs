@@ -2,7 +2,7 @@
 //! delay, which wait in their own queues and topics.
 
 use super::job::{ID_PREFIX, MAX_CONTENT_BYTES};
-use super::{Job, REQUEST_COMMAND, Sender};
+use super::{REQUEST_COMMAND, ScheduledJob, Sender};
 use crate::links::{BARE_IS_QUEUE, Broker};
 use packhorse_access::Right;
 use packhorse_content::classic::{Purpose, copy_scheduled, states_delay};
@@ -27,7 +27,7 @@ pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
     let ids = match id.and_then(position) {
         Some((queue, _)) => vec![queue],
         None if id.is_some_and(|id| id.starts_with(ID_PREFIX)) => {
-            Vec::from_iter(broker.topology.id_of(&Job::queue()))
+            Vec::from_iter(broker.topology.id_of(&ScheduledJob::queue()))
         }
         None => ids
             .filter(|id| {
@@ -104,7 +104,7 @@ impl JobSearch {
         }
 
         let (_, address) = self.inventory.scheduled.last()?;
-        if *address == Job::queue() {
+        if *address == ScheduledJob::queue() {
             Some(Searched::Jobs)
         } else {
             Some(Searched::Destination)
@@ -216,7 +216,7 @@ impl JobSearch {
             id,
             is_own,
             destinations,
-        } = if *address == Job::queue() {
+        } = if *address == ScheduledJob::queue() {
             unwrap_job(broker, user, &mut message)?
         } else {
             describe_delayed(broker, *queue, address, &message)?
@@ -276,7 +276,7 @@ fn unwrap_job(
     message: &mut MessageReport,
 ) -> Option<Scheduled> {
     let content = message.content.as_ref()?;
-    let job = Job::read(content)?;
+    let job = ScheduledJob::read(content)?;
     let is_own = job.belongs_to(&broker.cx.access, user);
     let destinations = job.live_destinations(broker);
     if destinations.is_empty() {

@@ -1,5 +1,5 @@
 //! Tracks when queues with `x-expires` have been unused for too long. Each use by a client of this
-//! node renews the queue's *lease*.
+//! node renews the queue's lease.
 
 use crate::links::Broker;
 use packhorse_engine::mail::Service;

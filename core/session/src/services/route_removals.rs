@@ -4,7 +4,7 @@
 //! A dead letter waits in the rerouting queue before it reaches its exchange. A client that rejects
 //! a message and then unbinds could therefore remove the route before the letter has used it.
 //!
-//! So the removal sends *rounds* of [`LetterProbe`]s along the letters' path: from the client's
+//! So the removal sends rounds of [`LetterProbe`]s along the letters' path: from the client's
 //! shard, through every shard, to the rerouting queue. Mail keeps its order, so the probes arrive
 //! behind the letters, and report which of them still wait.
 
@@ -28,7 +28,7 @@ pub(super) struct Removal {
 
 /// What the probes of one round have found so far.
 #[derive(Default)]
-struct Round {
+struct ProbeResults {
     unanswered: u16,
     /// Some shard still has letters that it has not offered to the rerouting queue.
     is_early: bool,
@@ -40,7 +40,7 @@ struct Round {
 
 struct Wait {
     removal: Removal,
-    round: Round,
+    probes: ProbeResults,
     /// The removal waits for the letters below this sequence number. Later ones died after it was
     /// requested.
     limit: Option<Sequence>,
@@ -68,9 +68,9 @@ fn send(broker: &mut Broker<'_>, shard: ShardId, probe: LetterProbe) {
 
 impl Wait {
     fn begin_round(&mut self, broker: &mut Broker<'_>, id: u64) {
-        self.round = Round {
+        self.probes = ProbeResults {
             unanswered: broker.cx.config.shards,
-            ..Round::default()
+            ..ProbeResults::default()
         };
         send(broker, self.removal.link.shard, LetterProbe::Connection(id));
     }
@@ -84,7 +84,7 @@ impl RouteRemovals {
     pub(super) fn add(&mut self, broker: &mut Broker<'_>, removal: Removal) {
         let mut wait = Wait {
             removal,
-            round: Round::default(),
+            probes: ProbeResults::default(),
             limit: None,
             oldest: 0,
             deadline_ms: broker.mono_ms() + STALL_TIMEOUT_MS,
@@ -97,7 +97,7 @@ impl RouteRemovals {
 
     pub(super) fn on_timer(&mut self, broker: &mut Broker<'_>) {
         for (id, wait) in self.waits.iter_mut() {
-            if wait.round.unanswered == 0 {
+            if wait.probes.unanswered == 0 {
                 wait.begin_round(broker, *id);
             }
         }
@@ -120,13 +120,13 @@ impl RouteRemovals {
             LetterProbe::Waiting(id, queue) => measure(broker, id, queue),
 
             LetterProbe::Early(id) => {
-                self.waits.get_mut(&id)?.round.is_early = true;
+                self.waits.get_mut(&id)?.probes.is_early = true;
                 return self.on_answered(broker, id);
             }
             LetterProbe::Measured { id, next, oldest } => {
-                let round = &mut self.waits.get_mut(&id)?.round;
-                round.next = round.next.max(next);
-                round.oldest = round.oldest.max(oldest);
+                let probes = &mut self.waits.get_mut(&id)?.probes;
+                probes.next = probes.next.max(next);
+                probes.oldest = probes.oldest.max(oldest);
                 return self.on_answered(broker, id);
             }
         }
@@ -138,19 +138,19 @@ impl RouteRemovals {
     /// routed or have stalled, and otherwise schedules another round.
     fn on_answered(&mut self, broker: &mut Broker<'_>, id: u64) -> Option<Removal> {
         let wait = self.waits.get_mut(&id)?;
-        wait.round.unanswered -= 1;
-        if wait.round.unanswered > 0 {
+        wait.probes.unanswered -= 1;
+        if wait.probes.unanswered > 0 {
             return None;
         }
 
         let now_ms = broker.mono_ms();
         // The first round in which all letters have reached the rerouting queue fixes which of them
         // to wait for. After that, each letter that leaves extends the deadline.
-        if !wait.round.is_early {
-            wait.limit.get_or_insert(wait.round.next);
+        if !wait.probes.is_early {
+            wait.limit.get_or_insert(wait.probes.next);
         }
-        if wait.limit.is_some() && wait.round.oldest > wait.oldest {
-            wait.oldest = wait.round.oldest;
+        if wait.limit.is_some() && wait.probes.oldest > wait.oldest {
+            wait.oldest = wait.probes.oldest;
             wait.deadline_ms = now_ms + STALL_TIMEOUT_MS;
         }
 

@@ -1,7 +1,7 @@
 //! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its
 //! successor, so each delivery happens exactly once whatever crashes.
 
-use super::{Job, SCHEDULER_LINK, Sender, SourceQueue};
+use super::{SCHEDULER_LINK, ScheduledJob, Sender, SourceQueue};
 use crate::links::relay::Addressee;
 use crate::links::{BARE_IS_QUEUE, Broker, Producer, RETURN_SEEN};
 use packhorse_access::Right;
@@ -65,7 +65,7 @@ impl Scheduler {
         if let Some(queue) = broker
             .topology
             .directory()
-            .by_address(&Job::queue())
+            .by_address(&ScheduledJob::queue())
             .map(|queue| queue.id)
             && self.source.is_none_or(|source| source.queue != queue)
             && broker.cx.shard() == REGISTRY
@@ -293,7 +293,7 @@ impl Scheduler {
     fn store_successor(
         &mut self,
         broker: &mut Broker<'_>,
-        job: Job,
+        job: ScheduledJob,
         author: Option<ProducerKey>,
         txn: Option<TxnHandle>,
     ) -> Result<(), Error> {
@@ -301,7 +301,7 @@ impl Scheduler {
             return Ok(());
         };
         if let Some(relay) = &mut self.sender.producer.relay {
-            relay.next = Some(Addressee::Several(vec![Job::queue()]));
+            relay.next = Some(Addressee::Several(vec![ScheduledJob::queue()]));
         }
         let (head, content) = next.entry(broker.cx);
         self.sender
@@ -351,7 +351,7 @@ impl Scheduler {
     }
 }
 
-fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<Job> {
+fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<ScheduledJob> {
     // Never run a dead letter as a job. Dead-lettering needs no right to this queue, so it could be
     // used to forge one.
     if let Some(overlay) = &deliver.overlay
@@ -361,7 +361,7 @@ fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<Job> {
     }
 
     match deliver.content {
-        Content::Body(place) => Job::read(
+        Content::Body(place) => ScheduledJob::read(
             deliver
                 .body
                 .as_deref()
@@ -395,7 +395,7 @@ fn address_destinations(
     broker: &mut Broker<'_>,
     producer: &mut Producer,
     owner: Option<&Principal>,
-    job: &mut Job,
+    job: &mut ScheduledJob,
 ) -> Result<Addressed, Error> {
     let mut kept = Vec::new();
     let mut reachable = Vec::new();

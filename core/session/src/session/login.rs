@@ -36,7 +36,7 @@ enum State {
         final_data: Option<Vec<u8>>,
     },
     /// The login begins again with this message, once the node is current.
-    AwaitsCurrency(Mechanism, Option<Vec<u8>>),
+    AwaitsReadLease(Mechanism, Option<Vec<u8>>),
     /// The result of a node's login is known, but is held back until the shell's throttle releases
     /// it.
     Throttled {
@@ -91,8 +91,8 @@ impl Login {
         let claim = packhorse_sasl::parse(mechanism, response.unwrap_or_default());
         let claim = claim.map_err(|malformed| refusal(malformed.to_string()))?;
         if !broker.cx.is_current() && self.depends_on_stored_users(access, &claim) {
-            let state = State::AwaitsCurrency(mechanism, response.map(<[u8]>::to_vec));
-            return self.await_currency(broker, state, Verdict::Busy);
+            let state = State::AwaitsReadLease(mechanism, response.map(<[u8]>::to_vec));
+            return self.await_read_lease(broker, state, Verdict::Busy);
         }
 
         let principal = match claim {
@@ -158,7 +158,7 @@ impl Login {
 
     /// Continues in `state` with `verdict` when the node is current, or requests stop waiting for
     /// that. Fails if they already have.
-    fn await_currency(
+    fn await_read_lease(
         &mut self,
         broker: &mut Broker<'_>,
         state: State,
@@ -167,8 +167,8 @@ impl Login {
         if let Some(closure) = broker.cx.closure {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        let has_capacity = broker.cx.currency.waiting_requests() < MAX_WAITING_REQUESTS;
-        if !broker.cx.may_await_currency() || !has_capacity {
+        let has_capacity = broker.cx.read_lease.waiting_requests() < MAX_WAITING_REQUESTS;
+        if !broker.cx.may_await_read_lease() || !has_capacity {
             return Err(not_current());
         }
 
@@ -302,7 +302,7 @@ impl Login {
                 Err(Error::new(ErrorKind::Limit, attempt.why_unchecked()))
             }
             State::Throttled { result, .. } => *result,
-            State::AwaitsCurrency(mechanism, response) => {
+            State::AwaitsReadLease(mechanism, response) => {
                 self.authenticate(broker, mechanism, response.as_deref())
             }
             // A client can draw out a login that it began while the node was current.
@@ -314,7 +314,7 @@ impl Login {
                     attempt,
                     final_data,
                 };
-                self.await_currency(broker, state, verdict)
+                self.await_read_lease(broker, state, verdict)
             }
             State::AwaitsVerdict {
                 attempt,

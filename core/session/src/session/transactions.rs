@@ -3,8 +3,8 @@
 //!
 //! 1. The transaction's messages have all reached their queues.
 //! 2. Consumers whose credit is for the transaction stop acquiring.
-//! 3. The request goes to the transaction's home.
-//! 4. The home's answer completes the deliveries. Only then may the front end respond.
+//! 3. The request goes to the transaction's coordinator.
+//! 4. The coordinator's answer completes the deliveries. Only then may the front end respond.
 
 use super::{Pump, Session};
 use crate::links::{Asker, Broker, Ended, Settling, TxnRequest, TxnResponse, Window};

@@ -5,7 +5,7 @@
 
 use super::StoreUnderTest;
 use crate::{
-    Figures, Meta, OriginRun, Recovered, RecoveredBranch, RecoveredEntry, RecoveredLane,
+    Meta, OriginRun, PartTotals, Recovered, RecoveredBranch, RecoveredEntry, RecoveredLane,
     RecoveredProducer, RecoveredSession, RecoveredWork,
 };
 use alloc::collections::BTreeMap;
@@ -153,14 +153,14 @@ impl Found {
 
         let mut listed: Vec<(TxnId, QueueId)> = Vec::new();
         for branch in self.branches.values() {
-            for (queue, figures) in &branch.parts {
+            for (queue, totals) in &branch.parts {
                 let part = self
                     .parts
                     .get(&(branch.txn, *queue))
                     .expect("a part that has figures is told");
                 assert_eq!(
-                    figures_of(part),
-                    *figures,
+                    totals_of(part),
+                    *totals,
                     "figures of {}'s part in queue {queue}",
                     branch.xid
                 );
@@ -214,19 +214,19 @@ pub(super) fn not_in_memory(length: usize) -> Content {
     })
 }
 
-pub(super) fn figures_of(part: &[RecoveredWork]) -> Figures {
-    let mut figures = Figures::default();
+pub(super) fn totals_of(part: &[RecoveredWork]) -> PartTotals {
+    let mut totals = PartTotals::default();
     for work in part {
         match work {
             RecoveredWork::Enqueue { content, .. } => {
-                figures.adds += 1;
-                figures.bytes += content.length();
+                totals.adds += 1;
+                totals.bytes += content.length();
             }
-            RecoveredWork::Acknowledge { .. } => figures.removes += 1,
+            RecoveredWork::Acknowledge { .. } => totals.removes += 1,
             RecoveredWork::Number { .. } | RecoveredWork::DuplicateId(_) => {}
         }
     }
-    figures
+    totals
 }
 
 /// Returns a recovered item's rank in the recovery order, and the queue that it belongs to.

@@ -3,7 +3,7 @@
 
 use super::remembered::{crash_after, now_ms};
 use super::transactions::{
-    Do, Part, add, ahead, as_recovered, figures, force, from, numbered, operator, part, txn,
+    Do, Part, add, ahead, as_recovered, force, from, numbered, operator, part, totals, txn,
     unnamed, xid,
 };
 use super::{A, B, Build, Found, Make, StoreUnderTest, recover, with_queues};
@@ -285,10 +285,10 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
         .ahead(txn(3), A, 0, &message(0, 1, 9))
         .submit(&mut store, 0);
 
-    let all = figures(&[first.clone(), second.clone()].concat());
+    let all = totals(&[first.clone(), second.clone()].concat());
     let a = Part {
         ahead: ahead(&first),
-        figures: all,
+        totals: all,
         ..numbered(&second, 10, 2)
     };
     let b = numbered(&message(0, 1, 8), 10, 1);
@@ -345,7 +345,7 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
     let whole = [message(0, 1, 1), more.clone()].concat();
     let split = Part {
         ahead: ahead(&message(0, 1, 1)),
-        figures: figures(&whole),
+        totals: totals(&whole),
         ..part(&more)
     };
     let mut build = Build::default().prepare(

@@ -10,12 +10,14 @@ use crate::{Event, LargeOp, LoadEntries, LoadLarge, Op, RecoveredEntry, Retain, 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use packhorse_model::{Companion, EntryKey, Head, HeadFlags, LargeId, QueueId, Sequence, ShardId};
+use packhorse_model::{
+    EntryKey, Head, HeadFlags, LargeId, QueueId, RetentionQueue, Sequence, ShardId,
+};
 
 const LEFT_MS: u64 = 9_000_000_000;
 
 fn history() -> QueueId {
-    A.companion(Companion::History)
+    A.retention_queue(RetentionQueue::History)
 }
 
 fn retain(first: Sequence, count: u16) -> Op {
@@ -80,7 +82,7 @@ pub fn a_retained_copy_keeps_its_head_and_outlives_its_queue<S: StoreUnderTest>(
     assert_eq!(
         recover(&mut store, 1).next_queue,
         B.0 + 1,
-        "a companion uses up no id"
+        "a retention queue uses up no id"
     );
     let expected =
         Vec::from_iter((0..5).map(|sequence| (sequence, [sequence as u8; 300].to_vec())));
@@ -133,10 +135,10 @@ pub fn every_removal_is_atomic_with_its_copy<S: StoreUnderTest>(make: Make<'_, S
     }
 }
 
-/// A copy keeps its body when it gets another outcome, in its companion or in another one.
+/// A copy keeps its body when it gets another outcome, in its retention queue or in another one.
 pub fn a_retained_copy_moves_to_another_companion<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
-    let undo = A.companion(Companion::Undo);
+    let undo = A.retention_queue(RetentionQueue::Undo);
     Build::default()
         .enqueue(A, 0, b"zero")
         .enqueue(A, 1, b"one")

@@ -192,8 +192,8 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
     assert_eq!(suspects(&mut store), [&third[..], &untouched].concat());
 }
 
-/// A suspect that has passed its probation is neither blamed nor cleared. Its blame count is capped
-/// at one, and the crash is counted separately.
+/// A suspect that has passed its isolation period is neither blamed nor cleared. Its blame count is
+/// capped at one, and the crash is counted separately.
 pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let passed = 1 << 16;

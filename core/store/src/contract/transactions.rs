@@ -5,7 +5,7 @@ mod work;
 
 use super::{A, B, Build, Found, Make, StoreUnderTest, bodies, events, head, recover, with_queues};
 use crate::{
-    Ahead, Event, Figures, HeuristicOutcome, LargeOp, LoadLarge, Op, RESERVE, RecoveredWork,
+    Ahead, Event, HeuristicOutcome, LargeOp, LoadLarge, Op, PartTotals, RESERVE, RecoveredWork,
     Redelivery, Stored,
 };
 use alloc::boxed::Box;
@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, LargeId, QueueId, Sequence, ShardId};
 pub(super) use work::{
-    Do, Part, add, ahead, as_recovered, figures, force, from, lost, messages, numbered, operator,
-    part, remove, txn, unnamed, xid,
+    Do, Part, add, ahead, as_recovered, force, from, lost, messages, numbered, operator, part,
+    remove, totals, txn, unnamed, xid,
 };
 
 /// Enqueues a message for each sequence number, with that number as its body.
@@ -176,7 +176,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         let whole = match goes_ahead {
             true => Part {
                 ahead: ahead(&work),
-                figures: figures(&work),
+                totals: totals(&work),
                 ..Part::default()
             },
             false => part(&work),
@@ -409,7 +409,7 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
     let all = [&first[..], &rest].concat();
     let a_part = Part {
         ahead: ahead(&first),
-        figures: figures(&all),
+        totals: totals(&all),
         ..part(&rest)
     };
     Build::default()
@@ -456,7 +456,7 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
         let doubt = [
             (
                 A,
-                Figures {
+                PartTotals {
                     adds: 2,
                     removes: 2,
                     bytes: 4_004,
@@ -464,7 +464,7 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
             ),
             (
                 B,
-                Figures {
+                PartTotals {
                     adds: 1,
                     removes: 1,
                     bytes: 1,
@@ -849,7 +849,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
                 branch.parts,
                 [(
                     B,
-                    Figures {
+                    PartTotals {
                         adds: 1,
                         removes: 1,
                         bytes: 1
@@ -998,7 +998,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
     store.settle();
 
     let a = Part {
-        figures: Figures {
+        totals: PartTotals {
             adds: 3,
             removes: 2,
             bytes: 99,
@@ -1006,7 +1006,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         ..part(&[remove(1), add(2, b"third"), remove(0)])
     };
     let b = Part {
-        figures: Figures {
+        totals: PartTotals {
             adds: 1,
             removes: 1,
             bytes: 9,
@@ -1014,7 +1014,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
         ..part(&[remove(0)])
     };
     let only = Part {
-        figures: Figures {
+        totals: PartTotals {
             adds: 4,
             removes: 0,
             bytes: 9,
@@ -1040,7 +1040,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
             (
                 &vec![(
                     A,
-                    Figures {
+                    PartTotals {
                         adds: 1,
                         removes: 1,
                         bytes: 5
@@ -1112,7 +1112,7 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
     };
     let whole = Part {
         ahead,
-        figures: figures(&work),
+        totals: totals(&work),
         ..part(&work[900..])
     };
     Build::default()
@@ -1167,7 +1167,7 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
         let work = [add(0, &[3; 2_000]), remove(1)];
         let a = Part {
             ahead: ahead(&work),
-            figures: figures(&work),
+            totals: totals(&work),
             ..numbered(&[], 10, 1)
         };
         let b = numbered(&work, 10, 1);
@@ -1314,7 +1314,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
         let all = [&first[..], &rest].concat();
         let whole = Part {
             ahead: ahead(&first),
-            figures: figures(&all),
+            totals: totals(&all),
             ..part(&rest)
         };
         let build = Build::default().prepare_all(1, &[(A, whole)]);
@@ -1335,7 +1335,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
                 found.branches[&xid(1)].parts,
                 [(
                     A,
-                    Figures {
+                    PartTotals {
                         adds: 2,
                         removes: 1,
                         bytes: 200_000
@@ -1425,7 +1425,7 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
                 branch.parts,
                 [(
                     B,
-                    Figures {
+                    PartTotals {
                         adds: 1,
                         removes: 1,
                         bytes: 1
@@ -1474,7 +1474,7 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
     };
     let a = Part {
         ahead: two,
-        figures: figures(&work),
+        totals: totals(&work),
         ..numbered(&work, 10, 3)
     };
     Build::default()
@@ -1483,7 +1483,7 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
 
     let a = Part {
         ahead: ahead(&work),
-        figures: figures(&work),
+        totals: totals(&work),
         ..Part::default()
     };
     let b = part(&[remove(1)]);
@@ -1508,7 +1508,7 @@ pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>
         (
             &vec![(
                 B,
-                Figures {
+                PartTotals {
                     adds: 0,
                     removes: 1,
                     bytes: 0

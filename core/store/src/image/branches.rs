@@ -5,7 +5,7 @@
 
 use super::{Entry, Image, Payload};
 use crate::{
-    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered,
+    Commit, Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, PartTotals, Prepare, Recovered,
     RecoveredBranch, RecoveredOp, RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use alloc::boxed::Box;
@@ -159,13 +159,13 @@ impl Image {
     pub(super) fn prepare(&mut self, prepare: &Prepare, pieces: &[Bytes]) {
         let mut parts = BTreeMap::new();
         let mut volatile = 0;
-        for (queue, part, figures) in &prepare.parts {
+        for (queue, part, totals) in &prepare.parts {
             let Some(work) = self.take_all_ops(prepare.txn, *queue, part, pieces) else {
                 continue;
             };
 
             // The totals include operations on non-persistent messages, which are not stored.
-            let all = figures.adds + figures.removes;
+            let all = totals.adds + totals.removes;
             volatile += all
                 .checked_sub(count_messages(&work))
                 .expect("a part's figures count all of its operations");
@@ -554,7 +554,7 @@ impl Branches {
                 client: branch.client.clone(),
                 wall_ms: branch.wall_ms,
                 at_ms: branch.at_ms,
-                parts: parts.map(|(queue, work)| (*queue, figures(work))).collect(),
+                parts: parts.map(|(queue, work)| (*queue, totals(work))).collect(),
                 lost: branch.lost.clone(),
                 volatile: branch.volatile,
                 decided: branch.decided.clone(),
@@ -588,17 +588,17 @@ fn count_messages(work: &[Work]) -> u64 {
         .count() as u64
 }
 
-fn figures(work: &[Work]) -> Figures {
-    let mut figures = Figures::default();
+fn totals(work: &[Work]) -> PartTotals {
+    let mut totals = PartTotals::default();
     for work in work {
         match work {
             Work::Enqueue { content, .. } => {
-                figures.adds += 1;
-                figures.bytes += content.recovered().length();
+                totals.adds += 1;
+                totals.bytes += content.recovered().length();
             }
-            Work::Acknowledge { .. } => figures.removes += 1,
+            Work::Acknowledge { .. } => totals.removes += 1,
             Work::Number { .. } | Work::DuplicateId(_) => {}
         }
     }
-    figures
+    totals
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 /// An operation that the log has handed out.
 #[derive(Clone)]
-pub(super) struct Job {
+pub(super) struct IssuedOp {
     lane: Lane,
     id: IoId,
     op: DiskOp,
 }
 
-impl Job {
+impl IssuedOp {
     fn syncs_large_file(&self) -> bool {
         matches!(
             self.op,
@@ -34,35 +34,35 @@ impl Job {
 ///
 /// It passes the sync of a large message to the sync thread, and writes the next message meanwhile.
 /// If that thread is busy, it syncs the file itself, so that its writes cannot outrun the disk.
-pub(super) fn run_side(shared: &Shared, syncs: &SyncSender<Job>) {
+pub(super) fn run_side(shared: &Shared, syncs: &SyncSender<IssuedOp>) {
     let mut wakes = Vec::new();
-    while let Some(job) = wait_for_job(shared, Lane::Side) {
-        if job.syncs_large_file() && syncs.try_send(job.clone()).is_ok() {
+    while let Some(issued) = wait_for_op(shared, Lane::Side) {
+        if issued.syncs_large_file() && syncs.try_send(issued.clone()).is_ok() {
             continue;
         }
 
-        job.run(shared, &mut wakes);
+        issued.run(shared, &mut wakes);
     }
 }
 
 /// The loop of the sync thread, which ends with the side thread.
-pub(super) fn run_syncs(shared: &Shared, syncs: &Receiver<Job>) {
+pub(super) fn run_syncs(shared: &Shared, syncs: &Receiver<IssuedOp>) {
     let mut wakes = Vec::new();
-    for job in syncs {
-        job.run(shared, &mut wakes);
+    for issued in syncs {
+        issued.run(shared, &mut wakes);
     }
 }
 
 /// The loop of the read thread.
 pub(super) fn run_reads(shared: &Shared) {
     let mut wakes = Vec::new();
-    while let Some(job) = wait_for_job(shared, Lane::Read) {
-        job.run(shared, &mut wakes);
+    while let Some(issued) = wait_for_op(shared, Lane::Read) {
+        issued.run(shared, &mut wakes);
     }
 }
 
 /// Returns the lane's next operation, or `None` when the store stops.
-fn wait_for_job(shared: &Shared, lane: Lane) -> Option<Job> {
+fn wait_for_op(shared: &Shared, lane: Lane) -> Option<IssuedOp> {
     let condvar = if lane == Lane::Read {
         &shared.read
     } else {
@@ -85,10 +85,10 @@ fn wait_for_job(shared: &Shared, lane: Lane) -> Option<Job> {
         }
 
         if let Some((id, op)) = state.log.next_io(lane, now) {
-            return Some(Job { lane, id, op });
+            return Some(IssuedOp { lane, id, op });
         }
 
-        // A review of the segments can make a block due without any operation.
+        // A cleanup of the segments can make a block due without any operation.
         if flushers::must_wake(shared, &mut state, now) {
             shared.flush.notify_one();
         }

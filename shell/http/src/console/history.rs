@@ -3,7 +3,7 @@
 
 use super::Console;
 use crate::nodes::survey::{ClusterSurvey, NodeSurvey};
-use packhorse_broker::{QueueFigures, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
+use packhorse_broker::{QueueFilter, QueueOrder, QueueStatistics, SurveyQuery, SurveyedQueue};
 use packhorse_model::{QueueId, SortedMap};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -34,11 +34,11 @@ pub(super) struct Sample {
 }
 
 /// Returns how many messages have come in and gone out, without transfers between nodes.
-pub(super) fn flow(figures: &QueueFigures) -> [u64; 2] {
-    let counters = &figures.counters;
+pub(super) fn flow(statistics: &QueueStatistics) -> [u64; 2] {
+    let counters = &statistics.counters;
     let moved = counters
         .moved_total
-        .saturating_sub(figures.transferred_total);
+        .saturating_sub(statistics.transferred_total);
     [counters.enqueued_total, counters.acknowledged_total + moved]
 }
 
@@ -65,7 +65,7 @@ struct Series {
 }
 
 impl Series {
-    fn record(&mut self, at: Instant, parts: &[(&str, QueueFigures)]) {
+    fn record(&mut self, at: Instant, parts: &[(&str, QueueStatistics)]) {
         let latest = self.ranges[0].back();
         if latest.is_some_and(|latest| at < latest.at + SPACING) {
             return;
@@ -79,11 +79,11 @@ impl Series {
             dequeued: latest.map_or(0, |latest| latest.dequeued),
         };
         let earlier = std::mem::take(&mut self.flows);
-        for (node, figures) in parts {
-            let now = flow(figures);
+        for (node, statistics) in parts {
+            let now = flow(statistics);
             let before = earlier.get(*node).unwrap_or(&now);
-            sample.depth += figures.counters.depth;
-            sample.unacknowledged += figures.counters.acquired;
+            sample.depth += statistics.counters.depth;
+            sample.unacknowledged += statistics.counters.acquired;
             sample.enqueued += now[0].saturating_sub(before[0]);
             sample.dequeued += now[1].saturating_sub(before[1]);
             self.flows.insert((*node).into(), now);
@@ -105,7 +105,7 @@ impl Series {
 pub(super) struct History(Mutex<SortedMap<Option<QueueId>, Series>>);
 
 impl History {
-    fn record(&self, key: Option<QueueId>, at: Instant, parts: &[(&str, QueueFigures)]) {
+    fn record(&self, key: Option<QueueId>, at: Instant, parts: &[(&str, QueueStatistics)]) {
         let mut all = self
             .0
             .lock()
@@ -203,11 +203,11 @@ pub(super) async fn sample(console: Arc<Console>) {
 mod tests {
     use super::*;
 
-    fn totals(enqueued: u64, acknowledged: u64) -> QueueFigures {
-        let mut figures = QueueFigures::default();
-        figures.counters.enqueued_total = enqueued;
-        figures.counters.acknowledged_total = acknowledged;
-        figures
+    fn totals(enqueued: u64, acknowledged: u64) -> QueueStatistics {
+        let mut statistics = QueueStatistics::default();
+        statistics.counters.enqueued_total = enqueued;
+        statistics.counters.acknowledged_total = acknowledged;
+        statistics
     }
 
     #[test]

@@ -156,7 +156,7 @@ impl Visit {
                 rates: rates.or_else(|| console.history.rates(Some(queue.id))),
                 id: queue.id,
                 name: queue.name,
-                figures: queue.figures,
+                statistics: queue.figures,
                 symptom: verdict.symptom,
                 severity: verdict.severity(),
                 explanation: verdict.explanation,

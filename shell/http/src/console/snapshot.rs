@@ -12,7 +12,7 @@ use crate::service::Reply;
 use crate::status::node_report;
 use crate::stuck::OFFLINE;
 use packhorse_api::status::Status;
-use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
+use packhorse_broker::{Counters, QueueFilter, QueueStatistics, ShardReport};
 use packhorse_model::{QueueId, holds_private_letters, is_system_queue};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ pub(super) struct QueueRow {
     pub(super) id: QueueId,
     pub(super) name: String,
     /// The sums over all nodes.
-    pub(super) figures: QueueFigures,
+    pub(super) statistics: QueueStatistics,
     /// The depth on each node of a cluster.
     pub(super) shares: Option<String>,
     /// The rates over all nodes.

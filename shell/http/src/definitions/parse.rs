@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 
 /// The offset in the document, and what is wrong there.
-pub(super) type Mistake = (usize, String);
+pub(super) type ParseError = (usize, String);
 type Fields = BTreeMap<String, Spanned<Value>>;
 /// The definitions with their offsets in the document, by the name of their tables.
 type ByKind = BTreeMap<String, Vec<(usize, Definition)>>;
@@ -41,7 +41,7 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
     let bytes = bytes.strip_prefix(BOM).unwrap_or(bytes);
     let newlines: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] == b'\n').collect();
     let line = |offset| newlines.partition_point(|newline| *newline < offset) + 1;
-    let locate = |(offset, problem): Mistake| format!("line {}: {problem}", line(offset));
+    let locate = |(offset, problem): ParseError| format!("line {}: {problem}", line(offset));
     let mut warnings = Vec::new();
     let tables = tables(bytes, &mut warnings).map_err(locate)?;
 
@@ -76,14 +76,17 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 }
 
 /// Returns each definition with its offset in the document.
-fn tables(bytes: &[u8], warnings: &mut Vec<Mistake>) -> Result<Vec<(usize, Definition)>, Mistake> {
+fn tables(
+    bytes: &[u8],
+    warnings: &mut Vec<ParseError>,
+) -> Result<Vec<(usize, Definition)>, ParseError> {
     let text = str::from_utf8(bytes)
         .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
 
     let mut by_kind = ByKind::new();
     for section in sections::split(text)? {
         let start = section.start;
-        let in_document = |(offset, problem): Mistake| (start + offset, problem);
+        let in_document = |(offset, problem): ParseError| (start + offset, problem);
 
         let mut new_warnings = Vec::new();
         read_section(&text[section], start, &mut by_kind, &mut new_warnings)
@@ -104,8 +107,8 @@ fn read_section(
     text: &str,
     section_start: usize,
     by_kind: &mut ByKind,
-    warnings: &mut Vec<Mistake>,
-) -> Result<(), Mistake> {
+    warnings: &mut Vec<ParseError>,
+) -> Result<(), ParseError> {
     const EXPECTED: &str = "expected [[queue]], [[topic]], [[subscription]], [[forward]], \
                             [[bridge]], [[vhost]], [[policy]], [[exchange]], [[binding]], \
                             [[global_parameter]] or [[user]]";
@@ -151,7 +154,7 @@ struct Table {
 
 impl Table {
     /// As in the configuration file, dashes in keys may stand for underscores.
-    fn new(start: usize, written: Fields) -> Result<Table, Mistake> {
+    fn new(start: usize, written: Fields) -> Result<Table, ParseError> {
         let mut fields = Fields::new();
         for (key, value) in written {
             let at = value.span().start;
@@ -162,7 +165,7 @@ impl Table {
         Ok(Table { start, fields })
     }
 
-    fn warnings(&self) -> impl Iterator<Item = Mistake> {
+    fn warnings(&self) -> impl Iterator<Item = ParseError> {
         self.fields.iter().filter_map(|(key, value)| {
             let text = text_of(value.get_ref());
             let caution = match key.as_str() {
@@ -173,7 +176,7 @@ impl Table {
         })
     }
 
-    fn queue(mut self) -> Result<Definition, Mistake> {
+    fn queue(mut self) -> Result<Definition, ParseError> {
         let name = self.take("name", queue_name)?;
         let mut declaration = None;
         if let Some(value) = self.fields.remove("declaration") {
@@ -191,14 +194,14 @@ impl Table {
     }
 
     /// Returns the string under `key`, and the other keys as the body of a request.
-    fn split<T: Arguments>(&mut self, key: &str) -> Result<(String, T), Mistake> {
+    fn split<T: Arguments>(&mut self, key: &str) -> Result<(String, T), ParseError> {
         let name = self.take(key, |name| Ok(name.into()))?;
         let arguments =
             T::from_object(self.object()).map_err(|problem| self.locate(problem.detail))?;
         Ok((name, arguments))
     }
 
-    fn vhost(mut self) -> Result<Definition, Mistake> {
+    fn vhost(mut self) -> Result<Definition, ParseError> {
         let (name, given) = self.split::<VhostArguments>("name")?;
         let host = vhosts::definition(name, &given);
         host.check().map_err(|why| self.locate(why))?;
@@ -206,7 +209,7 @@ impl Table {
     }
 
     /// The value is a string of JSON, because TOML has no null.
-    fn global_parameter(mut self) -> Result<Definition, Mistake> {
+    fn global_parameter(mut self) -> Result<Definition, ParseError> {
         let name = self.take("name", |name| Ok(name.into()))?;
         let json = self.take("json", |text| match text.parse::<Value>() {
             Ok(value) => Ok(value.to_string()),
@@ -221,7 +224,7 @@ impl Table {
         Ok(Definition::Parameter(parameter))
     }
 
-    fn policy(mut self) -> Result<Definition, Mistake> {
+    fn policy(mut self) -> Result<Definition, ParseError> {
         let mut vhost = String::from("/");
         if self.fields.contains_key("vhost") {
             vhost = self.take("vhost", |name| Ok(name.into()))?;
@@ -244,7 +247,7 @@ impl Table {
         Ok(Definition::Policy(Box::new(policy)))
     }
 
-    fn exchange(mut self) -> Result<Definition, Mistake> {
+    fn exchange(mut self) -> Result<Definition, ParseError> {
         let (name, given) = self.split::<ExchangeArguments>("name")?;
         exchanges::definition(name, given)
             .map_err(|problem| self.locate(problem.detail))?
@@ -253,14 +256,14 @@ impl Table {
             .map_err(|why| self.locate(why))
     }
 
-    fn binding(mut self) -> Result<Definition, Mistake> {
+    fn binding(mut self) -> Result<Definition, ParseError> {
         let (source, given) = self.split::<Binding>("source")?;
         exchanges::binding_definition(source, given)
             .map(Definition::Binding)
             .map_err(|problem| self.locate(problem.detail))
     }
 
-    fn user(mut self) -> Result<Definition, Mistake> {
+    fn user(mut self) -> Result<Definition, ParseError> {
         let (name, given) = self.split::<UserArguments>("name")?;
         let mut scratch = packhorse_access::Users::new([0; 32]);
         let user = scratch
@@ -270,7 +273,7 @@ impl Table {
         Ok(Definition::User(name, user.clone().into()))
     }
 
-    fn topic(mut self) -> Result<Definition, Mistake> {
+    fn topic(mut self) -> Result<Definition, ParseError> {
         let name = self.take("name", |text| match topic_pattern(text)? {
             pattern if pattern.has_wildcards() => {
                 Err("only a subscription can have wildcards".into())
@@ -286,7 +289,7 @@ impl Table {
         }
     }
 
-    fn subscription(mut self) -> Result<Definition, Mistake> {
+    fn subscription(mut self) -> Result<Definition, ParseError> {
         let fields = self
             .fields
             .extract_if(.., |key, _| {
@@ -316,7 +319,7 @@ impl Table {
         Ok(Definition::Subscription(subscription, self.state()?))
     }
 
-    fn forward(mut self) -> Result<Definition, Mistake> {
+    fn forward(mut self) -> Result<Definition, ParseError> {
         let (name, arguments) = self.split::<ForwardArguments>("name")?;
         crate::forwards::definition(name, arguments)
             .normalized()
@@ -324,7 +327,7 @@ impl Table {
             .map_err(|why| self.locate(why))
     }
 
-    fn bridge(mut self) -> Result<Definition, Mistake> {
+    fn bridge(mut self) -> Result<Definition, ParseError> {
         let name = self.take("name", |name| {
             if has_credentials(name) {
                 Err("must not be a URL".into())
@@ -340,7 +343,7 @@ impl Table {
     }
 
     /// Reads the remaining keys as settings of a queue.
-    fn state(self) -> Result<QueueState, Mistake> {
+    fn state(self) -> Result<QueueState, ParseError> {
         let mut state = QueueState::default();
         for (key, value) in self.fields {
             state
@@ -355,7 +358,7 @@ impl Table {
         &mut self,
         key: &str,
         parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<T, Mistake> {
+    ) -> Result<T, ParseError> {
         let value = self
             .fields
             .remove(key)
@@ -376,7 +379,7 @@ impl Table {
     }
 
     /// Attributes an error to the first key that it mentions, or else to the table.
-    fn locate(&self, problem: String) -> Mistake {
+    fn locate(&self, problem: String) -> ParseError {
         let value = problem
             .split([' ', ':', ';'])
             .find_map(|word| self.fields.get(word));

@@ -1,7 +1,7 @@
 //! Divides a document of definitions into sections that are parsed one after another. The syntax
 //! tree of a whole document could take over a hundred times the memory of its text.
 
-use super::parse::Mistake;
+use super::parse::ParseError;
 use crate::json_size::DOCUMENT_BYTES;
 use std::ops::Range;
 use toml_parser::Source;
@@ -15,7 +15,7 @@ const VALUE_BYTES: usize = 200;
 const TOKEN_BYTES: usize = 48;
 
 /// Returns the sections. Fails if one cannot be divided and would take too much memory.
-pub(super) fn split(text: &str) -> Result<Vec<Range<usize>>, Mistake> {
+pub(super) fn split(text: &str) -> Result<Vec<Range<usize>>, ParseError> {
     let mut sections = Vec::new();
     let mut start = 0;
     let mut bytes = 0;

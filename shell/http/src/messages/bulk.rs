@@ -124,7 +124,7 @@ async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: 
     }
     request.caller.record_change(text);
     let target = arguments.to.clone();
-    let mut job = Job::new(&kind, arguments)?;
+    let mut job = BulkOperation::new(&kind, arguments)?;
 
     // Empty commands check the queues and the rights before anything is changed.
     let mut probe = job.scan.clone();
@@ -148,7 +148,7 @@ async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: 
 }
 
 /// A move, retry or deletion of the messages that a filter selects.
-struct Job {
+struct BulkOperation {
     scan: Scan,
     filter: Filter,
     /// `None` returns each message to its origin.
@@ -161,8 +161,8 @@ struct Job {
     refusals: SortedMap<String, Problem>,
 }
 
-impl Job {
-    fn new(kind: &OperationKind, arguments: BulkArguments) -> Result<Job, Problem> {
+impl BulkOperation {
+    fn new(kind: &OperationKind, arguments: BulkArguments) -> Result<BulkOperation, Problem> {
         let BulkArguments {
             to,
             state,
@@ -235,7 +235,7 @@ impl Job {
             filter.sequences = Some(sequences);
         }
 
-        Ok(Job {
+        Ok(BulkOperation {
             scan,
             filter,
             removal,

@@ -4,7 +4,7 @@
 #[cfg(test)]
 use super::QueuePath;
 use super::retention::trace::explain_retained;
-use super::sentences::{Circumstances, dead_lettered, finding, quoted};
+use super::sentences::{DiagnosisContext, dead_lettered, finding, quoted};
 #[cfg(test)]
 use super::single::MessagePath;
 use super::single::Subject;
@@ -199,7 +199,7 @@ async fn describe_bindings(
 async fn investigate<'d>(
     QueueHandle { app, user, .. }: &QueueHandle,
     diagnosis: &'d Diagnosis,
-) -> Result<Circumstances<'d>, Problem> {
+) -> Result<DiagnosisContext<'d>, Problem> {
     let mut links = Vec::new();
     let mut transactions = Vec::new();
     let mut bridge = None;
@@ -246,7 +246,7 @@ async fn investigate<'d>(
         .into_iter()
         .partition(|lane| lane.outgoing);
     let links = Links::fetch(app, user, links).await?;
-    Ok(Circumstances {
+    Ok(DiagnosisContext {
         diagnosis,
         links,
         transactions,

@@ -25,7 +25,7 @@ pub(super) fn finding(cause: &str, stuck: bool, why: String, remedy: &str) -> Fi
 }
 
 /// A diagnosis, and what other shards know about its causes.
-pub(super) struct Circumstances<'d> {
+pub(super) struct DiagnosisContext<'d> {
     pub(super) diagnosis: &'d Diagnosis,
     pub(super) links: Links,
     pub(super) transactions: Vec<View>,
@@ -40,7 +40,7 @@ pub(super) struct Circumstances<'d> {
     pub(super) has_other_nodes: bool,
 }
 
-impl Circumstances<'_> {
+impl DiagnosisContext<'_> {
     /// Returns at least one finding.
     pub(super) fn findings(&self) -> Vec<Finding> {
         let causes = &self.diagnosis.causes;

@@ -3,7 +3,7 @@
 //! Those series have names of their own, so that `sum()` over any metric counts each message once.
 
 use super::metric;
-use packhorse_broker::{Histogram, Latency, QueueFigures, Survey, SurveyedQueue};
+use packhorse_broker::{Histogram, Latency, QueueStatistics, Survey, SurveyedQueue};
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use std::fmt;
@@ -11,7 +11,7 @@ use std::fmt;
 /// Name, help and value.
 type Statistic<Source, Value> = (&'static str, &'static str, fn(&Source) -> Value);
 
-const GAUGES: &[Statistic<QueueFigures, u64>] = &[
+const GAUGES: &[Statistic<QueueStatistics, u64>] = &[
     (
         "depth",
         "Queued messages in any state except staged",
@@ -65,7 +65,7 @@ const GAUGES: &[Statistic<QueueFigures, u64>] = &[
     }),
 ];
 
-const COUNTERS: &[Statistic<QueueFigures, u64>] = &[
+const COUNTERS: &[Statistic<QueueStatistics, u64>] = &[
     ("enqueued", "Messages enqueued", |queue| {
         queue.counters.enqueued_total
     }),
@@ -92,7 +92,7 @@ const COUNTERS: &[Statistic<QueueFigures, u64>] = &[
     ),
 ];
 
-const AGES: &[Statistic<QueueFigures, u64>] = &[
+const AGES: &[Statistic<QueueStatistics, u64>] = &[
     (
         "oldest_age_seconds",
         "Age of the oldest message in seconds",

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use packhorse_access::{Principal, Role};
 use packhorse_api::nodes::items;
-use packhorse_broker::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery};
+use packhorse_broker::{QueueFilter, QueueOrder, QueueStatistics, Survey, SurveyQuery};
 use packhorse_model::SortedMap;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -25,15 +25,15 @@ pub(super) const SAMPLE_PATH: &str = "/sample";
 pub(crate) struct NodeSurvey {
     pub(crate) node: String,
     /// The queues, or why they are unknown.
-    pub(crate) queues: Result<SortedMap<String, QueueFigures>, String>,
+    pub(crate) queues: Result<SortedMap<String, QueueStatistics>, String>,
     /// The sums over all queues of the node.
-    all: QueueFigures,
+    all: QueueStatistics,
     pub(crate) dead_letters: u64,
 }
 
 impl NodeSurvey {
     /// Returns the node's part of a queue, or its sums over all queues, unless the node is unknown.
-    pub(crate) fn part(&self, queue: Option<&str>) -> Option<QueueFigures> {
+    pub(crate) fn part(&self, queue: Option<&str>) -> Option<QueueStatistics> {
         let queues = self.queues.as_ref().ok()?;
         Some(match queue {
             Some(name) => queues.get(name).copied().unwrap_or_default(),
@@ -91,7 +91,7 @@ impl ClusterSurvey {
         let used = sums
             .queues
             .iter()
-            .filter(|queue| queue.figures != QueueFigures::default());
+            .filter(|queue| queue.figures != QueueStatistics::default());
         let mut nodes = vec![NodeSurvey {
             node: app.node.name.clone(),
             queues: Ok(used
@@ -210,7 +210,7 @@ fn row(name: String, numbers: Vec<u64>) -> Value {
 }
 
 /// Returns what follows the name in a queue's row: its flags, and then its [`columns`].
-fn encode(statistics: &mut QueueFigures) -> Vec<u64> {
+fn encode(statistics: &mut QueueStatistics) -> Vec<u64> {
     let flags = u64::from(statistics.full)
         | u64::from(statistics.paused) << 1
         | u64::from(statistics.dead_letters) << 2
@@ -222,8 +222,8 @@ fn encode(statistics: &mut QueueFigures) -> Vec<u64> {
 }
 
 /// Returns the statistics of a row in their order on the wire, for both encoding and decoding.
-fn columns(statistics: &mut QueueFigures) -> [&mut u64; 20] {
-    let QueueFigures {
+fn columns(statistics: &mut QueueStatistics) -> [&mut u64; 20] {
+    let QueueStatistics {
         counters,
         oldest_age_ms,
         oldest_unacknowledged_ms,
@@ -262,8 +262,8 @@ fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0).min(1 << 53)
 }
 
-fn decode(row: &Value) -> (String, QueueFigures) {
-    let mut statistics = QueueFigures::default();
+fn decode(row: &Value) -> (String, QueueStatistics) {
+    let mut statistics = QueueStatistics::default();
     let flags = number(&row[1]);
     statistics.full = flags & 1 != 0;
     statistics.paused = flags & 2 != 0;

@@ -3,19 +3,19 @@
 use super::IN_DOUBT;
 use packhorse_access::split_client;
 use packhorse_api::transactions::{
-    Decision, Figures, Lost, Message, MessageAction, OperatorAction, Part, Transaction,
-    TransactionKind, TransactionPage,
+    Decision, Lost, Message, MessageAction, OperatorAction, Part, Transaction, TransactionKind,
+    TransactionPage, TransactionStats,
 };
-use packhorse_broker::{Act, Audit, TxFigures, TxMessage, TxReport};
+use packhorse_broker::{self as broker, Audit, TxMessage, TxReport, TxStatistics};
 use packhorse_model::Xid;
 
 fn decision(audit: &Audit) -> Decision {
     Decision {
         act: match audit.act {
-            Act::Commit => OperatorAction::Commit,
-            Act::Rollback => OperatorAction::Rollback,
-            Act::Forget => OperatorAction::Forget,
-            Act::Force(_) => OperatorAction::RollbackOfPart,
+            broker::OperatorAction::Commit => OperatorAction::Commit,
+            broker::OperatorAction::Rollback => OperatorAction::Rollback,
+            broker::OperatorAction::Forget => OperatorAction::Forget,
+            broker::OperatorAction::Force(_) => OperatorAction::RollbackOfPart,
         },
         who: audit.who.clone(),
         reason: audit.reason.clone(),
@@ -111,8 +111,8 @@ pub(super) fn message(message: TxMessage) -> Message {
     }
 }
 
-pub(crate) fn figures(TxFigures(stats): TxFigures) -> Figures {
-    Figures {
+pub(crate) fn statistics(TxStatistics(stats): TxStatistics) -> TransactionStats {
+    TransactionStats {
         local: stats.local,
         branches: stats.branches,
         in_doubt: stats.in_doubt,

@@ -2,8 +2,8 @@
 
 use super::{problem, start};
 use packhorse_broker::{
-    Act, Audit, Command, Part, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage,
-    TxPage, TxPart, TxReport, TxState, View,
+    Audit, Command, OperatorAction, Part, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost,
+    TxMessage, TxPage, TxPart, TxReport, TxState, View,
 };
 use packhorse_http::HttpLimits;
 use packhorse_model::{QueueId, ShardId, TxnId, Xid};
@@ -166,11 +166,11 @@ pub(crate) fn play(shard: ShardId, command: Command) -> Reply {
         }
         Command::TxDecide { xid, act, by } => {
             let act = if act == TxAct::Commit {
-                Act::Commit
+                OperatorAction::Commit
             } else {
-                Act::Rollback
+                OperatorAction::Rollback
             };
-            let state = if act == Act::Commit {
+            let state = if act == OperatorAction::Commit {
                 TxState::HeuristicCommitted
             } else {
                 TxState::HeuristicRolledBack

@@ -12,14 +12,14 @@ const REASON: &str = "amqp.max_connections are open";
 
 /// The connections of a shard that need a login and are not known to have one.
 #[derive(Default)]
-pub(super) struct Newcomers {
+pub(super) struct PendingLogins {
     /// Each with the end of its grace in monotonic µs, oldest first.
     queue: VecDeque<(ConnectionId, u64)>,
     next_check_us: u64,
     log: LogThrottle,
 }
 
-impl Newcomers {
+impl PendingLogins {
     pub(super) fn push(&mut self, connection: ConnectionId, now: Now) {
         self.queue.push_back((connection, now.mono_us + GRACE_US));
     }
@@ -36,19 +36,19 @@ impl Newcomers {
 impl<M: Machine, H: Host> Reactor<M, H> {
     /// Forgets the connections that have logged in. At the connection limit, it also closes those
     /// whose time for a login is over.
-    pub(super) fn evict_newcomers(&mut self, now: Now) {
+    pub(super) fn evict_pending_logins(&mut self, now: Now) {
         let is_due = self
-            .newcomers
+            .pending_logins
             .next_deadline()
             .is_some_and(|at| at <= now.mono_us);
         if !is_due {
             return;
         }
-        self.newcomers.next_check_us = now.mono_us + RECHECK_US;
+        self.pending_logins.next_check_us = now.mono_us + RECHECK_US;
 
-        let is_crowded = self.dealer.is_crowded();
-        let is_exhausted = self.dealer.is_exhausted(&*self.host);
-        self.newcomers.queue.retain(|&(id, grace_ends_us)| {
+        let is_crowded = self.distributor.is_crowded();
+        let is_exhausted = self.distributor.is_exhausted(&*self.host);
+        self.pending_logins.queue.retain(|&(id, grace_ends_us)| {
             let Some(connection) = self.connections.get_mut(&id.0) else {
                 return false;
             };
@@ -78,7 +78,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 );
             }
             self.connections.remove(&id.0);
-            self.newcomers.log.warn(&*self.host, |count| {
+            self.pending_logins.log.warn(&*self.host, |count| {
                 format!("closed {count} connections without a login: {REASON}")
             });
             false

@@ -5,7 +5,7 @@ mod layers;
 
 use packhorse_broker::{Command, DialTls, Effect, HostPort, Input, Level, Lost, Reply};
 use packhorse_model::{ConnectionId, Now, ShardId};
-use packhorse_net::{Admission, Bound, Host, Limits, Machine, Mailbox, Post, Reactor, doors};
+use packhorse_net::{Admission, Bound, Host, Limits, Machine, Mailbox, Post, Reactor, shard_polls};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -315,19 +315,19 @@ fn world(shards: u16, limits: Limits) -> World {
         reports: Mutex::new(reporter.clone()),
     });
 
-    let doors = doors(shards).unwrap();
-    let mailboxes = doors[0].mailboxes();
-    let admission = doors[0].admission();
-    let threads = doors
+    let shard_polls = shard_polls(shards).unwrap();
+    let mailboxes = shard_polls[0].mailboxes();
+    let admission = shard_polls[0].admission();
+    let threads = shard_polls
         .into_iter()
-        .map(|door| {
+        .map(|shard_poll| {
             let shard = FakeShard {
                 connections: BTreeMap::new(),
                 turns: Arc::clone(&turns),
                 reports: reporter.clone(),
                 stopping: false,
             };
-            let reactor = Reactor::new(door, shard, Arc::clone(&host), limits);
+            let reactor = Reactor::new(shard_poll, shard, Arc::clone(&host), limits);
             std::thread::spawn(move || reactor.run().unwrap())
         })
         .collect();

@@ -1,7 +1,7 @@
 //! Notices that the database's disk is low before it is full. PostgreSQL stops if its write-ahead
 //! log or a checkpoint finds no space, so retained messages must not take the last of it.
 //!
-//! An ordinary role cannot ask for free space, so a *probe* writes a temporary file instead.
+//! An ordinary role cannot ask for free space, so a probe writes a temporary file instead.
 //! PostgreSQL deletes that when the statement ends, and also after a crash.
 //!
 //! Deleting rows returns no space to the disk. On a low disk, the aim is therefore that the tables

@@ -1,9 +1,9 @@
-//! Knows which companions a restore is taking messages from, so that a full disk spares them.
+//! Knows which retention queues a restore is taking messages from, so that a full disk spares them.
 //!
 //! A queue counts a restored message from the moment at which its batch is submitted. If the message
-//! were deleted from the companion before that batch is stored, the queue would lose it.
+//! were deleted from the retention queue before that batch is stored, the queue would lose it.
 
-use packhorse_model::{Companion, QueueId, SortedMap};
+use packhorse_model::{QueueId, RetentionQueue, SortedMap};
 use packhorse_store::Op;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -25,14 +25,14 @@ impl Activity {
 #[derive(Clone, Default)]
 pub(crate) struct Restores(Arc<Mutex<SortedMap<QueueId, Activity>>>);
 
-/// Spares a companion until it is dropped, and for [`IDLE_TIMEOUT`] afterwards.
+/// Spares a retention queue until it is dropped, and for [`IDLE_TIMEOUT`] afterwards.
 pub(crate) struct PendingRestore {
     restores: Restores,
-    companion: QueueId,
+    retention_queue: QueueId,
 }
 
-/// Returns the companion, if `op` moves a message that was kept for undo. A restore announces each
-/// batch of moves by a `Retain` of no entries.
+/// Returns the retention queue, if `op` moves a message that was kept for undo. A restore announces
+/// each batch of moves by a `Retain` of no entries.
 fn restores_from(op: &Op) -> Option<QueueId> {
     match op {
         Op::Relocate { from, .. } if is_undo(from.queue) => Some(from.queue),
@@ -42,28 +42,28 @@ fn restores_from(op: &Op) -> Option<QueueId> {
 }
 
 pub(crate) fn is_undo(queue: QueueId) -> bool {
-    queue.is_companion() && queue == queue.source().companion(Companion::Undo)
+    queue.is_retention_queue() && queue == queue.source().retention_queue(RetentionQueue::Undo)
 }
 
 impl Restores {
     /// Notes a submitted batch. The result must be kept until the batch is stored.
     pub(crate) fn begin_batch(&self, ops: &[Op]) -> Vec<PendingRestore> {
         let mut pending: Vec<PendingRestore> = Vec::new();
-        for companion in ops.iter().filter_map(restores_from) {
-            if pending.last().map(|last| last.companion) != Some(companion) {
-                pending.push(self.begin(companion));
+        for retention_queue in ops.iter().filter_map(restores_from) {
+            if pending.last().map(|last| last.retention_queue) != Some(retention_queue) {
+                pending.push(self.begin(retention_queue));
             }
         }
         pending
     }
 
-    fn begin(&self, companion: QueueId) -> PendingRestore {
-        let mut companions = self.lock();
-        if !companions.contains_key(&companion) {
-            companions.retain(|_, activity| activity.is_current());
+    fn begin(&self, retention_queue: QueueId) -> PendingRestore {
+        let mut retention_queues = self.lock();
+        if !retention_queues.contains_key(&retention_queue) {
+            retention_queues.retain(|_, activity| activity.is_current());
         }
 
-        let activity = companions.entry(companion).or_insert(Activity {
+        let activity = retention_queues.entry(retention_queue).or_insert(Activity {
             pending_batches: 0,
             last_stored: Instant::now(),
         });
@@ -71,13 +71,13 @@ impl Restores {
 
         PendingRestore {
             restores: self.clone(),
-            companion,
+            retention_queue,
         }
     }
 
-    pub(super) fn is_taking_from(&self, companion: QueueId) -> bool {
+    pub(super) fn is_taking_from(&self, retention_queue: QueueId) -> bool {
         self.lock()
-            .get(&companion)
+            .get(&retention_queue)
             .is_some_and(Activity::is_current)
     }
 
@@ -88,7 +88,7 @@ impl Restores {
 
 impl Drop for PendingRestore {
     fn drop(&mut self) {
-        if let Some(activity) = self.restores.lock().get_mut(&self.companion) {
+        if let Some(activity) = self.restores.lock().get_mut(&self.retention_queue) {
             activity.pending_batches -= 1;
             activity.last_stored = Instant::now();
         }

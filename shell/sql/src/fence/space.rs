@@ -6,25 +6,25 @@ use super::Restores;
 use super::headroom::{self, Cause, HEADROOM_MIB, Headroom};
 use crate::vacuum::{self, Refill};
 use crate::{Connection, Error, Lease, Param};
-use packhorse_model::{Companion, QueueId};
+use packhorse_model::{QueueId, RetentionQueue};
 use packhorse_store::Displaced;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::types::Type;
 
-/// What goes after each failed attempt at one block: a kind of companion, and how many eighths of
-/// its range of sequence numbers.
-const STAGES: [(Companion, u8); 8] = [
-    (Companion::History, 1),
+/// What goes after each failed attempt at one block: a kind of retention queue, and how many
+/// eighths of its range of sequence numbers.
+const STAGES: [(RetentionQueue, u8); 8] = [
+    (RetentionQueue::History, 1),
     // A table without retained messages may have to grow, for which the reserve now shrinks.
-    (Companion::History, 0),
-    (Companion::History, 2),
-    (Companion::History, 4),
-    (Companion::History, 8),
+    (RetentionQueue::History, 0),
+    (RetentionQueue::History, 2),
+    (RetentionQueue::History, 4),
+    (RetentionQueue::History, 8),
     // Consumed messages may have left dead rows, so a vacuum may be enough.
-    (Companion::Undo, 0),
-    (Companion::Undo, 4),
-    (Companion::Undo, 8),
+    (RetentionQueue::Undo, 0),
+    (RetentionQueue::Undo, 4),
+    (RetentionQueue::Undo, 8),
 ];
 
 /// Outlasts the transaction of an overlapping block, which would hold back vacuum.
@@ -39,8 +39,8 @@ const RESERVE_INTERVAL: Duration = Duration::from_secs(600);
 /// If the catalog's log fails again within this time, the last stage has not helped it.
 const LOG_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Lists the companions of kind `$2` with bounds for their messages, if the role may vacuum.
-const COMPANIONS: &str = "
+/// Lists the retention queues of kind `$2` with bounds for their messages, if the role may vacuum.
+const RETENTION_QUEUES: &str = "
     SELECT id, least(own.first, moved.first), greatest(own.last, moved.last) FROM packhorse.queue, LATERAL (
         SELECT min(sequence) AS first, max(sequence) AS last FROM packhorse.ref
         WHERE ref.node = $1 AND ref.queue = queue.id) own, LATERAL (
@@ -60,7 +60,7 @@ pub(super) struct Progress {
     needs_vacuum: bool,
     /// The oldest transaction id of another application, as it was after the last deletion.
     oldest_id: Option<String>,
-    /// A companion was left to a restore, which may end before there is space.
+    /// A retention queue was left to a restore, which may end before there is space.
     has_spared: bool,
     has_vacuumed: bool,
 }
@@ -79,9 +79,9 @@ pub(crate) struct LowDisk {
     share: f64,
 }
 
-/// The messages of a companion lie within `first..=last`.
+/// The messages of a retention queue lie within `first..=last`.
 struct Span {
-    companion: i64,
+    retention_queue: i64,
     first: i64,
     last: i64,
 }
@@ -177,7 +177,7 @@ impl Reclaimer {
             return Ok(None);
         };
 
-        let histories = self.companions(Companion::History).await?;
+        let histories = self.retention_queues(RetentionQueue::History).await?;
         if histories.is_empty() {
             self.headroom.on_skipped(table_bytes);
             return Ok(None);
@@ -209,12 +209,12 @@ impl Reclaimer {
         if !progress.needs_vacuum {
             progress.needs_vacuum = true;
             let deleted = self
-                .delete_oldest(Companion::History, low.share, progress)
+                .delete_oldest(RetentionQueue::History, low.share, progress)
                 .await?;
             self.headroom.on_low(low.table_bytes, low.cause, deleted);
             warn_of_deletion(
                 &format!("has less than {HEADROOM_MIB} MiB free"),
-                Companion::History,
+                RetentionQueue::History,
                 deleted,
             );
             progress.oldest_id = self.oldest_id().await?;
@@ -268,7 +268,7 @@ impl Reclaimer {
             // After an error, some slices may have been deleted.
             progress.needs_vacuum = true;
             progress.needs_vacuum = if eighths == 0 {
-                !self.companions(kind).await?.is_empty()
+                !self.retention_queues(kind).await?.is_empty()
             } else {
                 let deleted = self
                     .delete_oldest(kind, f64::from(eighths) / 8.0, progress)
@@ -305,31 +305,31 @@ impl Reclaimer {
         Ok(progress.oldest_id.is_some() && progress.oldest_id == self.oldest_id().await?)
     }
 
-    async fn companions(&mut self, kind: Companion) -> Result<Vec<Span>, Error> {
+    async fn retention_queues(&mut self, kind: RetentionQueue) -> Result<Vec<Span>, Error> {
         let params: [Param<'_>; _] = [
             (&self.lease.node(), Type::INT4),
             (&(kind as i64), Type::INT8),
         ];
-        let rows = self.connection.query(COMPANIONS, &params).await?;
+        let rows = self.connection.query(RETENTION_QUEUES, &params).await?;
 
         let spans = rows.iter().map(|row| Span {
-            companion: row.get(0),
+            retention_queue: row.get(0),
             first: row.get(1),
             last: row.get(2),
         });
         Ok(spans.collect())
     }
 
-    /// Deletes the first `share` of each companion of a kind. Returns the number of messages.
+    /// Deletes the first `share` of each retention queue of a kind. Returns the number of messages.
     async fn delete_oldest(
         &mut self,
-        kind: Companion,
+        kind: RetentionQueue,
         share: f64,
         progress: &mut Progress,
     ) -> Result<u64, Error> {
         let mut messages = 0;
-        for span in self.companions(kind).await? {
-            let id = span.companion;
+        for span in self.retention_queues(kind).await? {
+            let id = span.retention_queue;
             let mut next = span.first;
             let last = next + (span.length() as f64 * share).ceil() as i64 - 1;
 
@@ -355,7 +355,7 @@ impl Reclaimer {
 
     async fn delete_slice(
         &mut self,
-        companion: i64,
+        retention_queue: i64,
         first: i64,
         last: i64,
     ) -> Result<Option<Displaced>, Error> {
@@ -363,7 +363,7 @@ impl Reclaimer {
             (&self.lease.node(), Type::INT4),
             (&self.lease.holder(), Type::UUID),
             (&self.lease.confirmed(), Type::INT8),
-            (&companion, Type::INT8),
+            (&retention_queue, Type::INT8),
             (&first, Type::INT8),
             (&last, Type::INT8),
         ];
@@ -373,7 +373,7 @@ impl Reclaimer {
 
         let column = |name: &str| row.get::<_, i64>(name) as u64;
         Ok(Some(Displaced {
-            companion: QueueId(companion as u64),
+            companion: QueueId(retention_queue as u64),
             sequences: first as u64..column("last") + 1,
             messages: column("messages"),
             bytes: column("bytes"),
@@ -387,9 +387,9 @@ impl Reclaimer {
     }
 }
 
-fn warn_of_deletion(disk_state: &str, kind: Companion, messages: u64) {
+fn warn_of_deletion(disk_state: &str, kind: RetentionQueue, messages: u64) {
     let kind = match kind {
-        Companion::Undo => "restorable",
+        RetentionQueue::Undo => "restorable",
         _ => "retained",
     };
     if messages > 0 {

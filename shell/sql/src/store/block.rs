@@ -110,7 +110,7 @@ pub(super) enum Change {
         attempts: u32,
         overlay: Box<StoredOverlay>,
     },
-    /// Copies the messages into a companion of their queue.
+    /// Copies the messages into a retention queue of their queue.
     Retain {
         to_queue: u64,
         left_ms: u64,

@@ -25,7 +25,7 @@ use branches::Branch;
 use bytes::Bytes;
 use history::History;
 use lanes::Lanes;
-use packhorse_model::{Companion, EntryKey, Head, QueueId, QueueSettings};
+use packhorse_model::{EntryKey, Head, QueueId, QueueSettings, RetentionQueue};
 use packhorse_store::{Meta, Op, Redelivery, Retain, Stored};
 use queues::Queues;
 use serde::{Deserialize, Serialize};
@@ -62,8 +62,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn has_companions(&self) -> bool {
-        self.queues.has_companions()
+    pub(super) fn has_retention_queues(&self) -> bool {
+        self.queues.has_retention_queues()
     }
 
     /// Completes the block and begins the next one.
@@ -232,8 +232,10 @@ impl Ledger {
 
     /// Decides where a message's content goes. In a queue with retention, a copy will share it.
     fn locate(&mut self, queue: QueueId, content: Stored) -> Location {
-        let is_retained =
-            queue.uses_stored_serial() && self.queues.contains(queue.companion(Companion::History));
+        let is_retained = queue.uses_stored_serial()
+            && self
+                .queues
+                .contains(queue.retention_queue(RetentionQueue::History));
         self.bodies.locate(content, is_retained, &mut self.block)
     }
 

@@ -108,7 +108,7 @@ impl Recovery {
 
     /// Queues an entry for its shard, in the compact form if that loses nothing.
     pub(super) fn push_entry(&mut self, entry: RecoveredEntry) {
-        if !entry.key.queue.is_companion() {
+        if !entry.key.queue.is_retention_queue() {
             self.messages += 1;
         }
 
@@ -163,7 +163,7 @@ impl Recovery {
 
             // The rest goes to the shard that owns the queue.
             Recovered::Page(ref page) => {
-                if !page.queue.is_companion() {
+                if !page.queue.is_retention_queue() {
                     self.messages += page.count();
                 }
                 self.owner(page.queue).rest.push_back(item);

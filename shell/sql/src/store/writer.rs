@@ -11,7 +11,7 @@ use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
 use crate::fence::{PendingRestore, Reclaimer};
 use crate::{Error, Fence};
-use packhorse_model::{BrokerClock, Companion, QueueId, ShardId};
+use packhorse_model::{BrokerClock, QueueId, RetentionQueue, ShardId};
 use packhorse_store::{
     BLAME_MS, Batch, Displaced, Event, LargeOp, Op, StoreStatus, Ticket, UncleanExit,
 };
@@ -159,7 +159,7 @@ impl<'a> Writer<'a> {
             status: StoreStatus::default(),
         };
 
-        writer.has_retained = writer.ledger.has_companions();
+        writer.has_retained = writer.ledger.has_retention_queues();
         writer.commit(None).await?;
         if let Some(fence) = &mut writer.fence {
             fence.set_reclaimer(reclaimer(tasks));
@@ -425,7 +425,8 @@ impl<'a> Writer<'a> {
 
 /// Returns by how many messages an operation lengthens a history.
 fn history_growth(op: &Op) -> i64 {
-    let is_history = |queue: QueueId| queue == queue.source().companion(Companion::History);
+    let is_history =
+        |queue: QueueId| queue == queue.source().retention_queue(RetentionQueue::History);
     match op {
         Op::Retain(retain) if is_history(retain.to) => retain.count.into(),
         Op::Acknowledge { queue, first, last } if is_history(*queue) => {

@@ -2,7 +2,7 @@
 
 use crate::node::{Node, database};
 use crate::sample::{A, B, batch, create, head};
-use packhorse_model::{Companion, EntryKey, Head, Overlay, QueueId, Sequence, ShardId};
+use packhorse_model::{EntryKey, Head, Overlay, QueueId, RetentionQueue, Sequence, ShardId};
 use packhorse_postgres::Postgres;
 use packhorse_store::contract::StoreUnderTest;
 use packhorse_store::{
@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const LEVELS: [u8; 3] = [4, 4, 7];
 
 fn queues() -> [QueueId; 4] {
-    let companions = [Companion::Undo, Companion::History].map(|kind| A.companion(kind));
-    [A, B, companions[0], companions[1]]
+    let retention_queues =
+        [RetentionQueue::Undo, RetentionQueue::History].map(|kind| A.retention_queue(kind));
+    [A, B, retention_queues[0], retention_queues[1]]
 }
 
 /// Draws operations that are valid for the messages that exist.
@@ -96,8 +97,8 @@ impl Generator {
         self.of(A).insert(sequence);
     }
 
-    fn retain(&mut self, kind: Companion) {
-        let to = A.companion(kind);
+    fn retain(&mut self, kind: RetentionQueue) {
+        let to = A.retention_queue(kind);
         for sequence in self.choose(A) {
             let retain = Retain {
                 to,
@@ -125,7 +126,7 @@ impl Generator {
         for sequence in self.choose(queue) {
             let mut head = self.new_head();
             let mut to_sequence = self.new_sequence();
-            if target.is_companion() {
+            if target.is_retention_queue() {
                 head = Retain::stored_head(head, 500);
                 to_sequence = sequence;
             }
@@ -158,8 +159,8 @@ impl Generator {
                     self.enqueue(sequence);
                 }
             }
-            3..6 => self.retain(Companion::Undo),
-            6 => self.retain(Companion::History),
+            3..6 => self.retain(RetentionQueue::Undo),
+            6 => self.retain(RetentionQueue::History),
             7 => self.relocate(undo, A),
             8 => {
                 let target = *self.random.pick(&[A, B, history]);
@@ -247,7 +248,7 @@ fn compare_with_memory(server: &Postgres, seed: u64) {
     let mut memory = Memory::new(1, true);
     let mut model = memory.handle(ShardId(0));
 
-    let history = A.companion(Companion::History);
+    let history = A.retention_queue(RetentionQueue::History);
     let setup = || batch([create(A), create(B), Retain::create(history)]);
     node.commit(setup());
     model.submit(setup());

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, ClientSession, Companion, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head,
-    HeadFlags, LaneId, LaneRole, LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits,
-    QueueName, QueueSettings, Reason, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags,
+    LaneId, LaneRole, LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits, QueueName,
+    QueueSettings, Reason, RetentionQueue, ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Batch, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome, LaneOp, LargeOp,
-    Load, LoadLarge, Memory, Meta, Numbers, Op, Prepare, RESERVE, Recovered, Redelivery, Retain,
-    Run, Store, Stored, TxnOp, TxnPart,
+    Batch, Commit, Decide, Event, Handover, Heuristic, HeuristicOutcome, LaneOp, LargeOp, Load,
+    LoadLarge, Memory, Meta, Numbers, Op, PartTotals, Prepare, RESERVE, Recovered, Redelivery,
+    Retain, Run, Store, Stored, TxnOp, TxnPart,
 };
 
 pub(crate) const A: QueueId = QueueId(1);
@@ -247,7 +247,7 @@ fn transactions() -> Batch {
             ops,
             ..TxnPart::default()
         },
-        Figures {
+        PartTotals {
             adds: 2,
             removes: 2,
             bytes: 8,
@@ -314,7 +314,7 @@ fn transactions() -> Batch {
 pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
     write_without_retained(store, &settle);
     let retain = Retain {
-        to: A.companion(Companion::History),
+        to: A.retention_queue(RetentionQueue::History),
         first: 0,
         count: 10,
         left_ms: 900,
@@ -329,7 +329,7 @@ pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
 /// that can be restored.
 pub(crate) fn write_with_moved(store: &mut dyn Store, settle: impl Fn()) {
     write(store, &settle);
-    let undo = B.companion(Companion::Undo);
+    let undo = B.retention_queue(RetentionQueue::Undo);
     let retain = Retain {
         to: undo,
         first: 8,
@@ -433,7 +433,7 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
         (A, 4),
         (A, 8),
         (B, 4),
-        (A.companion(Companion::History), 4),
+        (A.retention_queue(RetentionQueue::History), 4),
     ] {
         store.load(Load {
             queue,

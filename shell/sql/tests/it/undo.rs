@@ -3,7 +3,7 @@
 use crate::node::{Node, database};
 use crate::sample::{A, B, batch, create, head};
 use crate::tables::fill;
-use packhorse_model::{Companion, EntryKey, Overlay, QueueId};
+use packhorse_model::{EntryKey, Overlay, QueueId, RetentionQueue};
 use packhorse_postgres::Postgres;
 use packhorse_store::{Batch, Event, Op, Retain, Stored};
 use std::ops::Range;
@@ -20,7 +20,7 @@ fn number(server: &Postgres, sql: &str) -> u64 {
 }
 
 fn undo_of(queue: QueueId) -> QueueId {
-    queue.companion(Companion::Undo)
+    queue.retention_queue(RetentionQueue::Undo)
 }
 
 fn slices() -> impl Iterator<Item = Range<u64>> {

@@ -261,9 +261,13 @@ impl Campaign<'_> {
         };
         cluster.await_mesh();
         let before = checks();
-        cluster
-            .clients
-            .with(move |clients| clients.books.cluster.oracle.begin_calm(now_us(), limit_us));
+        cluster.clients.with(move |clients| {
+            clients
+                .books
+                .cluster
+                .oracle
+                .begin_quiet_period(now_us(), limit_us)
+        });
         pause(Duration::from_micros(WAIT_LIMIT_US * 3 / 2));
         cluster.until("every kind of visitor to make progress", || {
             Rule::ALL
@@ -272,7 +276,7 @@ impl Campaign<'_> {
         });
         cluster
             .clients
-            .with(|clients| clients.books.cluster.oracle.end_calm(now_us()));
+            .with(|clients| clients.books.cluster.oracle.end_quiet_period(now_us()));
         cluster.await_equal_catalogs();
     }
 }

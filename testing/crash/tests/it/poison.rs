@@ -208,7 +208,7 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
                     .eq((0..count).map(|n| (n, u32::from(start > 0))))
             );
             assert!(broker.queue("DLQ").is_null(), "start {start}");
-            // Probation would cost a flush for every 32 messages, or for each one.
+            // Isolation would cost a flush for every 32 messages, or for each one.
             let flushes = broker.status()["store"]["flushes"].as_u64().unwrap();
             assert!(flushes <= 10, "{flushes} flushes at start {start}");
             if start == 0 {

@@ -130,7 +130,7 @@ impl World {
             });
             shards
                 .flat_map(|shard| shard.table_sizes())
-                .any(|(name, size)| size > 0 && (name == "lane agenda" || may_await_log))
+                .any(|(name, size)| size > 0 && (name == "lane visit schedule" || may_await_log))
         };
         self.now_us < self.phase_since + LANE_TIMERS_US && self.hosts.iter().any(has_timer)
     }

@@ -160,7 +160,7 @@ impl Director {
                     );
                     world.breaches.push(Breach::new("liveness", what));
                 }
-                oracle.end_calm(world.now_us);
+                oracle.end_quiet_period(world.now_us);
                 Some(Stage::Reconnecting)
             }
             Stage::Reconnecting if self.is_healed(world) => Some(Stage::Comparing),
@@ -250,7 +250,7 @@ impl Director {
             self.separate(world, 1, CALM_US);
         }
         let oracle = &mut world.books.cluster.oracle;
-        oracle.begin_calm(world.now_us, WAIT_LIMIT_US);
+        oracle.begin_quiet_period(world.now_us, WAIT_LIMIT_US);
         Stage::Calm(self.rule.count(oracle.checks()))
     }
 

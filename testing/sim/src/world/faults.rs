@@ -11,7 +11,7 @@ use crate::net::Way;
 use crate::plan::{Fault, HITS, Topology};
 use crate::verdict::Occurred;
 use packhorse_history::{Event, MessageId};
-use packhorse_journal::sim::{CrashMode, Effect, Struck, Trouble, Verb};
+use packhorse_journal::sim::{CrashMode, Effect, FaultHit, InjectedFault, Verb};
 use packhorse_workload::Protocol;
 
 /// `Due::EndFault(STOPPED + host)` refers to no fault: it completes the graceful shutdown of that host.
@@ -530,7 +530,7 @@ impl World {
         let id = u64::from(fault.number);
         self.planted.insert(id, (fault.host, fault.kind));
         self.hosts[fault.host].with_disk(|disk| {
-            disk.plant_trouble(Trouble {
+            disk.inject_fault(InjectedFault {
                 id,
                 verb,
                 effect,
@@ -550,10 +550,10 @@ impl World {
     /// Collects the faults that have triggered on a host's disk, and records their hits and the messages they damaged.
     pub(super) fn collect_disk_faults(&mut self, host: usize) {
         let mut struck = std::mem::take(&mut self.struck);
-        self.hosts[host].with_disk(|disk| disk.take_struck(&mut struck));
+        self.hosts[host].with_disk(|disk| disk.take_fault_hits(&mut struck));
         for one in struck.drain(..) {
             let in_flight = self.in_flight(host) > 0;
-            if one.id == Struck::NO_SPACE {
+            if one.id == FaultHit::NO_SPACE {
                 // A full disk counts as one hit, however many operations fail.
                 let full = |active: &&mut ActiveFault| {
                     active.host == host

@@ -475,7 +475,7 @@ impl World {
     fn command(&mut self, draw: &mut Draw, asked: PendingCommand, command: Command) {
         let host = asked.host;
         let shard = draw.below(usize::from(self.hosts[host].setup.shards)) as u16;
-        // Shard 0 is the home of all branches.
+        // Shard 0 is the coordinator of all branches.
         let shard = ShardId(if asked.decides.is_some() { 0 } else { shard });
         self.asked += 1;
         let id = self.asked;

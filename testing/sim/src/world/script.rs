@@ -32,7 +32,7 @@ pub use network::Held;
 use packhorse_broker::{Command, QueuePatch, QueueReport, Reply, ShardReport};
 use packhorse_client_core::{Commits, Decision, Verdict as Outcome};
 use packhorse_history::Event;
-use packhorse_journal::sim::{CrashMode, Effect, Trouble, Verb};
+use packhorse_journal::sim::{CrashMode, Effect, InjectedFault, Verb};
 use packhorse_model::ShardId;
 
 /// Termination by `kill -9`.
@@ -546,7 +546,7 @@ impl Script {
             .planted
             .insert(id, (self.host, fault::Kind::SyncError));
         self.world.hosts[self.host].with_disk(|disk| {
-            disk.plant_trouble(Trouble {
+            disk.inject_fault(InjectedFault {
                 id,
                 verb,
                 effect,

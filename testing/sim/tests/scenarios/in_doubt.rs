@@ -392,7 +392,8 @@ fn killed_when_the_decision_is_durable_and_not_applied() {
 /// Fault scenario FS-29.
 #[test]
 fn a_completed_branch_is_forgotten_after_the_retention_time() {
-    // Twice the retention time, because the branch's home remembers an outcome for longer than the store does.
+    // Twice the retention time, because the branch's coordinator remembers an outcome for longer
+    // than the store does.
     const REMEMBERED_US: u64 = 2 * 600_000_000;
     worlds(2_999, 1, |script| {
         let (fixture, manager, _) =

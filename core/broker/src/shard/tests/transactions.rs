@@ -378,8 +378,8 @@ fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
         }
         rig.run();
         assert_eq!(rig.pinned(), 12);
-        // The time is over at home when work is on its way; where home is here, it is refused at
-        // once.
+        // The time is over at the coordinator when work is on its way; where the coordinator is
+        // here, it is refused at once.
         rig.now.mono_us += 1_500_000;
         let mut refused = 0;
         for queue in [a, b] {
@@ -405,7 +405,7 @@ fn work_that_crosses_a_timeout_is_refused_and_leaves_nothing() {
         assert_eq!(counts(rig, "a"), (0, 0, 0, 0));
     };
     each_with(settings, test);
-    // Home, connection and queue in three shards: the rollback overtakes the message.
+    // Coordinator, connection and queue in three shards: the rollback overtakes the message.
     let mut config = Config {
         shards: 3,
         ..Config::default()

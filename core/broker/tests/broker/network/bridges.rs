@@ -286,7 +286,7 @@ fn stopping_a_bridge_or_broker_leaves_nothing_in_doubt() {
 }
 
 #[test]
-fn deleted_queues_answer_from_their_tomb_and_then_leave_no_lane() {
+fn deleted_queues_answer_from_their_tombstone_and_then_leave_no_lane() {
     meshes(2, |mesh| {
         let delete = || Command::QueueDelete {
             name: "q".into(),
@@ -418,7 +418,7 @@ fn idle_lanes_cost_nothing_even_when_the_bridge_reconnects() {
             assert_eq!(
                 (
                     mesh.bridges(A)[0].connects_total,
-                    mesh[A].table_sizes()["lane agenda"]
+                    mesh[A].table_sizes()["lane visit schedule"]
                 ),
                 (2, 0)
             );

@@ -62,7 +62,7 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
+fn a_consumer_that_reattaches_while_its_unconsumed_return_gets_them_in_order() {
     let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
 
     meshes(2, |mesh| {

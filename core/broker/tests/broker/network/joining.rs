@@ -217,7 +217,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
+fn beyond_the_limit_on_gossip_topic_messages_are_refused() {
     let node = |number: u128, name: u8| OtherNode {
         broker: BrokerId((number << 64 | number).to_be_bytes()),
         subscriptions: vec![

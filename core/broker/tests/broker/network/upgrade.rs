@@ -268,7 +268,7 @@ fn a_server_named_queue_receives_from_other_nodes_during_and_after_the_upgrade()
 fn a_stopped_cluster_without_a_catalog_forms_again_with_its_messages() {
     const LATER_KINDS: [MetaKind; 7] = [
         MetaKind::JoinedCluster,
-        MetaKind::NodeFact,
+        MetaKind::NodeFlag,
         MetaKind::CatalogRecord,
         MetaKind::CatalogHeader,
         MetaKind::CatalogDisposal,

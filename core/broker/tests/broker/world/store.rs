@@ -147,7 +147,7 @@ impl Store for WorldStore {
     }
 
     fn load(&mut self, load: Load) {
-        self.state.borrow_mut().background_loads += u64::from(load.queue.is_companion());
+        self.state.borrow_mut().background_loads += u64::from(load.queue.is_retention_queue());
         self.memory.load(load);
     }
 

@@ -197,14 +197,14 @@ impl Directory {
 
     /// Takes a bucket out, and returns the load of its entries. Messages that are added before
     /// [`Directory::check_in`] form the bucket anew, because the load may miss them.
-    pub(super) fn check_out(&mut self, companion: QueueId, first: Sequence) -> Option<Wait> {
+    pub(super) fn check_out(&mut self, retention_queue: QueueId, first: Sequence) -> Option<Wait> {
         self.outdated.remove(&first);
         let bucket = self.buckets.remove(&first)?;
         self.by_age.remove(&(bucket.oldest_ms, first));
         self.by_due.remove(&(bucket.due_ms, first));
         self.checked_out_ms = Some(bucket.oldest_ms);
         Some(Wait::entries(
-            companion,
+            retention_queue,
             first,
             first + BUCKET_SPAN - 1,
             BUCKET_SPAN as usize,

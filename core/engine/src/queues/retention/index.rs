@@ -5,7 +5,7 @@
 //! logarithm of the list's length.
 //!
 //! The index is derived data. Messages that are missing from it, because their bodies were not
-//! cached or their postings were lost in a crash, form *gaps* that are read from the store.
+//! cached or their postings were lost in a crash, form gaps that are read from the store.
 
 use super::chunk::{self, Position, Posting};
 use super::directory::{BUCKET_SPAN, Directory, bucket_of};
@@ -14,7 +14,7 @@ use super::record::{IndexRecord, MAX_TIER, Merge, Run};
 use crate::retained::RetainedScan;
 use packhorse_content::{FIELDS_BYTES, for_each_id};
 use packhorse_model::{
-    Companion, ContentFormat, Head, HeadFlags, QueueId, Seed, Sequence, SortedMap,
+    ContentFormat, Head, HeadFlags, QueueId, RetentionQueue, Seed, Sequence, SortedMap,
 };
 use packhorse_queue::Section;
 use packhorse_store::{Batch, Op, Retain, Stored};
@@ -73,7 +73,7 @@ struct Pending {
 
 #[derive(Debug)]
 pub(super) struct Index {
-    companion: QueueId,
+    retention_queue: QueueId,
     pub(super) record: IndexRecord,
     pending: Pending,
     gaps: SortedMap<(Section, Sequence), Gap>,
@@ -82,7 +82,7 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn new(queue: QueueId, key: (u64, u64)) -> Index {
         Index {
-            companion: queue.companion(Companion::Index),
+            retention_queue: queue.retention_queue(RetentionQueue::Index),
             record: IndexRecord {
                 key,
                 ..IndexRecord::default()
@@ -198,7 +198,7 @@ impl Index {
         if !postings.is_empty() {
             let tier = (postings.len() as u64 / 4).max(1).ilog(FAN_IN);
             let run = self.allocate(tier as u8, newest_ms);
-            batch.push(Retain::create(self.companion));
+            batch.push(Retain::create(self.retention_queue));
             self.write(batch, run, 0..run.chunks(), postings);
             self.record.runs.push(run);
         }
@@ -234,7 +234,7 @@ impl Index {
         for (part, postings) in parts.zip(chunks) {
             let body = batch.share_body(chunk::encode(postings).into());
             batch.push(Op::Enqueue {
-                queue: self.companion,
+                queue: self.retention_queue,
                 sequence: run.first_chunk + part,
                 head: CHUNK_HEAD,
                 content: Stored::Body(body),
@@ -248,7 +248,7 @@ impl Index {
         let before = self.record.runs.len();
         for run in self.record.runs.extract_if(.., |run| matches(run)) {
             batch.push(Op::Acknowledge {
-                queue: self.companion,
+                queue: self.retention_queue,
                 first: run.first_chunk,
                 last: run.first_chunk + run.chunks() - 1,
             });
@@ -264,7 +264,7 @@ impl Index {
     /// Deletes all chunks, including any that the record does not know.
     pub(super) fn clear(&mut self, batch: &mut Batch) {
         batch.push(Op::Acknowledge {
-            queue: self.companion,
+            queue: self.retention_queue,
             first: 0,
             last: Retain::RESERVED,
         });
@@ -340,7 +340,7 @@ impl Index {
 
     pub(super) fn load_chunk(&self, chunk: Sequence) -> Wait {
         Wait::Bodies {
-            companion: self.companion,
+            retention_queue: self.retention_queue,
             from: chunk,
             count: 1,
         }

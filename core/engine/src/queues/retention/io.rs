@@ -1,4 +1,4 @@
-//! What the job of a list can wait for, and what it then gets.
+//! What the task of a list can wait for, and what it then gets.
 
 use crate::context::Context;
 use crate::mail::{Body, QueuesMail};
@@ -13,7 +13,7 @@ pub(super) enum Wait {
     /// For entries, which are read once the ticket is durable.
     Entries(LoadEntries, Ticket),
     Bodies {
-        companion: QueueId,
+        retention_queue: QueueId,
         from: Sequence,
         count: u32,
     },
@@ -27,7 +27,7 @@ pub(super) enum Wait {
 }
 
 pub(crate) enum Reply<'a> {
-    /// The job begins, or its [`Wait::Flush`] is over.
+    /// The task begins, or its [`Wait::Flush`] is over.
     Proceed,
     Entries(Vec<RecoveredEntry>),
     Bodies(&'a Loaded),
@@ -38,16 +38,16 @@ pub(crate) enum Reply<'a> {
 }
 
 impl Wait {
-    /// Waits for the first `count` entries of a companion in an inclusive range.
+    /// Waits for the first `count` entries of a retention queue in an inclusive range.
     pub(super) fn entries(
-        companion: QueueId,
+        retention_queue: QueueId,
         first: Sequence,
         last: Sequence,
         count: usize,
         after: Ticket,
     ) -> Wait {
         let load = LoadEntries {
-            queue: companion,
+            queue: retention_queue,
             level: Retain::LEVEL,
             first,
             last,
@@ -68,10 +68,10 @@ impl Wait {
                 cx.storage.load_entries(load, after);
             }
             Wait::Bodies {
-                companion,
+                retention_queue,
                 from,
                 count,
-            } => cx.storage.peek_retained(companion, from, count),
+            } => cx.storage.peek_retained(retention_queue, from, count),
             Wait::File { id, offset, length } => {
                 cx.storage
                     .large()

@@ -10,7 +10,7 @@ use super::unstored::{Unstored, UnstoredMessage};
 use crate::context::Context;
 use crate::retained::{ListReport, Loss, LossCause, Periods, SectionReport};
 use packhorse_lane::wire::{Trailing, Wire};
-use packhorse_model::{Companion, Content, EntryKey, Head, Overlay, QueueId, Sequence};
+use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, RetentionQueue, Sequence};
 use packhorse_queue::{Queue, Retained, RetentionChange, Section};
 use packhorse_store::{Displaced, MetaKind, Op, RecoveredEntry, Retain, Stored, Ticket};
 
@@ -440,7 +440,7 @@ impl List {
         write_entry(cx, copy, head, content);
     }
 
-    /// Creates the companion of a section, if the store may lack it.
+    /// Creates the retention queue of a section, if the store may lack it.
     fn create_if_empty(&mut self, cx: &mut Context, section: Section) {
         if self.directory(section).oldest_ms().is_none() {
             cx.storage
@@ -539,8 +539,9 @@ impl List {
 
     /// Deletes everything that the store has of a deleted queue.
     pub(super) fn delete(&self, cx: &mut Context) {
-        let companions = Companion::ALL.map(|companion| self.queue.companion(companion));
-        for id in companions.into_iter().chain([self.queue]) {
+        let retention_queues =
+            RetentionQueue::ALL.map(|retention_queue| self.queue.retention_queue(retention_queue));
+        for id in retention_queues.into_iter().chain([self.queue]) {
             cx.storage.batch().push(Op::QueueDelete { id });
         }
         cx.storage

@@ -12,7 +12,7 @@ use packhorse_queue::{Queue, Section};
 use packhorse_store::{LoadedEntries, Shortfall, Ticket};
 use std::collections::VecDeque;
 
-/// The most lists whose jobs wait for the store at once. Each may hold about 1 MiB, and must leave
+/// The most lists whose tasks wait for the store at once. Each may hold about 1 MiB, and must leave
 /// most of the shard's loads to its consumers.
 const MAX_BUSY: usize = 8;
 /// The most lists of deleted queues, not counting those that can be restored. Clients can create
@@ -115,7 +115,7 @@ impl Lists {
         }
     }
 
-    /// Starts the jobs of the lists that are ready.
+    /// Starts the tasks of the lists that are ready.
     #[inline(never)]
     pub(in crate::queues) fn run(&mut self, cx: &mut Context, slots: &Slots) {
         while self.has_ready()
@@ -185,7 +185,7 @@ impl Lists {
         self.memory_bytes += scheduled.memory_bytes;
     }
 
-    /// Passes the store's reply to the job that waits for it, unless the list is gone.
+    /// Passes the store's reply to the task that waits for it, unless the list is gone.
     pub(crate) fn resume(&mut self, cx: &mut Context, id: QueueId, reply: Reply<'_>) {
         let Some(scheduled) = self.all.get_mut(&id) else {
             return;
@@ -208,7 +208,7 @@ impl Lists {
         }
     }
 
-    /// Passes loaded entries to their job, with those of the range that only memory has.
+    /// Passes loaded entries to their task, with those of the range that only memory has.
     pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
         let load = loaded.load;
         let id = load.queue.source();
@@ -327,7 +327,7 @@ impl Lists {
         if let Some(slot) = slots.find(id) {
             report.name = slots[slot].name().clone();
             report.retain_ms = slots[slot].policy().retain_ms;
-            if slots.admission(slot) == Admission::Defunct {
+            if slots.admission(slot) == Admission::Terminating {
                 report.deleted_ms = Some(report.now_ms);
             }
         } else if report.deleted_ms.is_none() {

@@ -1,7 +1,7 @@
 //! Lends restorable messages to a restore, which moves their entries into a queue.
 //!
 //! The target's shard writes those moves, and an entry that had been trimmed or erased meanwhile
-//! would arrive without a body. So the loan is the list's one job until the moves are durable.
+//! would arrive without a body. So the loan is the list's one task until the moves are durable.
 
 use super::directory::bucket_of;
 use super::io::{Reply, Wait};

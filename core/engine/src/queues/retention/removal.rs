@@ -9,8 +9,9 @@ use packhorse_queue::Section;
 use packhorse_store::RecoveredEntry;
 
 pub(super) fn check_out(list: &mut List, section: Section, bucket: Sequence) -> Option<Wait> {
-    let companion = section.of(list.queue);
-    list.directory_mut(section).check_out(companion, bucket)
+    let retention_queue = section.of(list.queue);
+    list.directory_mut(section)
+        .check_out(retention_queue, bucket)
 }
 
 /// Removes entries of a bucket that is checked out.

@@ -168,7 +168,7 @@ impl Scan {
                 length: FILE_READ_BYTES.min(self.wanted_bytes(message) - offset) as u32,
             },
             None => Wait::Bodies {
-                companion: message.section.of(self.found.queue),
+                retention_queue: message.section.of(self.found.queue),
                 from: message.sequence,
                 count: (self.found.messages.len() - self.reading) as u32,
             },

@@ -1,7 +1,7 @@
 //! The restorable messages that only memory has: non-persistent ones that their queue never wrote.
 //!
 //! They stay in memory, so that neither their removal nor their restore needs disk space. The
-//! directory counts them like any others, and a job gets them among the entries that it loads.
+//! directory counts them like any others, and a task gets them among the entries that it loads.
 
 use super::directory::disk_bytes;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
-//! Runs the *jobs* of one list: short pieces of work that wait for the store.
+//! Runs the tasks of one list, which are short and wait for the store.
 //!
-//! A list runs one job at a time, so no job sees another one's work half done. Queries take turns
+//! A list runs one task at a time, so no task sees another one's work half done. Queries take turns
 //! with upkeep.
 
 use super::chunk::{Position, Posting};
@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 /// A replay that reads nothing for this long no longer keeps its messages on a full disk.
 const STALLED_MS: u64 = 10_000;
 
-enum Job {
+enum ListTask {
     Scan(Asker, Scan),
     Lookup(Asker, Box<Lookup>),
     Erase(Asker, Erase),
@@ -35,18 +35,18 @@ enum Job {
     FillGap(Section, Scan),
 }
 
-impl Job {
-    /// Returns what the job waits for next, or `None` if it only has to finish.
+impl ListTask {
+    /// Returns what the task waits for next, or `None` if it only has to finish.
     fn step(&mut self, list: &mut List, cx: &mut Context, reply: Reply<'_>) -> Option<Wait> {
         match self {
-            Job::Scan(_, scan) | Job::FillGap(_, scan) => scan.step(list, reply),
-            Job::Lookup(_, lookup) => lookup.step(list, cx, reply),
-            Job::Erase(_, erase) => erase.step(list, cx, reply),
-            Job::Loan(loan) => loan.step(list, cx, reply),
-            Job::WriteUnstored => list.write_unstored(cx).then_some(Wait::Flush),
-            Job::RetainRemains => remains::step(list, cx, reply),
-            Job::Trim(trim) => trim.step(list, cx, reply),
-            Job::Merge(reader, postings) => {
+            ListTask::Scan(_, scan) | ListTask::FillGap(_, scan) => scan.step(list, reply),
+            ListTask::Lookup(_, lookup) => lookup.step(list, cx, reply),
+            ListTask::Erase(_, erase) => erase.step(list, cx, reply),
+            ListTask::Loan(loan) => loan.step(list, cx, reply),
+            ListTask::WriteUnstored => list.write_unstored(cx).then_some(Wait::Flush),
+            ListTask::RetainRemains => remains::step(list, cx, reply),
+            ListTask::Trim(trim) => trim.step(list, cx, reply),
+            ListTask::Merge(reader, postings) => {
                 reader.step(list, cx, reply, |posting| postings.push(posting))
             }
         }
@@ -54,14 +54,14 @@ impl Job {
 
     fn finish(self, list: &mut List, cx: &mut Context) {
         match self {
-            Job::Scan(asker, Scan { mut found, .. }) => {
+            ListTask::Scan(asker, Scan { mut found, .. }) => {
                 for message in &mut found.messages {
                     message.periods = Some(list.periods(message.left_ms));
                 }
                 cx.outbox.post(answer(asker, found));
             }
-            Job::Lookup(asker, lookup) => cx.outbox.post(answer(asker, lookup.found)),
-            Job::Erase(asker, Erase { erased, .. }) => {
+            ListTask::Lookup(asker, lookup) => cx.outbox.post(answer(asker, lookup.found)),
+            ListTask::Erase(asker, Erase { erased, .. }) => {
                 let found = Found {
                     erased,
                     ..Found::nothing(list.queue)
@@ -69,11 +69,11 @@ impl Job {
                 cx.send_when_durable(cx.shard(), answer(asker, found));
             }
 
-            Job::Merge(reader, postings) if !reader.has_failed => {
+            ListTask::Merge(reader, postings) if !reader.has_failed => {
                 list.index.finish_merge_step(cx.storage.batch(), postings);
                 list.is_changed = true;
             }
-            Job::FillGap(section, Scan { request, found, .. }) => {
+            ListTask::FillGap(section, Scan { request, found, .. }) => {
                 for message in found.messages {
                     if let Some(start) = &message.content {
                         let position = Position::new(section, message.sequence);
@@ -92,11 +92,11 @@ impl Job {
                 }
             }
 
-            Job::Loan(_)
-            | Job::WriteUnstored
-            | Job::RetainRemains
-            | Job::Trim(_)
-            | Job::Merge(..) => {}
+            ListTask::Loan(_)
+            | ListTask::WriteUnstored
+            | ListTask::RetainRemains
+            | ListTask::Trim(_)
+            | ListTask::Merge(..) => {}
         }
     }
 }
@@ -113,7 +113,7 @@ struct Question {
 
 pub(super) struct Worker {
     pub(super) list: List,
-    job: Option<Job>,
+    task: Option<ListTask>,
     questions: VecDeque<Question>,
     is_upkeep_next: bool,
 }
@@ -122,24 +122,24 @@ impl Worker {
     pub(super) fn new(list: List) -> Worker {
         Worker {
             list,
-            job: None,
+            task: None,
             questions: VecDeque::new(),
             is_upkeep_next: false,
         }
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.job.is_some()
+        self.task.is_some()
     }
 
     pub(super) fn is_trimming(&self) -> bool {
-        matches!(self.job, Some(Job::Trim(_)))
+        matches!(self.task, Some(ListTask::Trim(_)))
     }
 
     /// Returns who may be moving messages out of the list.
     pub(super) fn borrower(&self) -> Option<Asker> {
-        match &self.job {
-            Some(Job::Loan(loan)) if loan.is_granted() => Some(loan.asker),
+        match &self.task {
+            Some(ListTask::Loan(loan)) if loan.is_granted() => Some(loan.asker),
             _ => None,
         }
     }
@@ -159,21 +159,21 @@ impl Worker {
         });
     }
 
-    /// Continues the running job.
+    /// Continues the running task.
     pub(super) fn resume(&mut self, cx: &mut Context, reply: Reply<'_>) {
-        let Some(mut job) = self.job.take() else {
+        let Some(mut task) = self.task.take() else {
             return;
         };
-        match job.step(&mut self.list, cx, reply) {
+        match task.step(&mut self.list, cx, reply) {
             Some(wait) => {
                 wait.submit(cx, self.list.queue);
-                self.job = Some(job);
+                self.task = Some(task);
             }
-            None => job.finish(&mut self.list, cx),
+            None => task.finish(&mut self.list, cx),
         }
     }
 
-    /// Runs jobs until one must wait. If none does, returns when the list has work again.
+    /// Runs tasks until one must wait. If none does, returns when the list has work again.
     ///
     /// The queue has reported every message that left before `reported_ms`.
     pub(super) fn run(&mut self, cx: &mut Context, reported_ms: u64) -> Option<u64> {
@@ -191,8 +191,8 @@ impl Worker {
         self.list.forget_past(now_ms, reported_ms);
         self.list.save(cx);
 
-        while let Some(job) = self.next_job(now_ms) {
-            self.job = Some(job);
+        while let Some(task) = self.next_task(now_ms) {
+            self.task = Some(task);
             self.resume(cx, Reply::Proceed);
             if self.is_busy() {
                 return None;
@@ -208,7 +208,7 @@ impl Worker {
             .min()
     }
 
-    /// Stores the pending part of the index, unless a job is running, which may be filling a gap.
+    /// Stores the pending part of the index, unless a task is running, which may be filling a gap.
     pub(super) fn store_postings(&mut self, cx: &mut Context, reported_ms: u64) {
         if !self.is_busy() && self.list.index.pending_due_ms(cx.broker_ms()).is_some() {
             self.list
@@ -218,14 +218,14 @@ impl Worker {
         }
     }
 
-    fn next_job(&mut self, now_ms: u64) -> Option<Job> {
+    fn next_task(&mut self, now_ms: u64) -> Option<ListTask> {
         if self.list.must_write() {
-            return Some(Job::WriteUnstored);
+            return Some(ListTask::WriteUnstored);
         }
         self.list.unstored.copy_shared();
 
         if self.list.record.remains.is_some() {
-            return Some(Job::RetainRemains);
+            return Some(ListTask::RetainRemains);
         }
 
         self.is_upkeep_next = !self.is_upkeep_next;
@@ -236,7 +236,7 @@ impl Worker {
         }
     }
 
-    fn next_query(&mut self) -> Option<Job> {
+    fn next_query(&mut self) -> Option<ListTask> {
         let question = self.questions.pop_front()?;
 
         // A lookup needs all earlier messages in the index. Other queries pass it meanwhile.
@@ -255,40 +255,42 @@ impl Worker {
 
         let asker = question.asker;
         Some(match question.query {
-            Query::Scan(request) => Job::Scan(asker, Scan::new(&self.list, request)),
+            Query::Scan(request) => ListTask::Scan(asker, Scan::new(&self.list, request)),
             Query::Find { id, content_bytes } => {
-                Job::Lookup(asker, Box::new(Lookup::new(&self.list, &id, content_bytes)))
+                ListTask::Lookup(asker, Box::new(Lookup::new(&self.list, &id, content_bytes)))
             }
-            Query::Erase(sequences) => Job::Erase(asker, Erase::new(sequences, None)),
-            Query::Lend(sequences) => Job::Loan(Loan::new(asker, sequences)),
+            Query::Erase(sequences) => ListTask::Erase(asker, Erase::new(sequences, None)),
+            Query::Lend(sequences) => ListTask::Loan(Loan::new(asker, sequences)),
             Query::MarkForwarded { sequences, bridge } => {
-                Job::Erase(asker, Erase::new(sequences, Some(bridge)))
+                ListTask::Erase(asker, Erase::new(sequences, Some(bridge)))
             }
         })
     }
 
-    fn next_upkeep(&mut self, now_ms: u64) -> Option<Job> {
+    fn next_upkeep(&mut self, now_ms: u64) -> Option<ListTask> {
         if let Some(trim) = Trim::due(&self.list, now_ms) {
-            return Some(Job::Trim(trim));
+            return Some(ListTask::Trim(trim));
         }
         if let Some(chunks) = self.list.index.next_merge_step() {
-            return Some(Job::Merge(ChunkReader::new(chunks), Vec::new()));
+            return Some(ListTask::Merge(ChunkReader::new(chunks), Vec::new()));
         }
         self.fill_gap(Section::History)
     }
 
-    fn fill_gap(&mut self, section: Section) -> Option<Job> {
+    fn fill_gap(&mut self, section: Section) -> Option<ListTask> {
         let request = self.list.index.take_gap(section)?;
-        Some(Job::FillGap(section, Scan::new(&self.list, request)))
+        Some(ListTask::FillGap(section, Scan::new(&self.list, request)))
     }
 
     /// Deletes the list, and answers its queries with nothing.
     pub(super) fn delete(self, cx: &mut Context) {
         self.list.delete(cx);
 
-        let running = match self.job {
-            Some(Job::Scan(asker, _) | Job::Lookup(asker, _) | Job::Erase(asker, _)) => Some(asker),
-            Some(Job::Loan(loan)) => Some(loan.asker),
+        let running = match self.task {
+            Some(
+                ListTask::Scan(asker, _) | ListTask::Lookup(asker, _) | ListTask::Erase(asker, _),
+            ) => Some(asker),
+            Some(ListTask::Loan(loan)) => Some(loan.asker),
             _ => None,
         };
         for asker in running

@@ -8,7 +8,7 @@ use crate::mail::{AdvisoryKind, ClientKey, Message, Payload};
 use crate::publish::{SharedBody, TopicCopy};
 use crate::queues::copies::{enqueue_copy, remember_identity};
 use packhorse_content::{Location, MessageFields, topic_annotation};
-use packhorse_lane::wire::Audience;
+use packhorse_lane::wire::SubscriberSet;
 use packhorse_model::{EntryKey, Head, Overlay, QueueKind, Sequence};
 use packhorse_queue::Queue;
 use std::cell::LazyCell;
@@ -142,7 +142,12 @@ impl TopicsMut<'_> {
 
         // Keep the message for retroactive consumers, unless it was forwarded for one subscription.
         let limit = self.driver.slots[slot].policy().retroactive_messages;
-        if limit > 0 && !matches!(source.audience, Some(Audience::Subscription { .. })) {
+        if limit > 0
+            && !matches!(
+                source.subscriber_set,
+                Some(SubscriberSet::Subscription { .. })
+            )
+        {
             self.topics
                 .retained
                 .add(cx, slot, self.topics.serial, message, limit);

@@ -140,11 +140,13 @@ impl TopicsMut<'_> {
 
         // Fan out from a temporary source whose only target is the new subscription.
         let Source {
-            audience, targets, ..
+            subscriber_set,
+            targets,
+            ..
         } = self.source_mut(slot);
         let only = SortedMap::from_iter([(subscription, targets[&subscription].clone())]);
         let source = Source {
-            audience: *audience,
+            subscriber_set: *subscriber_set,
             targets: only,
             ..Source::default()
         };

@@ -3,7 +3,7 @@
 //! They are stored among the queue's own settings, where nodes of older versions expect them. But
 //! nobody has chosen them, so an operator's address rule or stored policy ranks above them.
 
-use crate::mail::Choosers;
+use crate::mail::SettingAuthors;
 use crate::topology::policies::stored::Selection;
 use packhorse_catalog::DeclaredQueue;
 use packhorse_model::{AddressRule, PolicyPatch, QueueType, REROUTING_QUEUE};
@@ -66,17 +66,17 @@ pub(super) fn queue_type(declaration: &DeclaredQueue) -> QueueType {
     }
 }
 
-/// Returns whether an operator's value for `setting` must be marked with a chooser, so that it is
+/// Returns whether an operator's value for `setting` must be marked with an author, so that it is
 /// not mistaken for the protocol's default. `dead_letter` is excluded: it names a queue, and such
-/// settings always have a chooser.
-pub(super) fn needs_chooser(setting: &str) -> bool {
+/// settings always have an author.
+pub(super) fn needs_author(setting: &str) -> bool {
     setting != "dead_letter" && DEFAULTS.iter().any(|default| default.setting == setting)
 }
 
 /// Removes the defaults that `rules` or `policies` override from the own settings of a declared queue.
 pub(super) fn remove_overridden(
     own: &mut PolicyPatch,
-    choosers: &Choosers,
+    authors: &SettingAuthors,
     declaration: &DeclaredQueue,
     rules: &[&AddressRule],
     policies: &Selection,
@@ -105,7 +105,7 @@ pub(super) fn remove_overridden(
         } else {
             classic
         };
-        let is_chosen = needs_chooser(setting) && choosers.get(setting).is_some();
+        let is_chosen = needs_author(setting) && authors.get(setting).is_some();
         let is_mere_default = own.get(setting) == Some(value)
             && !is_chosen
             && declaration.effective(argument).is_none();

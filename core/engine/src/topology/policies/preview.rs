@@ -9,7 +9,7 @@ use crate::command::{
 };
 use crate::config::Config;
 use crate::context::Context;
-use crate::mail::{Choosers, Principal, QueueDefinition};
+use crate::mail::{Principal, QueueDefinition, SettingAuthors};
 use crate::topology::Topology;
 use packhorse_catalog::DeclaredQueue;
 use packhorse_model::{Policy, PolicyPatch, PolicySetting, QueueId};
@@ -173,14 +173,14 @@ impl Topology {
         self.compare(config, queue, &after, &PolicyPatch::default())
     }
 
-    /// Revises a queue whose `own` settings and `choosers` would be replaced by an update that
+    /// Revises a queue whose `own` settings and `authors` would be replaced by an update that
     /// sets the values in `requested`.
     pub fn revise_own_settings(
         &self,
         config: &Config,
         queue: &QueueDefinition,
         mut own: PolicyPatch,
-        choosers: &Choosers,
+        authors: &SettingAuthors,
         requested: &PolicyPatch,
     ) -> Revision {
         let updated = QueueDefinition {
@@ -188,7 +188,7 @@ impl Topology {
             ..queue.clone()
         };
         let policies = self.selection_of(queue);
-        self.remove_overridden_defaults(queue, &mut own, choosers, &policies);
+        self.remove_overridden_defaults(queue, &mut own, authors, &policies);
 
         // An update makes a queue a declared one.
         let layers = Layers {

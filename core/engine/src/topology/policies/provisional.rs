@@ -111,7 +111,7 @@ impl Topology {
     }
 
     /// Makes the policies provisional, or begins to make them final, if that is due.
-    pub fn follow_currency(&mut self, cx: &mut Context) {
+    pub fn follow_read_lease(&mut self, cx: &mut Context) {
         let is_restoring = self.policies.stored.next_to_restore.is_some();
         let is_provisional = self.policies.is_provisional && !is_restoring;
 

@@ -15,11 +15,11 @@ impl Judge<'_, '_> {
             receipt.is_confirmed() && receipt.end == End::Acknowledged && receipt.tx == NONE
         };
         if let Some(acknowledged) = receipts.iter().find(confirmed)
-            && let Some(fate) = self.case.fates.first()
+            && let Some(observed) = self.case.letters.first()
         {
             self.report_seen_after_ack(
                 acknowledged,
-                fate.place,
+                observed.place,
                 "it was found in another queue",
                 report,
             );

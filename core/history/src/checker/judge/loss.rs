@@ -38,7 +38,7 @@ impl Judge<'_, '_> {
             sent,
             receipts,
             misrouted,
-            fates,
+            letters,
             ..
         } = self.case;
         let stored_at = match (sent.answer, receipts.first()) {
@@ -51,7 +51,7 @@ impl Judge<'_, '_> {
         }
 
         let acknowledged = |receipt: &Receipt| receipt.end == End::Acknowledged;
-        if *misrouted || !fates.is_empty() || receipts.iter().any(acknowledged) {
+        if *misrouted || !letters.is_empty() || receipts.iter().any(acknowledged) {
             report.count_checked(Invariant::Lost, u64::from(sent.persistent));
             return false;
         }

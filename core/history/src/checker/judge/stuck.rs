@@ -23,7 +23,7 @@ impl Judge<'_, '_> {
             sent,
             receipts,
             misrouted,
-            fates,
+            letters,
             ..
         } = self.case;
         let queue = self.record.queues.get(sent.queue);
@@ -36,7 +36,7 @@ impl Judge<'_, '_> {
         if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
             return;
         }
-        if *misrouted || !fates.is_empty() || !queue.presettled_lost.is_empty() {
+        if *misrouted || !letters.is_empty() || !queue.presettled_lost.is_empty() {
             return;
         }
 

@@ -6,7 +6,7 @@ use packhorse_model::{
     ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Commit, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Prepare,
+    Ahead, Batch, Commit, Decide, Heuristic, HeuristicOutcome, Numbers, Op, PartTotals, Prepare,
     Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use std::collections::BTreeMap;
@@ -151,7 +151,7 @@ impl History {
         }
         self.transactions.count += 1;
         let number = self.transactions.count;
-        // Use several homes, so that ids are not ordered by number.
+        // Use several coordinators, so that ids are not ordered by number.
         (
             TxnId {
                 run: 1,
@@ -308,7 +308,7 @@ impl History {
                     (
                         queue,
                         part,
-                        Figures {
+                        PartTotals {
                             adds: u64::from(*adds),
                             removes: removes.len() as u64,
                             bytes: 9,

@@ -142,7 +142,7 @@ fn all() -> Batch {
         xid: None,
         at_ms: 0,
     })));
-    let figures = Figures {
+    let totals = PartTotals {
         adds: 1,
         removes: 2,
         bytes: 3,
@@ -150,7 +150,7 @@ fn all() -> Batch {
     let mut parts = vec![(
         QueueId(1),
         part(vec![add(&mut batch, 3, b""), large]),
-        figures,
+        totals,
     )];
     parts.push((
         Q,
@@ -158,7 +158,7 @@ fn all() -> Batch {
             ahead: full.ahead,
             ..part(returns.to_vec())
         },
-        Figures::default(),
+        PartTotals::default(),
     ));
     let prepare = Prepare {
         txn: txn(),
@@ -314,7 +314,7 @@ fn each_transaction_operation_round_trips() {
                     found.parts.iter(),
                     told.parts
                         .iter()
-                        .map(|(queue, part)| (*queue, part, Figures::default())),
+                        .map(|(queue, part)| (*queue, part, PartTotals::default())),
                 );
                 if let [first, second] = &found.parts[..] {
                     assert_eq!(
@@ -334,7 +334,7 @@ fn each_transaction_operation_round_trips() {
                     found.parts.iter(),
                     told.parts
                         .iter()
-                        .map(|(queue, part, figures)| (*queue, part, *figures)),
+                        .map(|(queue, part, totals)| (*queue, part, *totals)),
                 );
                 assert_eq!(
                     ops(&found.parts[0].works, &content),
@@ -365,18 +365,15 @@ fn each_transaction_operation_round_trips() {
 
 fn parts<'a>(
     found: impl ExactSizeIterator<Item = &'a Part>,
-    told: impl ExactSizeIterator<Item = (QueueId, &'a TxnPart, Figures)>,
+    told: impl ExactSizeIterator<Item = (QueueId, &'a TxnPart, PartTotals)>,
 ) {
     assert_eq!(found.len(), told.len());
-    for (found, (queue, told, figures)) in found.zip(told) {
+    for (found, (queue, told, totals)) in found.zip(told) {
         assert_eq!(
             (found.queue, found.ahead, found.numbers),
             (queue, told.ahead, told.numbers)
         );
-        assert_eq!(
-            (found.figures, found.works.len()),
-            (figures, told.ops.len())
-        );
+        assert_eq!((found.totals, found.works.len()), (totals, told.ops.len()));
     }
 }
 
@@ -426,8 +423,8 @@ fn impossible_values_are_refused() {
     ]
     .concat();
     assert!(refused(code::FORGET, &long));
-    // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown
-    // flag.
+    // Refused: a coordinator shard above 16 bits, an unknown operation kind, and a part with an
+    // unknown flag.
     let mut ahead = Vec::new();
     put_txn(&mut ahead, txn());
     put_u64(&mut ahead, 1);

@@ -5,7 +5,7 @@
 //! The scrub must find no damage.
 
 use super::stores::{play, workload};
-use super::{Case, Player, Point, Tally};
+use super::{Case, Point, Tally, WorkloadDriver};
 use crate::bytes_io::Rng;
 use crate::repair::{Inspection, begin_copy, finish_copy};
 use crate::sim::{SimDisk, workloads};
@@ -20,7 +20,7 @@ struct Backup {
 }
 
 impl Backup {
-    fn begin(player: &Player) -> Backup {
+    fn begin(player: &WorkloadDriver) -> Backup {
         let snapshot = player
             .sim
             .with_log(|log| log.begin_snapshot())
@@ -39,7 +39,7 @@ impl Backup {
     }
 
     /// Copies one file. Returns false once there is none left.
-    fn step(&mut self, player: &Player) -> bool {
+    fn step(&mut self, player: &WorkloadDriver) -> bool {
         let Some(SnapshotFile {
             name,
             copied_bytes,

@@ -1,6 +1,6 @@
 //! Runs workloads to produce stores for the tests of damage, salvage and backups.
 
-use super::{EARLIER_TURNS, Player};
+use super::{EARLIER_TURNS, WorkloadDriver};
 use crate::sim::model::{Model, Payload};
 use crate::sim::{CrashMode, SimDisk, Workload, workloads};
 use bytes::Bytes;
@@ -38,7 +38,7 @@ pub(in crate::sim) fn workload(n: u64) -> Workload {
 }
 
 /// Runs one turn of several workloads in rotation.
-fn mixed(player: &mut Player, turn: u64) {
+fn mixed(player: &mut WorkloadDriver, turn: u64) {
     const PARTS: [&str; 6] = [
         "paging",
         "branches",
@@ -60,13 +60,13 @@ fn mixed(player: &mut Player, turn: u64) {
 pub(super) fn play(
     workload: &Workload,
     seed: u64,
-    after_step: &mut dyn FnMut(&Player),
-) -> (Player, History) {
+    after_step: &mut dyn FnMut(&WorkloadDriver),
+) -> (WorkloadDriver, History) {
     let mut history = History::new();
     let mut disk = SimDisk::new(seed);
     disk.set_slow(workload.slow);
     let mut player =
-        Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
+        WorkloadDriver::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
 
     for earlier_run in 0..workload.earlier {
         for turn in 0..EARLIER_TURNS {
@@ -77,7 +77,7 @@ pub(super) fn play(
         let mut state = player.state().clone();
         state.start();
         let disk = player.sim.disk().crash(CrashMode::Kill, 0);
-        player = Player::open(disk, workload, seed + earlier_run + 1, state)
+        player = WorkloadDriver::open(disk, workload, seed + earlier_run + 1, state)
             .expect("a killed store opens");
     }
 
@@ -122,7 +122,7 @@ pub(in crate::sim) fn store(
 }
 
 /// Adds to `history` every body that an entry has had during the player's run.
-fn record(history: &mut History, player: &Player) {
+fn record(history: &mut History, player: &WorkloadDriver) {
     for (key, entry) in player.states.iter().flat_map(|state| &state.entries) {
         if let Payload::Bytes(bytes) = &entry.content {
             let bodies = history.entry(*key).or_default();

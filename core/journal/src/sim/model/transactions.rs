@@ -6,7 +6,7 @@ use packhorse_model::{
     ClientSession, DuplicateId, EntryKey, Head, ProducerId, QueueId, Sequence, TxnId, Xid,
 };
 use packhorse_store::{
-    Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Recovered, RecoveredBranch,
+    Heuristic, HeuristicOutcome, LostPart, Numbers, Op, PartTotals, Recovered, RecoveredBranch,
     RecoveredWork, Redelivery, TxnOp, TxnPart,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,9 +128,9 @@ impl Model {
             Op::Prepare(prepare) => {
                 let mut parts = BTreeMap::new();
                 let mut volatile = 0;
-                for (queue, part, figures) in &prepare.parts {
+                for (queue, part, totals) in &prepare.parts {
                     let works = self.take_all_ops(prepare.txn, *queue, part, pieces);
-                    volatile += figures.adds + figures.removes - messages(&works);
+                    volatile += totals.adds + totals.removes - messages(&works);
                     for work in &works {
                         if let Work::Remove(sequence, ..) = *work
                             && let Some(entry) = self.entries.get_mut(&EntryKey {
@@ -395,7 +395,7 @@ impl Model {
             let Some(found) = branches.get(xid) else {
                 return Some(format!("branch {xid} is missing"));
             };
-            let mut figures = Vec::new();
+            let mut totals = Vec::new();
             for (queue, works) in expected.parts.iter().filter(|(_, works)| !works.is_empty()) {
                 let found = parts.remove(&(expected.txn, *queue)).unwrap_or_default();
                 if found.len() != works.len()
@@ -408,7 +408,7 @@ impl Model {
                         "branch {xid} has {found:?} in queue {queue}, and not {works:?}"
                     ));
                 }
-                figures.push((*queue, counted(works)));
+                totals.push((*queue, counted(works)));
             }
 
             let expected = RecoveredBranch {
@@ -417,7 +417,7 @@ impl Model {
                 client: expected.client.as_str().into(),
                 wall_ms: expected.wall_ms,
                 at_ms: expected.at_ms,
-                parts: figures,
+                parts: totals,
                 lost: expected.lost.clone(),
                 volatile: expected.volatile,
                 decided: expected.decided.clone().map(Box::new),
@@ -477,20 +477,20 @@ pub(crate) fn messages(works: &[Work]) -> u64 {
 }
 
 /// Totals the messages that these operations add and remove, and the bytes that they add.
-fn counted(works: &[Work]) -> Figures {
-    let mut figures = Figures::default();
+fn counted(works: &[Work]) -> PartTotals {
+    let mut totals = PartTotals::default();
     for work in works {
         match work {
             Work::Add(_, _, payload) => {
-                figures.adds += 1;
-                figures.bytes += match payload {
+                totals.adds += 1;
+                totals.bytes += match payload {
                     Payload::Bytes(bytes) => bytes.len() as u64,
                     Payload::Large(_, length) => *length,
                 };
             }
-            Work::Remove(..) => figures.removes += 1,
+            Work::Remove(..) => totals.removes += 1,
             Work::Number(..) | Work::Id(_) => {}
         }
     }
-    figures
+    totals
 }

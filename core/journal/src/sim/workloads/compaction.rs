@@ -2,7 +2,7 @@
 //! change.
 
 use super::{Checkpoints, Workload, create, enqueue, head, pages, transactions};
-use crate::sim::Player;
+use crate::sim::WorkloadDriver;
 use packhorse_model::QueueId;
 use packhorse_store::{Batch, Op, Stored};
 
@@ -46,7 +46,7 @@ pub(super) fn workloads(base: Workload) -> Vec<Workload> {
 }
 
 /// Submits bodies that are acknowledged at once. Returns false in a turn that is to stay empty.
-fn pass_through(player: &mut Player, turn: u64) -> bool {
+fn pass_through(player: &mut WorkloadDriver, turn: u64) -> bool {
     if turn % PERIOD >= PERIOD / 3 {
         return false;
     }
@@ -69,7 +69,7 @@ fn pass_through(player: &mut Player, turn: u64) -> bool {
 }
 
 /// One body for an entry in each of three queues, as a topic writes it.
-fn shared_bodies(player: &mut Player, turn: u64) {
+fn shared_bodies(player: &mut WorkloadDriver, turn: u64) {
     if !pass_through(player, turn) {
         return;
     }
@@ -103,13 +103,13 @@ fn shared_bodies(player: &mut Player, turn: u64) {
     player.submit(0, batch);
 }
 
-fn paged(player: &mut Player, turn: u64) {
+fn paged(player: &mut WorkloadDriver, turn: u64) {
     if pass_through(player, turn) {
         pages::turn(player, turn);
     }
 }
 
-fn branches(player: &mut Player, turn: u64) {
+fn branches(player: &mut WorkloadDriver, turn: u64) {
     if pass_through(player, turn) {
         transactions::linger(player, turn);
     }

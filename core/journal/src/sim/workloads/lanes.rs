@@ -2,14 +2,14 @@
 //! are deleted.
 
 use super::{head, queue_of, some_entry};
-use crate::sim::Player;
+use crate::sim::WorkloadDriver;
 use bytes::Bytes;
 use packhorse_model::{BrokerId, EntryKey, LaneId, LaneRole, QueueId};
 use packhorse_store::{Batch, Handover, LaneOp, Meta, Op, Run, Stored};
 
 /// Receives a message over a lane, and begins or ends the handover of a random entry. Every eighth
 /// turn begins a new epoch, and only the last two epochs stay open.
-pub(super) fn turn(player: &mut Player, turn: u64) {
+pub(super) fn turn(player: &mut WorkloadDriver, turn: u64) {
     let shard = (turn % 2) as u16;
     let epoch = 2 + turn / 8;
     let mut batch = Batch::default();
@@ -77,7 +77,13 @@ pub(super) fn turn(player: &mut Player, turn: u64) {
 
 /// Randomly begins or ends the handover of an entry to the peer. After the end, the message usually
 /// comes back. The entry's sequence also serves as its number on the lane.
-fn hand_over(player: &mut Player, batch: &mut Batch, lane: LaneId, epoch: u64, entry: EntryKey) {
+fn hand_over(
+    player: &mut WorkloadDriver,
+    batch: &mut Batch,
+    lane: LaneId,
+    epoch: u64,
+    entry: EntryKey,
+) {
     let EntryKey { queue, sequence } = entry;
     if player.below(2) == 0 {
         let state = if player.below(4) == 0 {

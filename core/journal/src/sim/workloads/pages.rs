@@ -1,12 +1,12 @@
 //! Queues that are long enough to be paged, and everything that can happen to a paged entry.
 
 use super::{create, enqueue, letter, queue_of, relocate, some_entry};
-use crate::sim::Player;
-use packhorse_model::Companion;
+use crate::sim::WorkloadDriver;
+use packhorse_model::RetentionQueue;
 use packhorse_store::{Batch, Load, Op, Retain};
 
 /// Grows one of three queues, and applies three random operations to its entries.
-pub(super) fn turn(player: &mut Player, _turn: u64) {
+pub(super) fn turn(player: &mut WorkloadDriver, _turn: u64) {
     let mut batch = Batch::default();
     let is_new = player.state().queues().count() < 3;
     let queue = if is_new {
@@ -67,12 +67,12 @@ pub(super) fn turn(player: &mut Player, _turn: u64) {
 }
 
 /// As [`turn`], and then retains a queue's oldest entries, and trims its earlier copies.
-pub(super) fn turn_with_retention(player: &mut Player, number: u64) {
+pub(super) fn turn_with_retention(player: &mut WorkloadDriver, number: u64) {
     turn(player, number);
 
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
-    let to = queue.companion(Companion::History);
+    let to = queue.retention_queue(RetentionQueue::History);
     batch.push(Retain::create(to));
     if let Some(copy) = some_entry(player, to) {
         batch.acknowledge(to, copy.sequence);

@@ -1,14 +1,14 @@
 //! Workloads with transactions.
 
 use super::{Workload, create, enqueue, head, queue_of};
-use crate::sim::Player;
+use crate::sim::WorkloadDriver;
 use crate::sim::model::{Branch, Work, messages};
 use bytes::Bytes;
 use packhorse_model::{
     BrokerId, ClientSession, DuplicateId, LargeId, ProducerId, QueueId, Sequence, Token, TxnId, Xid,
 };
 use packhorse_store::{
-    Ahead, Batch, Commit, Decide, Figures, Heuristic, HeuristicOutcome, Numbers, Op, Prepare,
+    Ahead, Batch, Commit, Decide, Heuristic, HeuristicOutcome, Numbers, Op, PartTotals, Prepare,
     Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,7 @@ pub(super) fn workloads(base: Workload) -> Vec<Workload> {
 }
 
 /// Returns the entries of a queue that no branch holds and no open transaction has settled.
-fn free(player: &Player, queue: QueueId) -> Vec<Sequence> {
+fn free(player: &WorkloadDriver, queue: QueueId) -> Vec<Sequence> {
     let state = player.state();
     let ahead = state
         .transactions
@@ -143,7 +143,7 @@ struct Step {
 
 /// Returns a random commit outcome for a settled entry: removed (`None`), returned, or leaving for
 /// the dead-letter queue.
-fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>> {
+fn redelivery(player: &mut WorkloadDriver, sequence: Sequence) -> Option<Arc<Redelivery>> {
     let overlay = match player.below(6) {
         0 => None,
         1 => {
@@ -164,7 +164,7 @@ fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>
 
 /// Generates the operations of a step. Added messages are indexed from `first`.
 fn ops(
-    player: &mut Player,
+    player: &mut WorkloadDriver,
     batch: &mut Batch,
     queue: QueueId,
     first: u32,
@@ -216,7 +216,7 @@ fn ops(
 }
 
 /// Writes operations of a transaction ahead, from the queue's shard.
-fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
+fn write_ahead(player: &mut WorkloadDriver, txn: TxnId, queue: QueueId, step: Step) {
     let (record, earlier) = player
         .state()
         .transactions
@@ -239,13 +239,13 @@ fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
 /// what was written ahead. In the queues `more`, it also gets the new operations of `step`, whose
 /// bodies go into `batch`. Sequence numbers are allocated only for a `commit`, not for a prepare.
 fn parts(
-    player: &mut Player,
+    player: &mut WorkloadDriver,
     batch: &mut Batch,
     txn: TxnId,
     more: &[QueueId],
     step: Step,
     commit: bool,
-) -> Vec<(QueueId, TxnPart, Figures)> {
+) -> Vec<(QueueId, TxnPart, PartTotals)> {
     let all = player.state().transactions.ahead.clone();
     let mut queues: BTreeSet<QueueId> = more.iter().copied().collect();
     queues.extend(all.keys().filter(|key| key.0 == txn).map(|key| key.1));
@@ -282,7 +282,7 @@ fn parts(
             .count();
         let removes = removed(&before).count() + acknowledges;
 
-        let figures = Figures {
+        let totals = PartTotals {
             adds: u64::from(count),
             removes: removes as u64,
             bytes: 0,
@@ -298,13 +298,13 @@ fn parts(
             numbers,
             ..TxnPart::default()
         };
-        written.push((queue, part, figures));
+        written.push((queue, part, totals));
     }
     written
 }
 
 /// Allocates `count` consecutive sequence numbers in a queue.
-fn draw_sequences(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
+fn draw_sequences(player: &mut WorkloadDriver, queue: QueueId, count: u32) -> Numbers {
     let first = player.draw_sequence(queue);
     for _ in 1..count {
         player.draw_sequence(queue);
@@ -314,7 +314,7 @@ fn draw_sequences(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
 
 /// Commits a transaction after one last `step` in the queues `more`. Some commits carry a client's
 /// token or an XID.
-fn commit(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
+fn commit(player: &mut WorkloadDriver, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, true);
     let parts = parts
@@ -346,7 +346,7 @@ fn xid(txn: TxnId) -> Xid {
 }
 
 /// Prepares a transaction after one last `step` in the queues `more`.
-fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
+fn prepare(player: &mut WorkloadDriver, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, false);
 
@@ -369,7 +369,7 @@ fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: 
 }
 
 /// Returns the xid of a remembered, completed branch that can be reused.
-fn reusable_xid(player: &Player) -> Option<Xid> {
+fn reusable_xid(player: &WorkloadDriver) -> Option<Xid> {
     let known = &player.state().transactions;
     let mut reusable = known
         .completed
@@ -380,7 +380,7 @@ fn reusable_xid(player: &Player) -> Option<Xid> {
 }
 
 /// A branch in doubt, if there is one.
-pub(super) fn in_doubt(player: &mut Player) -> Option<(Xid, Branch)> {
+pub(super) fn in_doubt(player: &mut WorkloadDriver) -> Option<(Xid, Branch)> {
     let all = player
         .state()
         .transactions
@@ -399,7 +399,7 @@ pub(super) fn in_doubt(player: &mut Player) -> Option<(Xid, Branch)> {
 /// Allocates sequence numbers for the messages that a branch adds: one range in each queue that
 /// gets any.
 fn draw_commit_sequences(
-    player: &mut Player,
+    player: &mut WorkloadDriver,
     parts: &BTreeMap<QueueId, Vec<Work>>,
 ) -> Vec<(QueueId, Numbers)> {
     let needed = parts
@@ -412,7 +412,13 @@ fn draw_commit_sequences(
 }
 
 /// Commits or rolls back an in-doubt branch, as its transaction manager would.
-pub(super) fn decide(player: &mut Player, xid: Xid, branch: &Branch, commit: bool, turn: u64) {
+pub(super) fn decide(
+    player: &mut WorkloadDriver,
+    xid: Xid,
+    branch: &Branch,
+    commit: bool,
+    turn: u64,
+) {
     let mut batch = Batch::default();
     let numbers = if commit {
         draw_commit_sequences(player, &branch.parts)
@@ -429,7 +435,7 @@ pub(super) fn decide(player: &mut Player, xid: Xid, branch: &Branch, commit: boo
 }
 
 /// Returns one queue from each of the two shards.
-fn queues(player: &mut Player) -> [QueueId; 2] {
+fn queues(player: &mut WorkloadDriver) -> [QueueId; 2] {
     [0, 1].map(|shard| {
         let mut batch = Batch::default();
         let queue = queue_of(player, &mut batch, shard, SHARDS);
@@ -439,7 +445,7 @@ fn queues(player: &mut Player) -> [QueueId; 2] {
 }
 
 /// Generates non-transactional traffic, most of which is acknowledged.
-fn traffic(player: &mut Player, queues: &[QueueId], bytes: usize) {
+fn traffic(player: &mut WorkloadDriver, queues: &[QueueId], bytes: usize) {
     for queue in queues {
         let mut batch = Batch::default();
         for _ in 0..2 {
@@ -455,7 +461,7 @@ fn traffic(player: &mut Player, queues: &[QueueId], bytes: usize) {
 }
 
 /// Returns a transaction that has written ahead, or a new one.
-fn some_open(player: &mut Player) -> TxnId {
+fn some_open(player: &mut WorkloadDriver) -> TxnId {
     let open: BTreeSet<TxnId> = player
         .state()
         .transactions
@@ -473,7 +479,7 @@ fn some_open(player: &mut Player) -> TxnId {
 }
 
 /// Transactions in one record, over queues of both shards.
-fn local_commits(player: &mut Player, turn: u64) {
+fn local_commits(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     let txn = player.draw_txn();
     let step = Step {
@@ -494,7 +500,7 @@ fn local_commits(player: &mut Player, turn: u64) {
 
 /// Operations are written ahead amid other traffic, and are then committed, prepared, discarded or
 /// left open.
-fn work_ahead(player: &mut Player, turn: u64) {
+fn work_ahead(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
     for queue in both {
@@ -569,7 +575,7 @@ fn work_ahead(player: &mut Player, turn: u64) {
 
 /// Transactions write much ahead and are rolled back, by each queue's shard, at once or later. Some
 /// start over, or continue in the other queue.
-fn rolled_back(player: &mut Player, turn: u64) {
+fn rolled_back(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
     for queue in both {
@@ -620,14 +626,14 @@ fn rolled_back(player: &mut Player, turn: u64) {
     }
 }
 
-fn drop_ahead(player: &mut Player, txn: TxnId, queue: QueueId) {
+fn drop_ahead(player: &mut WorkloadDriver, txn: TxnId, queue: QueueId) {
     let mut batch = Batch::default();
     batch.push(Op::TxDrop { txn, queue });
     player.submit(queue.owner(SHARDS).0, batch);
 }
 
 /// Branches stay in doubt for several turns amid other traffic.
-fn branches(player: &mut Player, turn: u64) {
+fn branches(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 900);
 
@@ -667,7 +673,7 @@ fn branches(player: &mut Player, turn: u64) {
 }
 
 /// Small transactions that stay open or in doubt for many turns.
-pub(super) fn linger(player: &mut Player, turn: u64) {
+pub(super) fn linger(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
     let step = Step {
@@ -690,7 +696,7 @@ pub(super) fn linger(player: &mut Player, turn: u64) {
 
 /// Branches hold entries that are marked before and after the prepare, and mostly return them by
 /// rolling back.
-fn held_and_back(player: &mut Player, turn: u64) {
+fn held_and_back(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 600);
 
@@ -739,7 +745,7 @@ fn held_and_back(player: &mut Player, turn: u64) {
 }
 
 /// Operators decide whole branches or single parts, and forget them.
-fn operators_decide(player: &mut Player, turn: u64) {
+fn operators_decide(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 500);
     let txn = player.draw_txn();
@@ -811,7 +817,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
 }
 
 /// Mixes all kinds of transaction turns, while queues are created and deleted.
-fn all_kinds(player: &mut Player, turn: u64) {
+fn all_kinds(player: &mut WorkloadDriver, turn: u64) {
     match player.below(6) {
         5 => rolled_back(player, turn),
         0 => local_commits(player, turn),
@@ -839,7 +845,7 @@ fn all_kinds(player: &mut Player, turn: u64) {
 }
 
 /// Large messages that are written ahead and then prepared or committed.
-fn large_ones(player: &mut Player, turn: u64) {
+fn large_ones(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 1200);
 
@@ -910,7 +916,7 @@ fn large_ones(player: &mut Player, turn: u64) {
 }
 
 /// Big transactions in blocks whose flushes overlap.
-fn in_big_blocks(player: &mut Player, turn: u64) {
+fn in_big_blocks(player: &mut WorkloadDriver, turn: u64) {
     let both = queues(player);
     for _ in 0..3 {
         let txn = player.draw_txn();

@@ -8,7 +8,7 @@ use super::tenure::{has_duplicate_ids, is_empty};
 use crate::lanes::pairing::Pairing;
 use crate::lanes::restrictions::{Flow, Intake, Lending, Scope};
 use packhorse_engine::mail::Service;
-use packhorse_lane::wire::CustodyReport;
+use packhorse_lane::wire::OrderReport;
 use packhorse_model::{BrokerId, Sequence};
 use packhorse_queue::entry::State;
 use packhorse_queue::{Borrowed, Queue, Serving};
@@ -101,7 +101,7 @@ impl Home {
         visit: &mut Visit<'_, '_>,
         loans: &Loans,
         borrowings: &mut Borrowings,
-        own: CustodyReport,
+        own: OrderReport,
     ) -> Option<Successor> {
         let former_holder = self.holder;
         self.elect_exclusive_node(visit, loans, own);
@@ -194,7 +194,7 @@ impl Home {
 
     /// Chooses the node whose exclusive consumer gets all messages. The present holder stays. A new
     /// one is the oldest candidate with the highest priority.
-    fn elect_exclusive_node(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
+    fn elect_exclusive_node(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: OrderReport) {
         let priority = |node| {
             let report = if node == visit.env.broker() {
                 own
@@ -310,7 +310,7 @@ impl Home {
 
     /// Starts, continues or cancels a handover. The home moves if this node drains, if it shuts
     /// down and [`moves_at_shutdown`] holds, or if the queue's settings name another node.
-    fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
+    fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: OrderReport) {
         if !visit.env.shared.homes.can_change(visit.env.cx) || self.ends_with_node(visit, loans) {
             self.handover = None;
             return;
@@ -437,12 +437,7 @@ impl Home {
 
     /// Returns whether the queue can do without a home: no node has needed one for [`RELEASE_MS`],
     /// and no message is waiting or lent. A drain skips the delay.
-    fn is_unneeded(
-        &mut self,
-        visit: &mut Visit<'_, '_>,
-        loans: &Loans,
-        own: CustodyReport,
-    ) -> bool {
+    fn is_unneeded(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: OrderReport) -> bool {
         let is_needed = own.wants_home
             || self.holder.is_some()
             || visit

@@ -40,7 +40,7 @@ impl Lanes {
             let queue_lanes = self.by_queue.entry(queue).or_default();
             let Loans(loans) = &mut queue_lanes.ordering.get_or_insert_default().loans;
             loans.insert(node, loan);
-            self.shared.agenda.push(queue);
+            self.shared.visit_schedule.push(queue);
         }
     }
 }

@@ -85,7 +85,7 @@ impl Outgoing {
         let batch = env
             .queues
             .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-                if rules.send_policy.is_leftovers() {
+                if rules.send_policy.is_unconsumed() {
                     return queue.leave_newest(departure, filter, turn, out);
                 }
                 let batch =
@@ -132,8 +132,8 @@ impl Outgoing {
         let end = self.source.leave(count).end;
         self.unconfirmed.push_back(UnconfirmedBatch { end, bytes });
         self.in_flight_bytes += bytes;
-        if rules.send_policy.is_leftovers() {
-            self.leftovers_end = self.source.next_number();
+        if rules.send_policy.is_unconsumed() {
+            self.unconsumed_end = self.source.next_number();
         }
     }
 
@@ -209,9 +209,9 @@ impl Outgoing {
         {
             route.forget_other_nodes(rules.own);
         }
-        // Remove this node from a leftover's route. Otherwise the return delay would keep it from
-        // coming here again, and later messages would overtake it.
-        if rules.send_policy.is_leftovers() {
+        // Remove this node from an unconsumed message's route. Otherwise the return delay would
+        // keep it from coming here again, and later messages would overtake it.
+        if rules.send_policy.is_unconsumed() {
             route.forget_other_nodes(rules.peer);
         }
         if rules.local == Local::Finished {
@@ -393,7 +393,7 @@ impl Outgoing {
         let is_active = self.source.phase() == Phase::Active;
         let moving = self.source.moving();
         if moving.is_empty() {
-            self.leftovers_end = 0;
+            self.unconsumed_end = 0;
         }
 
         let has_ended = |batch: &mut UnconfirmedBatch| !is_active || batch.end <= moving.start;

@@ -1,8 +1,9 @@
 //! Keeps topic messages for a bridge that has never connected. Registry only.
 //!
 //! Neither the peer nor its subscriptions are known yet, so the messages collect in forwarders with
-//! a placeholder as their audience. The peer's first list of interests readdresses those. In a
-//! cluster, that list can come through another node, which runs the bridge or has connected first.
+//! a placeholder as their subscriber set. The peer's first list of interests readdresses those. In
+//! a cluster, that list can come through another node, which runs the bridge or has connected
+//! first.
 
 use crate::lanes::interests::Neighbor;
 use crate::lanes::{Host, Lanes};
@@ -10,7 +11,7 @@ use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{BridgeKey, Defined, Session};
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{Audience, Interest, Terms, TopicFrame};
+use packhorse_lane::wire::{Interest, SubscriberSet, Terms, TopicFrame};
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
@@ -71,8 +72,8 @@ fn configured_address(cx: &Context, name: &QueueName) -> String {
         .unwrap_or_default()
 }
 
-fn placeholder(bridge: &QueueName) -> Audience {
-    Audience::Broker(stable_hash(bridge.as_str().as_bytes()))
+fn placeholder(bridge: &QueueName) -> SubscriberSet {
+    SubscriberSet::Broker(stable_hash(bridge.as_str().as_bytes()))
 }
 
 impl AwaitedBridges {
@@ -226,7 +227,7 @@ impl AwaitedBridges {
     pub(in crate::lanes) fn covering<'a>(
         &'a self,
         topic: &'a QueueName,
-    ) -> impl Iterator<Item = (Neighbor, Audience)> + 'a {
+    ) -> impl Iterator<Item = (Neighbor, SubscriberSet)> + 'a {
         let covering = self.waiting.iter().filter(|(_, terms)| terms.covers(topic));
         covering.map(|(bridge, _)| {
             let neighbor = Neighbor {
@@ -298,22 +299,23 @@ impl Lanes {
     }
 
     /// Directs a new forwarder that takes another node's messages for the peer of a local bridge.
-    /// If that peer is in a cluster, no interest names it as an audience.
+    /// If that peer is in a cluster, no interest names it as a subscriber set.
     pub(super) fn relay_to_bridge_peer(
         &mut self,
         cx: &mut Context,
         topic: &QueueName,
-        audience: Audience,
+        subscriber_set: SubscriberSet,
     ) {
         let leads_there = |neighbor: &&Neighbor| {
-            neighbor.is_local && audience == Audience::Broker(Tag::from(neighbor.peer).value)
+            neighbor.is_local
+                && subscriber_set == SubscriberSet::Broker(Tag::from(neighbor.peer).value)
         };
         if let Some(neighbor) = self.topics.interests.neighbors().find(leads_there)
-            && let Some(id) = self.shared.forwarders.find(topic, audience)
+            && let Some(id) = self.shared.forwarders.find(topic, subscriber_set)
         {
             self.shared
                 .forwarders
-                .readdress(cx, topic, id, audience, neighbor.peer);
+                .readdress(cx, topic, id, subscriber_set, neighbor.peer);
         }
     }
 
@@ -368,7 +370,7 @@ impl Lanes {
         to: Recipient,
         interests: &[Interest],
     ) -> bool {
-        let whole_peer = Audience::Broker(Tag::from(to.peer).value);
+        let whole_peer = SubscriberSet::Broker(Tag::from(to.peer).value);
         let forwarders = &mut self.shared.forwarders;
 
         let is_wanted = interests
@@ -379,7 +381,7 @@ impl Lanes {
             .iter()
             .map(|interest| interest.audience)
             .chain([whole_peer])
-            .any(|audience| forwarders.find(topic, audience).is_some());
+            .any(|subscriber_set| forwarders.find(topic, subscriber_set).is_some());
         let is_empty = host
             .queues
             .get(id)
@@ -391,7 +393,7 @@ impl Lanes {
         forwarders.readdress(host.cx, topic, id, whole_peer, to.next_hop);
         // The forwarder has had no lane yet, but its pairings name the placeholder.
         self.by_queue.insert(id, Box::default());
-        self.shared.agenda.push(id);
+        self.shared.visit_schedule.push(id);
         true
     }
 }

@@ -13,17 +13,17 @@ use packhorse_engine::topology::{
 use packhorse_lane::wire::Wire;
 use packhorse_model::{PolicyPatch, SortedSet};
 
-/// Which of an applicant's definitions the cluster takes in.
+/// Which of a joining broker's definitions the cluster takes in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contribution {
     All,
-    /// The applicant was a node before. Its users may have been removed since.
+    /// The joining broker was a node before. Its users may have been removed since.
     AllButUsers,
-    /// The applicant replaces a lost node, and has served the cluster's clients without its users
-    /// and settings. It adds no users. What clients have created by use takes the cluster's
+    /// The joining broker replaces a lost node, and has served the cluster's clients without its
+    /// users and settings. It adds no users. What clients have created by use takes the cluster's
     /// settings. If the cluster has users, other additions need an administrator's consent.
     Replacement,
-    /// The applicant is a former node that was restored from a backup.
+    /// The joining broker is a former node that was restored from a backup.
     Nothing,
 }
 
@@ -33,8 +33,8 @@ struct Difference {
     is_resolvable: bool,
 }
 
-/// Returns the one command that adds an applicant's definitions, or all conflicts. `preferred` has
-/// the names for which an operator has chosen the applicant's version.
+/// Returns the one command that adds a joining broker's definitions, or all conflicts. `preferred`
+/// has the names for which an operator has chosen the joining broker's version.
 pub(super) fn compare(
     cx: &Context,
     offers: &[Offer],
@@ -143,7 +143,7 @@ fn conflict(offer: &Offer, present: Option<&Bytes>, difference: &Difference) -> 
         key: offer.key.clone(),
         difference: difference.text.into(),
         is_resolvable: difference.is_resolvable,
-        hazard_to_applicant: find_hazard(offer.key.kind, offered, present),
+        hazard_to_joiner: find_hazard(offer.key.kind, offered, present),
         hazard_to_cluster: find_hazard(offer.key.kind, present, offered),
     }
 }

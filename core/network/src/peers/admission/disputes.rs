@@ -17,10 +17,10 @@ use packhorse_model::{BrokerId, SortedMap, SortedSet};
 pub(in crate::peers) const CONFLICT: &str = "definition-conflict";
 /// How many conflicts a refusal names. The log has more.
 const MAX_NAMED: usize = 8;
-/// How long a member remembers an applicant that has stopped applying.
+/// How long a member remembers a joining broker that has stopped applying.
 const MEMORY_MS: u64 = 60_000;
 
-/// The conflicts between an applicant and a cluster, as one side has them.
+/// The conflicts between a joining broker and a cluster, as one side has them.
 #[derive(Debug, Default)]
 pub(super) struct Dispute {
     /// The nodes of the other side that took part in a comparison.
@@ -112,13 +112,13 @@ fn no_conflict(from: &str, name: &str) -> Refusal {
 impl Admission {
     /// Returns whether conflicts keep this broker out of its cluster.
     pub(in crate::peers) fn stays_out(&self) -> bool {
-        !self.applicant.dispute.conflicts.is_empty()
+        !self.join_attempts.dispute.conflicts.is_empty()
     }
 
     pub(in crate::peers) fn alarm(&self) -> Option<Alarm> {
         self.stays_out().then(|| Alarm {
             code: CONFLICT,
-            text: self.applicant.dispute.refusal().text,
+            text: self.join_attempts.dispute.refusal().text,
         })
     }
 
@@ -132,8 +132,8 @@ impl Admission {
             list.extend(dispute.list(cx, |conflict| &conflict.hazard_to_cluster));
         }
 
-        let own = &self.applicant.dispute;
-        list.extend(own.list(cx, |conflict| &conflict.hazard_to_applicant));
+        let own = &self.join_attempts.dispute;
+        list.extend(own.list(cx, |conflict| &conflict.hazard_to_joiner));
         list.truncate(super::MAX_CONFLICTS);
         list
     }
@@ -150,7 +150,7 @@ impl Admission {
         for dispute in self
             .refused
             .values_mut()
-            .chain([&mut self.applicant.dispute])
+            .chain([&mut self.join_attempts.dispute])
         {
             if dispute
                 .others

@@ -62,7 +62,7 @@ pub(super) fn next_step(own: &LogSummary, peer: &LogSummary, has_lower_id: bool)
     }
 }
 
-/// The nodes of a database get their log from there, so only an applicant has a step to take.
+/// The nodes of a database get their log from there, so only a joining broker has a step to take.
 fn in_database(own: &LogSummary, peer: &LogSummary) -> Step {
     let has_other_log = own.has_majority && peer.has_majority && own.log != peer.log;
     if own.shares_database != peer.shares_database || has_other_log {

@@ -10,8 +10,8 @@
 use super::{has_other_members, new_log_id};
 use crate::peers::Peers;
 use crate::peers::connection::{Connection, Stage};
-use crate::peers::facts;
 use crate::peers::frames::LogSummary;
+use crate::peers::node_flags;
 use packhorse_catalog::{Command, Kind, LogId};
 use packhorse_engine::command::{NetworkReply, Refusal, Reply, conflict};
 use packhorse_engine::context::Context;
@@ -70,7 +70,7 @@ impl Abandoning {
     /// replacement does not bring back the users of an old users file.
     pub(in crate::peers) fn add_to(self, cx: &Context, mut command: Command) -> Command {
         if let Some(member) = cx.members.others.get(&self.node) {
-            command = command.put(Kind::Node, &facts::abandoned(&member.name), Vec::new());
+            command = command.put(Kind::Node, &node_flags::abandoned(&member.name), Vec::new());
         }
         command.remove_node(self.node)
     }
@@ -177,7 +177,7 @@ impl Peers {
         let state = cx.catalog.state();
         for (member, name) in state.members() {
             let is_present = member == cx.storage.broker_id()
-                || facts::is_marked(cx, facts::REMOVED_NODE, member)
+                || node_flags::is_marked(cx, node_flags::REMOVED_NODE, member)
                 || self
                     .nodes_in_log(state.log_id())
                     .any(|connection| connection.opened.member == Some(member));

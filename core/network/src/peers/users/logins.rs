@@ -46,7 +46,7 @@ pub(super) fn check_current(cx: &Context) -> Result<(), Refusal> {
     }
 
     let mut refusal = not_current(cx);
-    if cx.may_await_currency() {
+    if cx.may_await_read_lease() {
         refusal.code = UserCommand::CATCHING_UP;
     }
     Err(refusal)

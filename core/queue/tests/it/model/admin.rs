@@ -180,7 +180,7 @@ impl World {
                     );
                     assert_eq!(offer.head.ttl_ms, if offer.token.is_some() { 5 } else { 0 });
 
-                    entry.state = Is::Doomed {
+                    entry.state = Is::Relocating {
                         key: offer.key,
                         scheduled: true,
                         retry: None,
@@ -245,18 +245,18 @@ impl World {
     }
 
     fn stuck(&self) -> bool {
-        self.jammed
+        self.dead_letter_queue_full
             && self
                 .entries
                 .values()
-                .any(|e| matches!(e.state, Is::Doomed { .. }))
+                .any(|e| matches!(e.state, Is::Relocating { .. }))
     }
 
     fn must_drop(&self) -> bool {
         let stay = || {
             self.entries
                 .values()
-                .filter(|e| !matches!(e.state, Is::Doomed { .. }))
+                .filter(|e| !matches!(e.state, Is::Relocating { .. }))
         };
         let (messages, bytes) = self.most();
         let (staged, staged_bytes) = self.staged_in_parts();

@@ -18,7 +18,7 @@ impl World {
             matches!(
                 s,
                 Is::Acquired(..)
-                    | Is::Doomed {
+                    | Is::Relocating {
                         scheduled: false,
                         ..
                     }
@@ -27,7 +27,7 @@ impl World {
         let scheduled = count(|s| {
             matches!(
                 s,
-                Is::Doomed {
+                Is::Relocating {
                     scheduled: true,
                     ..
                 }
@@ -136,11 +136,11 @@ impl World {
         }
 
         let retry = self.entries.values().filter_map(|e| match e.state {
-            Is::Doomed { retry, .. } => retry,
+            Is::Relocating { retry, .. } => retry,
             _ => None,
         });
-        let probation = (!self.probation.is_empty() && !self.over).then_some(self.until_us);
-        assert_eq!(self.queue.next_deadline(), retry.chain(probation).min());
+        let isolation = (!self.isolation.is_empty() && !self.over).then_some(self.until_us);
+        assert_eq!(self.queue.next_deadline(), retry.chain(isolation).min());
     }
 
     /// Lets everything come to rest: all durable, all loaded, one consumer with all credit takes
@@ -179,8 +179,8 @@ impl World {
             self.end_turn();
             self.check();
 
-            // Nobody settles what is on probation.
-            if !self.probation.is_empty() {
+            // Nobody settles what is in isolation.
+            if !self.isolation.is_empty() {
                 self.now_us = self.now_us.max(self.until_us);
             }
             if self.ready() == 0

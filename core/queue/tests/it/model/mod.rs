@@ -30,13 +30,13 @@ const ID: QueueId = QueueId(1);
 const RETRY_US: u64 = 1_000_000;
 /// So long all others wait for suspects that were blamed before; and if they had passed once when
 /// the next crash came.
-const PROBATION_US: u64 = 100_000;
-const LONG_PROBATION_US: u64 = 400_000;
+const ISOLATION_US: u64 = 100_000;
+const LONG_ISOLATION_US: u64 = 400_000;
 /// In this time all that have credit get their turn.
 const ROUND_US: u64 = 600_000;
 /// One that had passed so often does not pass any more.
 const PASSES: u32 = 2;
-/// So many that were blamed once are on probation together.
+/// So many that were blamed once are in isolation together.
 const GROUP: u64 = 32;
 /// A suspect's mark older than so many seconds is made again.
 const FRESH_S: u64 = 2;
@@ -52,7 +52,7 @@ enum Is {
     Ready,
     Acquired(u64, DeliveryKey),
     /// On its way to the dead-letter queue; `retry` is set between two offers.
-    Doomed {
+    Relocating {
         key: DeliveryKey,
         scheduled: bool,
         retry: Option<u64>,
@@ -168,7 +168,7 @@ struct World {
     /// Those that were blamed and marked together last.
     group: BTreeSet<u64>,
     /// All others wait for these, with the broker time of their deliveries, until then at most.
-    probation: BTreeMap<u64, u64>,
+    isolation: BTreeMap<u64, u64>,
     until_us: u64,
     /// That time has come: they pass when something else is to go.
     over: bool,
@@ -176,7 +176,7 @@ struct World {
     purges: VecDeque<(u64, u64, u64)>,
     limits: QueueLimits,
     /// The dead-letter queue took nothing the last time.
-    jammed: bool,
+    dead_letter_queue_full: bool,
     moves: VecDeque<Mover>,
     /// Moves that were asked for.
     asked: u64,

@@ -77,7 +77,7 @@ impl World {
                 }
                 Outcome::Reject { .. } | Outcome::Fail { .. } => {
                     self.let_go(consumer, key.sequence);
-                    self.doom(key, Reason::Rejected);
+                    self.begin_relocation(key, Reason::Rejected);
                 }
             }
         }
@@ -91,7 +91,7 @@ impl World {
     }
 
     pub(crate) fn let_go(&mut self, consumer: u64, sequence: u64) {
-        self.probation.remove(&sequence);
+        self.isolation.remove(&sequence);
         let held = match self.consumers.get_mut(&consumer) {
             Some(consumer) => &mut consumer.held,
             None => {
@@ -106,9 +106,9 @@ impl World {
         held.retain(|s| *s != sequence);
     }
 
-    pub(crate) fn doom(&mut self, key: DeliveryKey, reason: Reason) {
+    pub(crate) fn begin_relocation(&mut self, key: DeliveryKey, reason: Reason) {
         let entry = self.entries.get_mut(&key.sequence).unwrap();
-        entry.state = Is::Doomed {
+        entry.state = Is::Relocating {
             key,
             scheduled: false,
             retry: None,
@@ -134,7 +134,7 @@ impl World {
         }
 
         if back == Back::Seen && entry.attempts + 1 >= LIMIT && !self.dead_letters {
-            self.doom(key, Reason::DeliveryLimit);
+            self.begin_relocation(key, Reason::DeliveryLimit);
             return;
         }
         if undeliverable_here {
@@ -173,13 +173,13 @@ impl World {
     }
 
     pub(crate) fn relocation_answer(&mut self, a: u32, b: u32) {
-        let doomed = self.entries.values().filter_map(|e| match e.state {
-            Is::Doomed {
+        let relocating = self.entries.values().filter_map(|e| match e.state {
+            Is::Relocating {
                 key, retry: None, ..
             } => Some(key),
             _ => None,
         });
-        let Some(key) = nth(doomed.collect(), a) else {
+        let Some(key) = nth(relocating.collect(), a) else {
             return;
         };
 
@@ -189,9 +189,9 @@ impl World {
                 self.handle(Input::RelocateFailed { key });
             }
             0 => {
-                self.jammed = true;
+                self.dead_letter_queue_full = true;
                 let retry = Some(self.now_us + RETRY_US);
-                self.entries.get_mut(&key.sequence).unwrap().state = Is::Doomed {
+                self.entries.get_mut(&key.sequence).unwrap().state = Is::Relocating {
                     key,
                     scheduled: true,
                     retry,
@@ -226,7 +226,7 @@ impl World {
                     Some(token) => self.has_moved(token),
                     None => {
                         self.totals.dead_lettered += 1;
-                        self.jammed = false;
+                        self.dead_letter_queue_full = false;
                     }
                 }
                 // What is not persistent may have been spilled since the place was reserved.
@@ -309,7 +309,7 @@ impl World {
                     epoch,
                     level: entry.level,
                 };
-                entry.state = Is::Doomed {
+                entry.state = Is::Relocating {
                     key,
                     scheduled: true,
                     retry: None,

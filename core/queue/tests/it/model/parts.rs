@@ -43,7 +43,7 @@ pub(crate) struct Part {
     ahead: Ahead,
     /// Operations that have come.
     came: u64,
-    /// Operations in all and why the home wants to know, until it is answered.
+    /// Operations in all and why the coordinator wants to know, until it is answered.
     asked: Option<(u64, Purpose)>,
     answered: Option<Purpose>,
     prepared: bool,
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// The home has refused so many.
+    /// The coordinator has refused so many.
     fn drop_refused(&mut self, number: u64, operations: u64) {
         let open = self
             .parts
@@ -521,7 +521,7 @@ impl World {
         });
     }
 
-    /// What homes were told in this turn is what they must be told, and when.
+    /// What coordinators were told in this turn is what they must be told, and when.
     pub(crate) fn answers(&mut self) {
         for part in self.parts.values_mut() {
             let Some((operations, purpose)) = part.asked else {
@@ -757,7 +757,7 @@ impl World {
         });
         let key = offer.expect("it is sent on");
         let entry = self.entries.get_mut(&sequence).unwrap();
-        entry.state = Is::Doomed {
+        entry.state = Is::Relocating {
             key,
             scheduled: true,
             retry: None,

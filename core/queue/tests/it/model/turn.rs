@@ -53,14 +53,14 @@ impl World {
         self.over = self.until_us <= self.now_us;
         self.quarantine();
         for (sequence, entry) in &mut self.entries {
-            if let Is::Doomed {
+            if let Is::Relocating {
                 key,
                 scheduled,
                 retry: Some(at),
             } = entry.state
                 && at <= self.now_us
             {
-                entry.state = Is::Doomed {
+                entry.state = Is::Relocating {
                     key,
                     scheduled,
                     retry: None,
@@ -222,7 +222,7 @@ impl World {
         }
     }
 
-    /// Those on probation have passed, as the batch tells it from this operation on.
+    /// Those in isolation have passed, as the batch tells it from this operation on.
     pub(crate) fn pass(&mut self, from: usize) {
         let mut passed: BTreeMap<u64, u64> = BTreeMap::new();
         for op in &self.batch.ops()[from..] {
@@ -236,10 +236,10 @@ impl World {
             {
                 assert_eq!(*queue, ID);
                 let times = (*first..=*last).map(|s| {
-                    self.probation
+                    self.isolation
                         .get(&s)
                         .copied()
-                        .expect("it was on probation")
+                        .expect("it was in isolation")
                 });
                 assert_eq!(times.max(), Some(at_ms & !PASSED));
                 passed.extend((*first..=*last).map(|s| (s, 0)));
@@ -257,7 +257,7 @@ impl World {
             return;
         }
 
-        if !self.probation.is_empty() {
+        if !self.isolation.is_empty() {
             assert!(self.over, "nobody passes before the time");
         }
         let may = |s: &u64| {
@@ -265,14 +265,14 @@ impl World {
                 .suspect
                 .is_some_and(|(_, passed)| passed < PASSES)
         };
-        let all: BTreeSet<u64> = self.probation.keys().copied().filter(may).collect();
+        let all: BTreeSet<u64> = self.isolation.keys().copied().filter(may).collect();
         assert_eq!(
             passed.into_keys().collect::<BTreeSet<_>>(),
             all,
             "that they have passed is written down"
         );
 
-        self.probation.clear();
+        self.isolation.clear();
     }
 
     /// Applies what a purge removed, as the batch tells it.
@@ -336,7 +336,7 @@ impl World {
                 );
                 let free = matches!(
                     entry.state,
-                    Is::Ready | Is::Damaged | Is::Doomed { retry: Some(_), .. }
+                    Is::Ready | Is::Damaged | Is::Relocating { retry: Some(_), .. }
                 );
                 assert!(free, "{sequence} was not to be purged: {entry:?}");
 
@@ -346,8 +346,8 @@ impl World {
             }
 
             let left = self.entries.iter().any(|(sequence, e)| {
-                let is_blocked =
-                    self.jammed && matches!(e.state, Is::Doomed { retry: Some(_), .. });
+                let is_blocked = self.dead_letter_queue_full
+                    && matches!(e.state, Is::Relocating { retry: Some(_), .. });
                 sequence < below && (is_blocked || matches!(e.state, Is::Ready | Is::Damaged))
             });
             assert!(index >= done || !left, "a complete purge leaves nothing");
@@ -387,7 +387,7 @@ impl World {
         assert_eq!(entry.held, None, "a returned entry waits for its record");
         let belongs = entry.suspect.is_some() && self.group.contains(&key.sequence);
         assert!(
-            self.probation.is_empty() || belongs,
+            self.isolation.is_empty() || belongs,
             "all others wait for those that were blamed"
         );
 
@@ -399,7 +399,7 @@ impl World {
             );
             assert!(crashes == 0 || belongs, "they go in groups");
             if crashes > 0 && !consumer.pre_settled {
-                self.probation
+                self.isolation
                     .insert(key.sequence, STARTED_MS + self.now_us / 1000);
                 self.over = false;
                 let others = self
@@ -407,12 +407,12 @@ impl World {
                     .iter()
                     .filter(|(id, c)| **id != to && c.limit > c.given)
                     .count() as u64;
-                let probation_us = if passed == 1 {
-                    LONG_PROBATION_US
+                let isolation_us = if passed == 1 {
+                    LONG_ISOLATION_US
                 } else {
-                    PROBATION_US
+                    ISOLATION_US
                 };
-                self.until_us = self.now_us + probation_us.min(ROUND_US / (1 + others));
+                self.until_us = self.now_us + isolation_us.min(ROUND_US / (1 + others));
             }
         } else {
             assert!(
@@ -459,7 +459,7 @@ impl World {
             let entry = &self.entries[&sequence];
             let marking = self.marking_of(sequence);
 
-            if !self.probation.is_empty() && !self.over {
+            if !self.isolation.is_empty() && !self.over {
                 continue;
             }
             let marking_group = self

@@ -8,7 +8,8 @@ use packhorse_model::{
 };
 use packhorse_queue::{Answer, Gathered, IdBounds, Input, Known};
 use packhorse_store::{
-    Body, Commit, Decide, Figures, Numbers, Op, Prepare, Recovered, Stored, TxOps, TxnOp, TxnPart,
+    Body, Commit, Decide, Numbers, Op, PartTotals, Prepare, Recovered, Stored, TxOps, TxnOp,
+    TxnPart,
 };
 use std::collections::BTreeMap;
 
@@ -25,13 +26,13 @@ fn xid(txn: TxnId) -> Xid {
     Xid::new(1, &txn.number.to_be_bytes(), &[]).unwrap()
 }
 
-/// A transaction's part in Q, as its home and the shard of the queue know it.
+/// A transaction's part in Q, as its coordinator and the shard of the queue know it.
 #[derive(Debug, Default)]
 pub(crate) struct Side {
     pieces: BTreeMap<u64, Bytes>,
     next_piece: u64,
     volatile_pieces: Vec<u64>,
-    pub(crate) figures: Figures,
+    pub(crate) totals: PartTotals,
     pub(crate) ahead: Vec<u64>,
     pub(crate) gathered: Option<Gathered>,
     prepared: bool,
@@ -39,7 +40,7 @@ pub(crate) struct Side {
 
 impl Side {
     fn operations(&self) -> u64 {
-        self.figures.adds + self.figures.removes
+        self.totals.adds + self.totals.removes
     }
 }
 
@@ -84,8 +85,8 @@ impl Rig {
         let side = self.side(id);
         let piece = side.next_piece;
         side.next_piece += 1;
-        side.figures.adds += 1;
-        side.figures.bytes += bytes.len() as u64;
+        side.totals.adds += 1;
+        side.totals.bytes += bytes.len() as u64;
         side.pieces.insert(piece, Bytes::copy_from_slice(bytes));
         if !persistent {
             side.volatile_pieces.push(piece);
@@ -168,7 +169,7 @@ impl Rig {
             }
         }
 
-        self.side(id).figures.adds += 1;
+        self.side(id).totals.adds += 1;
         self.run_effects(Q);
         known
     }
@@ -182,7 +183,7 @@ impl Rig {
     pub(crate) fn stage_large(&mut self, id: TxnId, length: usize, persistent: bool) -> LargeId {
         let file = self.large_file(length);
         let head = self.head(4, persistent);
-        self.side(id).figures.adds += 1;
+        self.side(id).totals.adds += 1;
         let content = Content::Large {
             id: file,
             length: length as u64,
@@ -207,7 +208,7 @@ impl Rig {
 
     /// A delivery ends in a transaction.
     pub(crate) fn settle_in(&mut self, id: TxnId, got: &Got, outcome: Outcome) -> bool {
-        self.side(id).figures.removes += 1;
+        self.side(id).totals.removes += 1;
         let done = self
             .handle(
                 Q,
@@ -222,7 +223,7 @@ impl Rig {
         done
     }
 
-    /// The home asks for the part; true: the answer is there.
+    /// The coordinator asks for the part; true: the answer is there.
     pub(crate) fn gather(&mut self, id: TxnId, purpose: Purpose) -> bool {
         let operations = self.side(id).operations();
         self.handle(
@@ -408,17 +409,17 @@ impl Rig {
     pub(crate) fn prepare(&mut self, id: TxnId) {
         let gathered = self.gathered(id, Purpose::Prepare);
         let part = self.record(gathered);
-        let figures = self.side(id).figures;
-        let figures = Figures {
-            adds: figures.adds - part.duplicates.adds,
-            ..figures
+        let totals = self.side(id).totals;
+        let totals = PartTotals {
+            adds: totals.adds - part.duplicates.adds,
+            ..totals
         };
         let at_ms = self.broker_ms();
         self.batch.push(Op::Prepare(Box::new(Prepare {
             txn: id,
             xid: xid(id),
             client: "client".into(),
-            parts: vec![(Q, part, figures)],
+            parts: vec![(Q, part, totals)],
             wall_ms: 0,
             at_ms,
         })));
@@ -476,10 +477,10 @@ impl Rig {
             Recovered::Branch(branch) if branch.decided.is_none() => {
                 let side = self.side(branch.txn);
                 side.prepared = true;
-                side.figures = branch
+                side.totals = branch
                     .parts
                     .first()
-                    .map(|(_, figures)| *figures)
+                    .map(|(_, totals)| *totals)
                     .unwrap_or_default();
             }
             _ => {}

@@ -427,7 +427,7 @@ fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
 }
 
 #[test]
-fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_part_stays() {
+fn what_the_coordinator_refused_is_dropped_before_and_after_it_is_said_and_a_closed_part_stays() {
     for comes_first in [true, false] {
         let mut rig = Rig::new(10);
         rig.send_all(2);
@@ -474,7 +474,7 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
 }
 
 #[test]
-fn what_the_home_refused_is_a_part_of_its_own_where_there_is_none() {
+fn what_the_coordinator_refused_is_a_part_of_its_own_where_there_is_none() {
     let mut rig = Rig::new(10);
     rig.send_all(1);
     let consumer = rig.subscribe(Q, 1);

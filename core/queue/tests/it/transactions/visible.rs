@@ -150,7 +150,7 @@ fn a_part_is_handed_over_when_all_has_come_and_what_went_ahead_is_durable() {
     }
     assert_eq!(rig.side(txn(1)).ahead, [4]);
 
-    rig.side(txn(1)).figures.adds += 1;
+    rig.side(txn(1)).totals.adds += 1;
     assert!(!rig.gather(txn(1), Purpose::Commit), "one has not come");
     rig.end_turn();
     rig.flush();

@@ -11,7 +11,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, CallError, Deliver, LinkRef, OpenStep, Service, hex};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, Content, LargeId, QueueId, Resident, SortedMap};
-use packhorse_queue::{DeliveryKey, Past};
+use packhorse_queue::{DeliveryKey, EarlierDeliveries};
 
 /// How long a browser waits for a node that it has lost, or that is still synchronizing.
 const UNREACHABLE_MS: u64 = 10_000;
@@ -362,7 +362,7 @@ impl Browse {
             epoch: index as u32,
             level,
         };
-        let past = Past::default();
+        let past = EarlierDeliveries::default();
 
         self.delivered += 1;
         cx.outbox.answer(

@@ -2,8 +2,8 @@
 //! (`docs/decisions/0049-xa-and-client-ids.md`).
 
 use super::Table;
+use super::id_use::{ClientIdUse, is_own_claim};
 use super::rivals::Rivals;
-use super::tenure::{Tenure, is_own_claim};
 use super::wire::{Contest, Request, Response, Stage};
 use packhorse_catalog::{Command, Kind, Mode};
 use packhorse_engine::context::Context;
@@ -17,15 +17,15 @@ pub(super) const ALARM: &str = "client-ids-unavailable";
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     /// A single broker has none.
-    tenures: SortedMap<Arc<str>, Tenure>,
-    /// The id of each tenure, by the token of its calls, commands and timer.
+    id_uses: SortedMap<Arc<str>, ClientIdUse>,
+    /// The id of each use, by the token of its calls, commands and timer.
     ids: SortedMap<u64, Arc<str>>,
     last_token: u64,
 }
 
 impl Claims {
     pub(super) fn len(&self) -> usize {
-        self.tenures.len()
+        self.id_uses.len()
     }
 
     /// Grants an id to its first holder on this node, as soon as the cluster allows it.
@@ -33,29 +33,29 @@ impl Claims {
         if cx.mode() == Mode::Single {
             rivals.grant(&mut cx.outbox);
         } else {
-            self.tenure(cx, id, rivals).advance(cx, rivals);
+            self.id_use(cx, id, rivals).advance(cx, rivals);
         }
     }
 
-    fn tenure(&mut self, cx: &Context, id: &Arc<str>, rivals: &Rivals) -> &mut Tenure {
-        self.tenures.entry(id.clone()).or_insert_with(|| {
+    fn id_use(&mut self, cx: &Context, id: &Arc<str>, rivals: &Rivals) -> &mut ClientIdUse {
+        self.id_uses.entry(id.clone()).or_insert_with(|| {
             self.last_token += 1;
             self.ids.insert(self.last_token, id.clone());
-            Tenure::new(cx, id.clone(), self.last_token, rivals)
+            ClientIdUse::new(cx, id.clone(), self.last_token, rivals)
         })
     }
 
     /// Releases an id whose last holder is gone.
     pub(super) fn end(&mut self, cx: &mut Context, id: &str) {
-        let Some(tenure) = self.tenures.remove(id) else {
+        let Some(id_use) = self.id_uses.remove(id) else {
             return;
         };
 
-        self.ids.remove(&tenure.token);
-        cx.set_timer(Service::ClientIds, tenure.token, None);
+        self.ids.remove(&id_use.token);
+        cx.set_timer(Service::ClientIds, id_use.token, None);
 
         // A node's commands keep their order, so this follows a claim that is still undecided.
-        if tenure.has_proposed() {
+        if id_use.has_proposed() {
             cx.register_then(Command::new().release(Kind::ClientId, id), |_, _| {});
         }
     }
@@ -75,27 +75,27 @@ impl Claims {
             | ServiceEvent::Decided { token, .. }
             | ServiceEvent::Response { token, .. } => {
                 if let Some(id) = self.ids.get(&token)
-                    && let Some(tenure) = self.tenures.get_mut(id)
+                    && let Some(id_use) = self.id_uses.get_mut(id)
                     && let Some(rivals) = table.get_mut(id)
                 {
-                    tenure.on_event(cx, rivals, &event);
+                    id_use.on_event(cx, rivals, &event);
                 }
             }
             ServiceEvent::Defined(_, ref id) => {
-                if let Some(tenure) = self.tenures.get_mut(id.as_str())
+                if let Some(id_use) = self.id_uses.get_mut(id.as_str())
                     && let Some(rivals) = table.get_mut(id.as_str())
                 {
-                    tenure.on_event(cx, rivals, &event);
+                    id_use.on_event(cx, rivals, &event);
                 }
             }
 
             ServiceEvent::Started
             | ServiceEvent::LogChanged
             | ServiceEvent::MembersChanged(_)
-            | ServiceEvent::CurrencyChanged
+            | ServiceEvent::ReadLeaseChanged
             | ServiceEvent::ClaimsLost => {
                 for (id, rivals) in table.iter_mut() {
-                    self.tenure(cx, id, rivals).on_event(cx, rivals, &event);
+                    self.id_use(cx, id, rivals).on_event(cx, rivals, &event);
                 }
                 if cx.is_current() && cx.unreachable_node().is_none() {
                     cx.set_alarm(ALARM, None);

@@ -1,6 +1,6 @@
 //! Recognizes a client's process by an id that its library has generated.
 
-use super::tenure::is_generated;
+use super::id_use::is_generated;
 
 const RUST_CLIENT_PREFIX: &str = "packhorse-client-";
 const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];

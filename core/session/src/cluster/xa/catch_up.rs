@@ -1,17 +1,17 @@
-//! Keeps a node that has lost its sightings from counting as a witness.
+//! Keeps a node that has lost its start records from counting as a witness.
 //!
 //! 1. Nodes a and b witness a start that c misses.
 //! 2. Node b is restored from a backup, or is replaced by an empty node.
 //! 3. Node a fails. Nodes b and c are a majority, and would take a join for a new branch.
 //!
-//! So b first copies the sightings of the others. If too few answer, it waits until the lost ones
-//! would have expired.
+//! So b first copies the start records of the others. If too few answer, it waits until the lost
+//! ones would have expired.
 //!
 //! A node cannot always tell that its disk was rolled back, so every run copies. Only one that knows
 //! of a loss waits for the copy.
 
 use super::majority::counted_others;
-use super::sightings::{Sightings, lost_period_ms};
+use super::start_records::{StartRecords, lost_period_ms};
 use super::wire::{PageId, Request, Response};
 use packhorse_catalog::{Kind, Mode, hex, stable_hash};
 use packhorse_engine::context::Context;
@@ -34,9 +34,9 @@ pub(super) struct CatchUp {
     is_witness: bool,
     /// The last result of [`find_loss`] for which this node has caught up.
     repaired: Option<u64>,
-    /// When the lost sightings would have expired, in monotonic milliseconds.
+    /// When the lost start records would have expired, in monotonic milliseconds.
     deadline_ms: Option<u64>,
-    /// The nodes that are sending their sightings, or have done so.
+    /// The nodes that are sending their start records, or have done so.
     asked: SortedSet<BrokerId>,
     finished: SortedSet<BrokerId>,
 }
@@ -48,14 +48,14 @@ fn find_loss(cx: &Context, entered: u64) -> Option<u64> {
     let own_name = cx.config.broker_name.as_str();
     let backup = cx.network.restore.backup.as_deref();
 
-    let has_namesake = state
+    let has_same_name = state
         .members()
         .any(|(node, name)| name == own_name && node != cx.storage.broker_id());
     let follows_abandoned = state.list(Kind::Node, ABANDONED).any(|(name, record)| {
         record.generation < entered || name.strip_prefix(ABANDONED) == Some(own_name)
     });
 
-    let has_loss = backup.is_some() || has_namesake || follows_abandoned;
+    let has_loss = backup.is_some() || has_same_name || follows_abandoned;
     has_loss.then(|| stable_hash(&(backup, entered).encode()))
 }
 
@@ -65,7 +65,7 @@ fn ask(cx: &mut Context, node: BrokerId, after: Option<PageId>) {
 }
 
 impl CatchUp {
-    /// Returns whether every majority includes a node whose sightings were copied.
+    /// Returns whether every majority includes a node whose start records were copied.
     fn has_copied_enough(&self, cx: &Context) -> bool {
         let missing = counted_others(cx)
             .filter(|node| !self.finished.contains(node))
@@ -132,7 +132,7 @@ impl CatchUp {
     pub(super) fn on_response(
         &mut self,
         cx: &mut Context,
-        sightings: &mut Sightings,
+        start_records: &mut StartRecords,
         from: BrokerId,
         payload: &[u8],
     ) {
@@ -143,7 +143,7 @@ impl CatchUp {
 
         if let Some(last) = pages.last() {
             ask(cx, from, Some(last.id()));
-            sightings.merge(cx, pages);
+            start_records.merge(cx, pages);
         } else {
             self.finished.insert(from);
             self.update(cx);

@@ -29,19 +29,19 @@ impl ClusterXa<'_> {
 
         let mut search = Search::new(request, Page::default());
         self.witness_own(&mut search);
-        *self.state.doomed.entry(xid).or_default() += 1;
+        *self.state.dropped_work_reports.entry(xid).or_default() += 1;
         self.enter(search, Phase::Survey);
     }
 }
 
 impl Searches {
     pub(super) fn end_report(&mut self, xid: &Xid) {
-        let Some(reports) = self.doomed.get_mut(xid) else {
+        let Some(reports) = self.dropped_work_reports.get_mut(xid) else {
             return;
         };
         *reports -= 1;
         if *reports == 0 {
-            self.doomed.remove(xid);
+            self.dropped_work_reports.remove(xid);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What one node knows of a branch, and what it therefore tells its own searches and other nodes.
 
 use super::search::Search;
-use super::sightings::needs_flush;
+use super::start_records::needs_flush;
 use super::view::View;
 use super::wire::{Response, Standing};
 use packhorse_catalog::Mode;
@@ -29,7 +29,7 @@ pub(super) struct Inquiry {
 pub(super) struct Verdict {
     pub(super) response: Response,
     pub(super) fails_branch: bool,
-    /// The node must add a sighting of the caller's start.
+    /// The node must record the caller's start.
     pub(super) records_start: bool,
 }
 
@@ -41,24 +41,24 @@ pub(super) struct Knowledge {
     /// Those that have recently begun it in a run that has ended.
     pub(super) lost_at: Vec<BrokerId>,
     /// This node is still reporting that it has dropped work of the branch.
-    pub(super) is_doomed: bool,
+    pub(super) must_fail: bool,
 }
 
 impl Knowledge {
-    /// Informs a new search of this node. Returns whether the node must store a sighting of its own
-    /// start.
+    /// Informs a new search of this node. Returns whether the node must store a start record of its
+    /// own start.
     pub(super) fn inform(self, view: &View, search: &mut Search) -> bool {
         let mode = search.request.mode;
         let begins = search.begins() || search.reports_dropped_work();
         let is_lost_here = self.standing == Standing::Unknown && self.lost_at.contains(&view.own);
         let is_replayed_here = mode == XaMode::Replaying && self.begun_at.contains(&view.own);
 
-        search.is_doomed = self.is_doomed || search.reports_dropped_work();
+        search.must_fail = self.must_fail || search.reports_dropped_work();
         search.is_lost = is_lost_here || (begins && (is_replayed_here || !self.lost_at.is_empty()));
         search.is_lost_here = is_lost_here;
         search.note(view.own, self.standing, self.begun_at);
 
-        // The sighting of a lost branch stays, so that each further join is refused too.
+        // The start record of a lost branch stays, so that each further join is refused too.
         let stores_start = begins && mode != XaMode::Explicit && !is_lost_here;
         search.is_storing = stores_start && search.xid().is_some_and(|xid| needs_flush(mode, xid));
         stores_start
@@ -79,7 +79,7 @@ impl Knowledge {
 
         // The branch here may be incomplete, and so must not commit, if the caller discards work of
         // it, or if this node has begun it while still reporting dropped work.
-        let has_dropped_work = (begins && inquiry.replays) || self.is_doomed;
+        let has_dropped_work = (begins && inquiry.replays) || self.must_fail;
         let fails_branch = has_dropped_work && standing == Standing::Open;
         if fails_branch {
             standing = Standing::Closed;
@@ -115,7 +115,7 @@ impl Knowledge {
         let response = match standing {
             // An answer would let the caller commit the branch, although its owner has yet to learn
             // of the work that was dropped here.
-            Standing::Unknown if self.is_doomed && !begins => Response::Failed,
+            Standing::Unknown if self.must_fail && !begins => Response::Failed,
             Standing::Unknown if is_lost => Response::Lost { begun_at },
             Standing::Unknown if !is_witness => Response::Failed,
             _ => Response::Located { standing, begun_at },

@@ -73,7 +73,7 @@ fn is_replaced(cx: &Context, node: BrokerId, name: &str) -> bool {
         .state()
         .members()
         .filter(|(other, other_name)| *other != node && *other_name == name)
-        .any(|(namesake, _)| entered(namesake) > entered(node))
+        .any(|(same_name, _)| entered(same_name) > entered(node))
 }
 
 /// Returns whether this node is one of two, and the other has stopped or its lease has run out.

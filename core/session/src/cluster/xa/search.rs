@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod model_state;
 
-use super::sightings::{logged_nodes, needs_flush};
+use super::start_records::{logged_nodes, needs_flush};
 use super::view::View;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
 use crate::links::txn_access::not_owner;
@@ -71,7 +71,7 @@ pub(super) struct Search {
     cursors: SortedMap<BrokerId, Xid>,
     answer: Option<String>,
     /// Work of the branch was dropped, so the survey makes its owner fail it.
-    pub(super) is_doomed: bool,
+    pub(super) must_fail: bool,
     /// The report of dropped work has been answered, and continues only to reach the owner.
     is_answered_early: bool,
     /// An earlier start of the branch is known, and the work that followed it may be gone.
@@ -100,7 +100,7 @@ impl Search {
             page,
             cursors: SortedMap::new(),
             answer: None,
-            is_doomed: false,
+            must_fail: false,
             is_answered_early: false,
             is_lost: false,
             is_lost_here: false,
@@ -175,13 +175,13 @@ impl Search {
 
     /// Prepares for a second survey, which makes the owner fail the branch.
     pub(super) fn restart_to_fail_branch(&mut self) {
-        self.is_doomed = true;
+        self.must_fail = true;
         self.found = SortedSet::new();
     }
 
     /// Answers a report of dropped work that has reached a majority, but not the owner. The branch
     /// can no longer pass the check before its vote, so the client need not wait. This node's own
-    /// sighting must be durable by then, or a restart would hide the dropped work.
+    /// start record must be durable by then, or a restart would hide the dropped work.
     pub(super) fn answer_report_early(
         &mut self,
         view: &View,
@@ -314,7 +314,7 @@ impl Search {
 
         match query {
             XaQuery::WorkDropped(xid) => fail(client, xid),
-            XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => {
+            XaQuery::Branch { xid, .. } if self.must_fail && self.phase == Phase::Survey => {
                 fail(client, xid)
             }
             XaQuery::Status(token) => Request::Status {
@@ -544,7 +544,7 @@ impl Search {
     /// the transaction manager a definite outcome.
     fn next_vote_step(&self, view: &View, owner: BrokerId) -> Step {
         let is_known_elsewhere = self.found.len() > 1;
-        if self.is_doomed || self.is_lost || is_known_elsewhere {
+        if self.must_fail || self.is_lost || is_known_elsewhere {
             return Step::FailBranch { owner };
         }
 
@@ -606,7 +606,7 @@ impl Search {
             (XaMode::Implicit | XaMode::Failover, Some(Standing::RolledBack(Some(code)))) => {
                 self.code(rollback_code(code))
             }
-            // The stored sighting of this node's earlier run also refuses all later starts.
+            // The stored start record of this node's earlier run also refuses all later starts.
             (_, None) if is_lost && self.is_lost_here => self.code(Cause::Lost.code()),
             (_, None) if is_lost => Step::RefuseLost,
             _ if self.is_logged == Some(false) => self.code(Code::ResourceFailure),

@@ -1,7 +1,7 @@
 //! Answers the requests of other nodes from this node's branches and client sessions.
 
 use super::knowledge::Intent;
-use super::sightings::{MAX_ANNOUNCED, hash};
+use super::start_records::{MAX_ANNOUNCED, hash};
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid};
 use super::{CALLING_NODES, ClusterXa, MAX_REQUESTS};
 use crate::links::Branches;
@@ -53,12 +53,14 @@ impl ClusterXa<'_> {
                     more: page.more,
                 }
             }
-            Request::Starts { after } => {
-                Response::Starts(self.state.sightings.recent_pages(self.branches.cx, after))
-            }
+            Request::Starts { after } => Response::Starts(
+                self.state
+                    .start_records
+                    .recent_pages(self.branches.cx, after),
+            ),
             Request::Announce(hashes) => {
                 self.state
-                    .sightings
+                    .start_records
                     .store(self.branches.cx, caller.into(), &hashes);
                 Response::Duplicates(self.branches.fail_duplicates(hashes))
             }
@@ -149,7 +151,7 @@ impl ClusterXa<'_> {
         let to = self.register_caller(caller)?;
 
         // Without its outcome, a branch of an earlier run would look lost.
-        self.renew_own_sightings(&[hash(xid)]);
+        self.renew_own_start_records(&[hash(xid)]);
 
         // Only the prepare uses the registered address, so only its answer reaches the caller.
         for (verb, question) in [
@@ -162,7 +164,7 @@ impl ClusterXa<'_> {
                 local_work: false,
                 client: "".into(),
             });
-            self.branches.cx.outbox.tell_home(Input::Xa {
+            self.branches.cx.outbox.tell_coordinator(Input::Xa {
                 to: ReplyTo { question, ..to },
                 xid: xid.clone(),
                 verb,
@@ -201,7 +203,11 @@ impl Branches<'_> {
 
     /// Returns what this node knows of a branch.
     pub(super) fn standing(&self, xid: &Xid) -> Standing {
-        match self.transactions.home().standing(xid, self.cx.broker_ms()) {
+        match self
+            .transactions
+            .coordinator()
+            .standing(xid, self.cx.broker_ms())
+        {
             (State::None, None) => Standing::Unknown,
             (_, Some(Completed::Committed)) => Standing::Committed,
             (_, Some(Completed::RolledBack(Cause::Asked))) => Standing::RolledBack(None),
@@ -230,10 +236,10 @@ impl Branches<'_> {
 
     /// Returns the xids of the local branches that this node announces to the others.
     pub(super) fn announced(&self) -> Vec<Xid> {
-        let branches = self
-            .transactions
-            .home()
-            .branches(None, MAX_ANNOUNCED, self.cx.broker_ms());
+        let branches =
+            self.transactions
+                .coordinator()
+                .branches(None, MAX_ANNOUNCED, self.cx.broker_ms());
         branches
             .into_iter()
             .filter_map(|branch| branch.xid)
@@ -260,7 +266,11 @@ impl Branches<'_> {
     }
 
     pub(super) fn fail_branch(&mut self, xid: &Xid) {
-        if let Some(branch) = self.transactions.home().branch(xid, self.cx.broker_ms()) {
+        if let Some(branch) = self
+            .transactions
+            .coordinator()
+            .branch(xid, self.cx.broker_ms())
+        {
             self.transactions.submit(
                 self.cx,
                 self.queues,

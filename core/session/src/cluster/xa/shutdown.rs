@@ -17,11 +17,11 @@ impl ClusterXa<'_> {
             return;
         }
 
-        let branches = self
-            .branches
-            .transactions
-            .home()
-            .branches(None, usize::MAX, cx.broker_ms());
+        let branches =
+            self.branches
+                .transactions
+                .coordinator()
+                .branches(None, usize::MAX, cx.broker_ms());
         let are_unprepared = branches.iter().all(|branch| {
             matches!(
                 branch.state,

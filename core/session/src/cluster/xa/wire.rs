@@ -1,6 +1,6 @@
 //! What nodes ask each other about transactions (`docs/formats/xa-and-client-ids.md`).
 
-use super::sightings::Page;
+use super::start_records::Page;
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, Xid};
@@ -50,7 +50,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Identifies a page of sightings on the node that has it.
+    /// Identifies a page of start records on the node that has it.
     #[derive(Copy, PartialOrd, Ord)]
     pub(super) struct PageId {
         pub(super) node: BrokerId,
@@ -111,7 +111,7 @@ wire_enum! {
         5 => Duplicates(hashes: Vec<u64>),
         /// As `Located` for an unknown branch, if a node has begun it and restarted since.
         6 => Lost { begun_at: Vec<BrokerId> },
-        /// The next pages of sightings, or none after the last.
+        /// The next pages of start records, or none after the last.
         7 => Starts(pages: Vec<Page>),
     }
 }

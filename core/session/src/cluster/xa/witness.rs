@@ -2,7 +2,7 @@
 
 use super::knowledge::{Inquiry, Intent, Knowledge};
 use super::search::Search;
-use super::sightings::{Starter, hash};
+use super::start_records::{Starter, hash};
 use super::view::View;
 use super::wire::{Client, Response, Standing};
 use super::{ClusterXa, MAX_REQUESTS};
@@ -23,9 +23,9 @@ impl ClusterXa<'_> {
     fn knowledge(&self, xid: &Xid, standing: Standing) -> Knowledge {
         Knowledge {
             standing,
-            begun_at: self.state.sightings.nodes(xid),
-            lost_at: self.state.sightings.lost_at(self.branches.cx, xid),
-            is_doomed: self.state.doomed.contains_key(xid),
+            begun_at: self.state.start_records.nodes(xid),
+            lost_at: self.state.start_records.lost_at(self.branches.cx, xid),
+            must_fail: self.state.dropped_work_reports.contains_key(xid),
         }
     }
 
@@ -40,7 +40,7 @@ impl ClusterXa<'_> {
         let stores_start = knowledge.inform(&View::of(cx), search);
         if stores_start {
             let own = Starter::own(cx);
-            self.state.sightings.store(cx, own, &[hash(&xid)]);
+            self.state.start_records.store(cx, own, &[hash(&xid)]);
         }
     }
 
@@ -97,22 +97,22 @@ impl ClusterXa<'_> {
             branches.fail_branch(xid);
         }
         if verdict.records_start {
-            let sightings = &mut state.sightings;
+            let start_records = &mut state.start_records;
             if intent == Intent::BeginImplicit {
-                sightings.store(branches.cx, caller.into(), &[hash(xid)]);
+                start_records.store(branches.cx, caller.into(), &[hash(xid)]);
             } else {
-                sightings.insert(branches.cx, caller.into(), hash(xid));
+                start_records.insert(branches.cx, caller.into(), hash(xid));
             }
         }
         verdict.response
     }
 
-    /// Renews this node's own sightings of these branches, unless it has never needed any.
-    pub(super) fn renew_own_sightings(&mut self, hashes: &[u64]) {
+    /// Renews this node's own start records of these branches, unless it has never needed any.
+    pub(super) fn renew_own_start_records(&mut self, hashes: &[u64]) {
         let cx = &mut *self.branches.cx;
         let own = Starter::own(cx);
-        if self.state.sightings.knows(own.node) {
-            self.state.sightings.store(cx, own, hashes);
+        if self.state.start_records.knows(own.node) {
+            self.state.start_records.store(cx, own, hashes);
         }
     }
 }

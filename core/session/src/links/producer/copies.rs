@@ -236,7 +236,7 @@ impl Copies {
         let link = from.link;
         let follows_targets =
             from.uses_credit && from.relay.is_none() && can_wait_for_targets(from);
-        if !follows_targets || broker.cx.tallies.awaits(link, CREDIT_TAG) {
+        if !follows_targets || broker.cx.pending_answers.awaits(link, CREDIT_TAG) {
             return;
         }
 
@@ -245,7 +245,7 @@ impl Copies {
             tag: CREDIT_TAG,
         };
         for route in self.routes.iter().filter(|route| route.limited) {
-            broker.cx.tallies.expect(link, CREDIT_TAG, 1);
+            broker.cx.pending_answers.expect(link, CREDIT_TAG, 1);
             broker.request(route.queue, Request::AwaitCapacity(receipt));
         }
     }

@@ -6,7 +6,7 @@ use super::rule_cache::RuleCache;
 use super::{Plan, Producer, Publish};
 use crate::links::Broker;
 use crate::links::relay::{Addressee, Recipient};
-use crate::services::{ExchangeRoute, Job, parse_request};
+use crate::services::{ExchangeRoute, ScheduledJob, parse_request};
 use packhorse_content::MessageFields;
 use packhorse_content::schedule::Schedule;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -232,7 +232,7 @@ impl Planner<'_, '_, '_> {
         }
 
         let user = &self.producer.user;
-        let job = Job::new(self.broker, user, &sources, route, schedule, self.message)?;
+        let job = ScheduledJob::new(self.broker, user, &sources, route, schedule, self.message)?;
         if let Some(route) = job.route() {
             // The job's duplicate id is derived from its first source.
             sources = vec![route.id_source()];
@@ -242,7 +242,8 @@ impl Planner<'_, '_, '_> {
         self.message.head = head;
         self.message.payload = Payload::Shared(content.into());
 
-        self.find_targets(&sources, &[Job::queue()]).map(Some)
+        self.find_targets(&sources, &[ScheduledJob::queue()])
+            .map(Some)
     }
 
     /// Returns the destinations that keep the message after the forwarding rules have applied.

@@ -11,7 +11,7 @@ const MAX_KNOWN: usize = 1 << 20;
 /// another node.
 const MAX_ENDED: usize = 4096;
 
-/// A temporary name without its home node. A name that a client has chosen has the same key on
+/// A temporary name without its creating node. A name that a client has chosen has the same key on
 /// every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -19,8 +19,8 @@ struct Key {
     nonce: u128,
 }
 
-/// Splits a temporary name into its key and its home node. The name ends with a dot and the nonce
-/// in hex.
+/// Splits a temporary name into its key and its creating node. The name ends with a dot and the
+/// nonce in hex.
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
     let parts = Temporary::parse(name.as_str())?;
     let (_, nonce) = name.as_str().rsplit_once('.')?;
@@ -32,7 +32,7 @@ fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
     Some((key, parts.home))
 }
 
-pub(super) fn home_of(name: &QueueName) -> Option<BrokerId> {
+pub(super) fn creating_node_of(name: &QueueName) -> Option<BrokerId> {
     Temporary::parse(name.as_str()).map(|parts| parts.home)
 }
 
@@ -57,21 +57,22 @@ impl Index {
     pub(in crate::links) fn except(&self, node: BrokerId) -> impl Iterator<Item = &TemporaryInfo> {
         self.known
             .iter()
-            .filter(move |((_, home), _)| *home != node)
+            .filter(move |((_, creating_node), _)| *creating_node != node)
             .map(|(_, info)| info)
     }
 
     pub(super) fn names_at(&self, node: BrokerId) -> SortedSet<QueueName> {
         self.known
             .iter()
-            .filter(|((_, home), _)| *home == node)
+            .filter(|((_, creating_node), _)| *creating_node == node)
             .map(|(_, info)| info.name.clone())
             .collect()
     }
 
-    /// Returns the destinations that differ from `name` at most in their home. There are several
-    /// after a client has reconnected to another node, until its first node reports the end.
-    pub(in crate::links) fn namesakes(
+    /// Returns the destinations that differ from `name` at most in their creating node. There are
+    /// several after a client has reconnected to another node, until its first node reports the
+    /// end.
+    pub(in crate::links) fn same_named(
         &self,
         name: &QueueName,
     ) -> impl Iterator<Item = &TemporaryInfo> {
@@ -85,16 +86,16 @@ impl Index {
             .map(|(_, info)| info)
     }
 
-    /// Returns the destination that `name` now leads to: the newest namesake that belongs to the
-    /// name's owner.
+    /// Returns the destination that `name` now leads to: the newest of that name that belongs to
+    /// the name's owner.
     ///
     /// The owner is the creator of the destination with exactly this name or, failing that, of the
-    /// oldest namesake. So no other user can take a name over.
+    /// oldest. So no other user can take a name over.
     pub(super) fn current(&self, name: &QueueName) -> Option<&TemporaryInfo> {
         let first = self
             .get(name)
-            .or_else(|| self.namesakes(name).min_by_key(|info| info.created_ms))?;
-        self.namesakes(name)
+            .or_else(|| self.same_named(name).min_by_key(|info| info.created_ms))?;
+        self.same_named(name)
             .filter(|info| info.creator == first.creator)
             .max_by_key(|info| info.created_ms)
     }

@@ -5,7 +5,7 @@
 //! the nodes that could have created it can say that it does not.
 
 use super::feeds::{self, FEED};
-use super::index::home_of;
+use super::index::creating_node_of;
 use super::wire::{Details, Request, Update};
 use crate::links::{Broker, DirectoryEvent, Event, TemporaryInfo};
 use bytes::Bytes;
@@ -41,17 +41,20 @@ pub(crate) struct Question {
     asker: Asker,
     unanswered: usize,
     /// A node that has not denied having the destination.
-    possible_home: Option<BrokerId>,
+    possible_creating_node: Option<BrokerId>,
 }
 
-/// Returns the other nodes that may have a destination. Usually that is the home in its name. But a
-/// client's alias is turned into a name with this node as its home, wherever it was created, so for
-/// such a name every node is a candidate.
-pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
-    let home = home_of(name);
+/// Returns the other nodes that may have a destination. Usually that is the creating node in its
+/// name. But a client's alias is turned into a name with this node as its creating node, wherever
+/// it was created, so for such a name every node is a candidate.
+pub(super) fn possible_creating_nodes(
+    cx: &Context,
+    name: &QueueName,
+) -> impl Iterator<Item = BrokerId> {
+    let creating_node = creating_node_of(name);
     let own = cx.storage.broker_id();
     let nodes = cx.members.others.keys().copied();
-    nodes.filter(move |node| home == Some(own) || home == Some(*node))
+    nodes.filter(move |node| creating_node == Some(own) || creating_node == Some(*node))
 }
 
 /// The view that shares temporary destinations with the other nodes.
@@ -80,13 +83,13 @@ impl TemporaryService<'_, '_> {
             ..
         } = &mut *self.0;
         let name = address.name();
-        let homes = Vec::from_iter(possible_homes(cx, name));
+        let creating_nodes = Vec::from_iter(possible_creating_nodes(cx, name));
 
         if links.temporaries.index.get(name).is_some() {
             // The proxy holds the replies of all users, so it does not belong to the first of them.
             topology.require_address(cx, &Principal::System, address, waiter);
-        } else if !homes.is_empty() {
-            self.ask(&homes, name.clone(), asker);
+        } else if !creating_nodes.is_empty() {
+            self.ask(&creating_nodes, name.clone(), asker);
         } else if name.is_temporary() && is_joining(cx) {
             // The other nodes are not known yet and cannot be asked. A client whose destination is
             // not found is told to retry.
@@ -94,7 +97,7 @@ impl TemporaryService<'_, '_> {
                 name: name.clone(),
                 asker,
                 unanswered: 0,
-                possible_home: None,
+                possible_creating_node: None,
             });
         } else {
             topology.require_for_client(cx, user, address, waiter, is_in_host);
@@ -116,7 +119,7 @@ impl TemporaryService<'_, '_> {
             name,
             asker,
             unanswered: nodes.len(),
-            possible_home: None,
+            possible_creating_node: None,
         };
         state.questions.insert(state.last_question, question);
         for node in nodes {
@@ -136,12 +139,12 @@ impl TemporaryService<'_, '_> {
         let Question {
             name,
             asker,
-            possible_home,
+            possible_creating_node,
             ..
         } = question;
         let error = match self.0.addresses().locate_temporary(&name) {
             Some(_) => None,
-            None => Some(missing(self.0.cx, &name, possible_home)),
+            None => Some(missing(self.0.cx, &name, possible_creating_node)),
         };
 
         let outbox = &mut self.0.cx.outbox;
@@ -215,7 +218,7 @@ impl TemporaryService<'_, '_> {
         };
         question.unanswered -= 1;
         if !is_denied {
-            question.possible_home = Some(from);
+            question.possible_creating_node = Some(from);
         }
         if question.unanswered == 0 || state.index.current(&question.name).is_some() {
             return self.conclude(question);
@@ -234,8 +237,8 @@ impl TemporaryService<'_, '_> {
             Ok(Request::Find(name)) => {
                 let exists = state
                     .index
-                    .namesakes(&name)
-                    .any(|info| home_of(&info.name) == Some(own));
+                    .same_named(&name)
+                    .any(|info| creating_node_of(&info.name) == Some(own));
                 if exists || caller.node == own {
                     state.feeds.respond_when_sent(cx, caller, exists);
                 } else {
@@ -275,7 +278,7 @@ impl TemporaryService<'_, '_> {
         for (name, details) in update
             .changes
             .into_iter()
-            .filter(|(name, _)| home_of(name) == Some(node))
+            .filter(|(name, _)| creating_node_of(name) == Some(node))
         {
             unconfirmed.remove(&name);
             events.extend(match details {
@@ -335,7 +338,7 @@ impl TemporaryService<'_, '_> {
 
         // If the same user has the name on another node, the destination lives on for watchers.
         let has_moved = index
-            .namesakes(name)
+            .same_named(name)
             .any(|other| other.creator == about.creator);
         (!has_moved).then_some(DirectoryEvent::Temporary {
             about,
@@ -351,7 +354,7 @@ impl TemporaryService<'_, '_> {
                 .current(&old.name)
                 .is_some_and(|new| new.name != old.name)
         };
-        for old in index.namesakes(name).filter(is_replaced) {
+        for old in index.same_named(name).filter(is_replaced) {
             end_proxy(self.0.cx, &old.name);
         }
     }
@@ -375,7 +378,7 @@ impl TemporaryService<'_, '_> {
 }
 
 fn end_proxy(cx: &mut Context, name: &QueueName) {
-    if cx.shard() == REGISTRY && home_of(name) != Some(cx.storage.broker_id()) {
+    if cx.shard() == REGISTRY && creating_node_of(name) != Some(cx.storage.broker_id()) {
         cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(
             name.clone(),
             None,
@@ -388,10 +391,14 @@ pub(super) fn is_joining(cx: &Context) -> bool {
     cx.network.cluster.is_some() && !cx.members.is_complete
 }
 
-/// Returns the error for a destination that was not found. `possible_home` is a node that may have
-/// it, in which case the client is told to retry.
-pub(super) fn missing(cx: &Context, name: &QueueName, possible_home: Option<BrokerId>) -> Error {
-    let why = match possible_home.and_then(|node| cx.members.others.get(&node)) {
+/// Returns the error for a destination that was not found. `possible_creating_node` is a node that
+/// may have it, in which case the client is told to retry.
+pub(super) fn missing(
+    cx: &Context,
+    name: &QueueName,
+    possible_creating_node: Option<BrokerId>,
+) -> Error {
+    let why = match possible_creating_node.and_then(|node| cx.members.others.get(&node)) {
         Some(member) => format!("node \"{}\" may have it and is unreachable", member.name),
         None if is_joining(cx) => "this node has not joined its cluster yet".into(),
         None => return Error::temporary_missing(name),

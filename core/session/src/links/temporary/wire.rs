@@ -9,7 +9,8 @@ wire_enum! {
         /// Reports creations and deletions. The empty response means that every shard has applied
         /// them.
         1 => Update(update: Update),
-        /// The response says whether the node has the destination or a namesake.
+        /// The response says whether the node has the destination, or one whose name differs only
+        /// in the node.
         2 => Find(name: QueueName),
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 
-use super::round::Call;
+use super::broadcast::Call;
 use packhorse_catalog::{Kind, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Service;

@@ -4,14 +4,14 @@
 //! acknowledged, no current node admits another consumer. The nodes then count those that they have
 //! admitted before. An ordinary consumer only reads the catalog.
 
+use super::broadcast::Call;
 use super::request::Request;
-use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use crate::links::Broker;
 use packhorse_catalog::{Command, Holder, Kind, Mode, Unavailable};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, Applicant, ApplicantKey, LinkRef};
+use packhorse_engine::mail::{Answer, LinkRef, PendingConsumer, PendingConsumerKey};
 use packhorse_engine::topology::{check_current, located};
 use packhorse_model::{QueueId, QueueName, SortedMap, SortedSet};
 
@@ -26,11 +26,11 @@ struct Application {
 #[derive(Default)]
 pub(super) struct Admissions {
     /// An ordinary consumer is here until its link is open, and an exclusive one until it ends.
-    applications: SortedMap<ApplicantKey, Application>,
-    admitted: SortedSet<(QueueId, ApplicantKey)>,
-    exclusive: SortedMap<QueueId, ApplicantKey>,
+    applications: SortedMap<PendingConsumerKey, Application>,
+    admitted: SortedSet<(QueueId, PendingConsumerKey)>,
+    exclusive: SortedMap<QueueId, PendingConsumerKey>,
     /// The latest consumer that has proposed the claim on each name, and so must release it.
-    claimants: SortedMap<QueueName, ApplicantKey>,
+    claimants: SortedMap<QueueName, PendingConsumerKey>,
 }
 
 fn holder_of(cx: &Context, name: &QueueName) -> Option<Holder> {
@@ -51,7 +51,7 @@ impl Admissions {
         self.applications.len() + self.claimants.len()
     }
 
-    pub(super) fn insert(&mut self, key: ApplicantKey, origin: LinkRef, name: QueueName) {
+    pub(super) fn insert(&mut self, key: PendingConsumerKey, origin: LinkRef, name: QueueName) {
         self.applications.insert(
             key,
             Application {
@@ -63,7 +63,7 @@ impl Admissions {
     }
 
     /// Forgets a consumer, and releases its claim.
-    pub(super) fn remove(&mut self, cx: &mut Context, key: ApplicantKey) {
+    pub(super) fn remove(&mut self, cx: &mut Context, key: PendingConsumerKey) {
         let Some(Application { name, queue, .. }) = self.applications.remove(&key) else {
             return;
         };
@@ -97,7 +97,9 @@ impl Admissions {
     }
 
     pub(super) fn has_admitted(&self, queue: QueueId) -> bool {
-        let mut later = self.admitted.range((queue, ApplicantKey::default())..);
+        let mut later = self
+            .admitted
+            .range((queue, PendingConsumerKey::default())..);
         later.next().is_some_and(|(other, _)| *other == queue)
     }
 
@@ -105,7 +107,7 @@ impl Admissions {
     fn lacks_claim(
         broker: &Broker<'_>,
         request: &Request,
-        applicant: Applicant,
+        pending_consumer: PendingConsumer,
         proposed: Option<Purpose>,
     ) -> bool {
         let cx = &*broker.cx;
@@ -115,7 +117,7 @@ impl Admissions {
                 .topology
                 .exchanges()
                 .is_exclusive(request.name.as_str());
-        if !applicant.is_exclusive || !spans_nodes {
+        if !pending_consumer.is_exclusive || !spans_nodes {
             return false;
         }
 
@@ -131,20 +133,20 @@ impl Admissions {
         broker: &Broker<'_>,
         request: &Request,
         queue: QueueId,
-        applicant: Applicant,
+        pending_consumer: PendingConsumer,
         proposed: Option<Purpose>,
     ) -> Result<Step, Error> {
         let cx = &*broker.cx;
         let name = &request.name;
-        let has_closed = !self.applications.contains_key(&applicant.key);
+        let has_closed = !self.applications.contains_key(&pending_consumer.key);
         if has_closed {
             return Ok(Step::Done);
         }
 
         let is_taken = self.has_exclusive(queue) || is_claimed_elsewhere(cx, name);
-        if is_taken || !Admissions::lacks_claim(broker, request, applicant, proposed) {
+        if is_taken || !Admissions::lacks_claim(broker, request, pending_consumer, proposed) {
             // An older release does not know `CountRivals`.
-            let counts_rivals = applicant.is_exclusive && cx.mode() != Mode::Upgrading;
+            let counts_rivals = pending_consumer.is_exclusive && cx.mode() != Mode::Upgrading;
             return Ok(call(if counts_rivals {
                 Call::CountRivals
             } else {
@@ -152,15 +154,15 @@ impl Admissions {
             }));
         }
 
-        if cx.may_await_currency() {
-            return Ok(Step::Wait(Wait::Currency));
+        if cx.may_await_read_lease() {
+            return Ok(Step::Wait(Wait::ReadLease));
         }
         check_current(cx)?;
         if cx.log.is_outage(broker.mono_ms()) {
             return Err(Unavailable::NotSent.into());
         }
 
-        self.claimants.insert(name.clone(), applicant.key);
+        self.claimants.insert(name.clone(), pending_consumer.key);
         let command = Command::new().claim(Kind::SoleConsumer, name.as_str(), Vec::new());
         Ok(propose(Purpose::Claim, command))
     }
@@ -172,20 +174,20 @@ impl Admissions {
         broker: &Broker<'_>,
         request: &Request,
         queue: QueueId,
-        applicant: Applicant,
+        pending_consumer: PendingConsumer,
         proposed: Option<Purpose>,
     ) -> bool {
         if is_claimed_elsewhere(broker.cx, &request.name)
-            || Admissions::lacks_claim(broker, request, applicant, proposed)
+            || Admissions::lacks_claim(broker, request, pending_consumer, proposed)
         {
             return false;
         }
 
-        if let Some(application) = self.applications.get_mut(&applicant.key) {
+        if let Some(application) = self.applications.get_mut(&pending_consumer.key) {
             application.queue = Some(queue);
-            self.admitted.insert((queue, applicant.key));
-            if applicant.is_exclusive {
-                self.exclusive.insert(queue, applicant.key);
+            self.admitted.insert((queue, pending_consumer.key));
+            if pending_consumer.is_exclusive {
+                self.exclusive.insert(queue, pending_consumer.key);
             }
         }
         true

@@ -18,7 +18,7 @@ pub(super) fn change_exchange(
 ) {
     let queue = change.queue();
     let is_own = queue.is_some_and(|queue| broker.cx.catalog.is_own(Kind::Queue, queue));
-    if broker.cx.may_await_currency() && !is_own {
+    if broker.cx.may_await_read_lease() && !is_own {
         let retry = retry_mail(link, user, change);
         return broker.cx.when_current(Due::mail(REGISTRY, retry));
     }

@@ -1,10 +1,10 @@
 //! The wait of a request for an exclusive queue or consumer that may be about to end.
 
+use super::broadcast::Call;
 use super::is_clustered;
 use super::owners::{Owners, local_owner};
 use super::records;
 use super::request::Request;
-use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use crate::links::Broker;
 use packhorse_catalog::{Condition, Disposal, Kind, Lease, Mode};

@@ -1,8 +1,8 @@
 //! The steps that purge or delete a queue, for a client or after its last use.
 
+use super::broadcast::{Broadcast, Call};
 use super::owners::local_owner;
 use super::request::Request;
-use super::round::{Call, Round};
 use super::step::{Purpose, Step, Wait, call, propose};
 use super::{editor, find, is_clustered, records};
 use crate::links::Broker;
@@ -96,7 +96,7 @@ impl QueueRemoval {
     pub(super) fn on_counted(
         &mut self,
         request: &Request,
-        round: &Round,
+        broadcast: &Broadcast,
         broker: &mut Broker<'_>,
         leases: &mut Leases,
     ) -> Result<Step, Error> {
@@ -106,7 +106,7 @@ impl QueueRemoval {
             consumers,
             is_recent,
             ..
-        } = round.counts;
+        } = broadcast.counts;
         let refuse = |why| Err(request.error(ErrorKind::Invalid, why));
 
         // A quorum queue is also in use while a `basic.get` or a cancelled consumer holds one of
@@ -126,7 +126,7 @@ impl QueueRemoval {
             }
             // A node that has not answered may have messages too.
             QueueAction::Collect
-                if self.keeps_backlog && (depth > 0 || !round.silent.is_empty()) =>
+                if self.keeps_backlog && (depth > 0 || !broadcast.silent.is_empty()) =>
             {
                 return Ok(Step::Done);
             }
@@ -139,11 +139,11 @@ impl QueueRemoval {
             _ => return Ok(Step::Done),
         };
 
-        if round.counts.is_in_doubt {
+        if broadcast.counts.is_in_doubt {
             return refuse("in use by a prepared transaction");
         }
 
-        let awaited = silent_users(request, broker, &round.silent);
+        let awaited = silent_users(request, broker, &broadcast.silent);
         let is_within_grace =
             |node: &BrokerId| broker.cx.log.is_within_grace(*node, broker.mono_ms());
         if awaited.iter().any(is_within_grace) {
@@ -156,9 +156,9 @@ impl QueueRemoval {
             _ => false,
         };
         if has_lost_consumer || !awaited.is_empty() {
-            self.delete_queue(request, broker, &round.silent, Disposal::DeadLetter)
+            self.delete_queue(request, broker, &broadcast.silent, Disposal::DeadLetter)
         } else if force {
-            self.delete_queue(request, broker, &round.silent, Disposal::Discard)
+            self.delete_queue(request, broker, &broadcast.silent, Disposal::Discard)
         } else {
             Ok(call(Call::Delete { force }))
         }

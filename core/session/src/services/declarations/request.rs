@@ -71,7 +71,7 @@ impl Request {
     }
 
     /// Returns whether the request waits through a short lapse of this node.
-    pub(super) fn needs_currency(&self, broker: &Broker<'_>) -> bool {
+    pub(super) fn needs_read_lease(&self, broker: &Broker<'_>) -> bool {
         match self.action {
             QueueAction::Declare(..) | QueueAction::Purge | QueueAction::Delete { .. } => {
                 !self.is_own(broker)

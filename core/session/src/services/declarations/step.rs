@@ -1,6 +1,6 @@
 //! What a task can do next.
 
-use super::round::Call;
+use super::broadcast::Call;
 use packhorse_catalog::Command;
 use packhorse_model::{QueueId, ShardId};
 
@@ -18,7 +18,7 @@ pub(super) enum Wait {
     Creation,
     /// The queue receives all that a connection on this shard has sent it.
     Mail(ShardId),
-    Currency,
+    ReadLease,
     /// This node puts its catalog in force.
     Reconciliation,
     /// The queue's record is acknowledged.

@@ -2,12 +2,12 @@
 //!
 //! After most waits a task begins again, and so checks its request against the present state.
 
+use super::broadcast::{Broadcast, Call};
 use super::consumers::Admissions;
 use super::lock_wait::LockWait;
 use super::owners::Owners;
 use super::removal::QueueRemoval;
 use super::request::Request;
-use super::round::{Call, Round};
 use super::step::{Purpose, Step, Wait, call};
 use super::usage::Usage;
 use super::{answer, creation, find, is_clustered};
@@ -17,8 +17,8 @@ use packhorse_catalog::{Decision, Kind};
 use packhorse_engine::command::{RefusalKind, Reply};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Applicant, DefinitionsMail, Deleter, Deletion, QueueAction, QueueCounts, REGISTRY,
-    Service, ServiceEvent,
+    AgentMail, DefinitionsMail, Deleter, Deletion, PendingConsumer, QueueAction, QueueCounts,
+    REGISTRY, Service, ServiceEvent,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::arguments::CONSUMER_TIMEOUT;
@@ -30,7 +30,7 @@ const POLL_MS: u64 = 100;
 
 pub(super) struct Task {
     pub(super) request: Request,
-    pub(super) round: Round,
+    pub(super) broadcast: Broadcast,
     pub(super) removal: QueueRemoval,
     lock_wait: LockWait,
     /// The purpose of the task's latest command, unless that was rejected.
@@ -41,7 +41,7 @@ impl Task {
     pub(super) fn new(request: Request) -> Task {
         Task {
             request,
-            round: Round::default(),
+            broadcast: Broadcast::default(),
             removal: QueueRemoval::default(),
             lock_wait: LockWait::default(),
             proposed: None,
@@ -80,7 +80,7 @@ impl Task {
         admissions: &mut Admissions,
         id: u64,
     ) -> Result<Step, Error> {
-        self.round = Round::default();
+        self.broadcast = Broadcast::default();
         let request = &self.request;
         let name = request.name.as_str();
         if broker.topology.is_reconciling(broker.cx, name) {
@@ -94,8 +94,8 @@ impl Task {
         }
 
         request.authorize(broker)?;
-        if broker.cx.may_await_currency() && request.needs_currency(broker) {
-            return Ok(Step::Wait(Wait::Currency));
+        if broker.cx.may_await_read_lease() && request.needs_read_lease(broker) {
+            return Ok(Step::Wait(Wait::ReadLease));
         }
 
         let Some(queue) = find(broker, &request.name) else {
@@ -133,9 +133,9 @@ impl Task {
                 Ok(Step::Done)
             }
             QueueAction::Collect | QueueAction::Expire => Ok(call(Call::CountUsers)),
-            QueueAction::Consume(applicant) => match usage.record(broker, leases) {
+            QueueAction::Consume(pending_consumer) => match usage.record(broker, leases) {
                 Some(step) => Ok(step),
-                None => admissions.begin(broker, request, queue, applicant, self.proposed),
+                None => admissions.begin(broker, request, queue, pending_consumer, self.proposed),
             },
             _ => usage.begin(broker, leases),
         }
@@ -147,7 +147,7 @@ impl Task {
         let service = Service::Declarations;
 
         match wait {
-            Wait::Call(call) => self.round.begin(broker, id, &self.request, call),
+            Wait::Call(call) => self.broadcast.begin(broker, id, &self.request, call),
             Wait::Creation => {}
             Wait::Mail(shard) => {
                 let owner = find(broker, &self.request.name)
@@ -159,7 +159,7 @@ impl Task {
                 broker.cx.outbox.send(shard, trail.into());
             }
 
-            Wait::Currency => broker.cx.when_current(resume()),
+            Wait::ReadLease => broker.cx.when_current(resume()),
             Wait::Reconciliation => broker.cx.when_replicated(resume()),
             Wait::Acknowledgement => {
                 self.proposed = None;
@@ -208,16 +208,16 @@ impl Task {
         leases: &mut Leases,
         admissions: &mut Admissions,
     ) -> Result<Step, Error> {
-        if self.round.is_refused {
+        if self.broadcast.is_refused {
             return Err(self.request.error(
                 ErrorKind::Invalid,
                 "in use, or part of a prepared transaction",
             ));
         }
 
-        match self.round.call {
+        match self.broadcast.call {
             Call::Purge | Call::Delete { .. } | Call::NoteConsumer => Ok(Step::Done),
-            Call::FindOwner if self.round.counts.consumers == 0 => Ok(Step::Wait(Wait::Lock)),
+            Call::FindOwner if self.broadcast.counts.consumers == 0 => Ok(Step::Wait(Wait::Lock)),
             Call::FindOwner => self
                 .request
                 .check_not_exclusive(broker)
@@ -225,10 +225,12 @@ impl Task {
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
-                    .on_counted(&self.request, &self.round, broker, leases),
-                QueueAction::Consume(applicant) if !self.round.counts.excludes(applicant) => {
+                    .on_counted(&self.request, &self.broadcast, broker, leases),
+                QueueAction::Consume(pending_consumer)
+                    if !self.broadcast.counts.excludes(pending_consumer) =>
+                {
                     leases.renew(broker, &self.request.name);
-                    self.admit(broker, admissions, applicant)
+                    self.admit(broker, admissions, pending_consumer)
                 }
                 _ => {
                     leases.renew(broker, &self.request.name);
@@ -242,13 +244,19 @@ impl Task {
         &mut self,
         broker: &mut Broker<'_>,
         admissions: &mut Admissions,
-        applicant: Applicant,
+        pending_consumer: PendingConsumer,
     ) -> Result<Step, Error> {
         let Some(queue) = find(broker, &self.request.name) else {
             return Ok(Step::Begin);
         };
 
-        if admissions.try_admit(broker, &self.request, queue, applicant, self.proposed) {
+        if admissions.try_admit(
+            broker,
+            &self.request,
+            queue,
+            pending_consumer,
+            self.proposed,
+        ) {
             return Ok(Step::Done);
         }
         self.lock_wait.await_consumer(&self.request, broker)
@@ -271,7 +279,7 @@ impl Task {
     /// Returns the step after the reply to [`Wait::Deletion`].
     pub(super) fn on_deleted(&mut self, reply: Reply) -> Result<Step, Error> {
         if let Reply::Deleted { messages } = reply {
-            self.round.counts.messages = messages;
+            self.broadcast.counts.messages = messages;
         }
         let Reply::Refused(refusal) = reply else {
             return Ok(Step::Done);
@@ -300,7 +308,7 @@ impl Task {
         let counts = QueueCounts {
             timeout_ms: in_force.and_then(|queue| queue.effective(CONSUMER_TIMEOUT)?.parse().ok()),
             is_classic: declared.is_some_and(|queue| queue.effective("x-queue-type").is_none()),
-            ..self.round.counts
+            ..self.broadcast.counts
         };
 
         let must_wait = self.awaits_definitions(broker, result.is_ok());

@@ -1,12 +1,12 @@
 //! The steps of a client that declares, inspects or reads an existing queue.
 //!
 //! In a cluster, one node may decide that a queue is unused while a client of another begins to use
-//! it. So that client *touches* the queue's declaration, which gives it a new revision, and the
+//! it. So that client touches the queue's declaration, which gives it a new revision, and the
 //! deletion is conditional on the old one. Whichever command is first in the log wins.
 
+use super::broadcast::Call;
 use super::records::{self, authorize_route, compare};
 use super::request::Request;
-use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
 use super::{adoption, is_clustered};
 use crate::links::Broker;

@@ -7,11 +7,11 @@
 use super::super::ids::duplicate;
 use super::super::producers::producer;
 use super::super::remembered::session;
-use super::super::transactions::{Do, Part, ahead, figures, messages, unnamed, xid};
+use super::super::transactions::{Do, Part, ahead, messages, totals, unnamed, xid};
 use super::super::{Build, Found, dead_letter, overlay};
 use super::{QUEUES, Random, State};
 use crate::{
-    Ahead, Commit, Figures, Heuristic, HeuristicOutcome, Numbers, Op, RecoveredWork, Redelivery,
+    Ahead, Commit, Heuristic, HeuristicOutcome, Numbers, Op, PartTotals, RecoveredWork, Redelivery,
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -24,7 +24,7 @@ use packhorse_model::{BrokerId, EntryKey, QueueId, Sequence, ShardId, Token, Txn
 #[derive(Clone, Debug, Default)]
 struct QueuePart {
     ahead: Ahead,
-    figures: Figures,
+    totals: PartTotals,
     /// The number of indexes used. `stored` lists those of persistent messages.
     adds: u32,
     stored: Vec<u32>,
@@ -159,7 +159,7 @@ fn stage(
             let add = Do::Add(share.adds, [0, 4, 9][random.below(3) as usize], body);
             share.adds += 1;
             if random.below(6) == 0 {
-                share.figures.adds += 1;
+                share.totals.adds += 1;
             } else {
                 share.stored.push(share.adds - 1);
                 work.push(add);
@@ -205,7 +205,7 @@ fn stage(
         }
     }
 
-    share.figures += figures(&work);
+    share.totals += totals(&work);
     work
 }
 
@@ -363,14 +363,14 @@ fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Bui
     let parts: Vec<(QueueId, Part)> = parts
         .into_iter()
         .map(|(queue, work)| {
-            let QueuePart { ahead, figures, .. } = shares[&queue];
+            let QueuePart { ahead, totals, .. } = shares[&queue];
             (
                 queue,
                 Part {
                     ahead,
                     work,
                     numbers: numbers.get(&queue).copied(),
-                    figures,
+                    totals,
                 },
             )
         })

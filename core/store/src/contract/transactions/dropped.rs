@@ -2,8 +2,8 @@
 //! their queue, or by a record that omits them.
 
 use super::{
-    Do, Part, add, ahead, as_recovered, churn, delivery_states, enqueue_all, figures, large,
-    numbered, part, readable, remove, txn, with_bodies, xid,
+    Do, Part, add, ahead, as_recovered, churn, delivery_states, enqueue_all, large, numbered, part,
+    readable, remove, totals, txn, with_bodies, xid,
 };
 use crate::Op;
 use crate::contract::{A, B, Build, Make, StoreUnderTest, bodies, recover, with_queues};
@@ -70,7 +70,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         .submit(&mut store, b);
     let all = Part {
         ahead: ahead(&other),
-        figures: figures(&other),
+        totals: totals(&other),
         ..part(&[])
     };
     Build::default()

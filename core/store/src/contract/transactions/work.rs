@@ -3,7 +3,7 @@
 
 use super::super::{Build, head, not_in_memory};
 use crate::{
-    Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, Prepare,
+    Ahead, Commit, Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, Op, PartTotals, Prepare,
     RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
 };
 use alloc::boxed::Box;
@@ -77,23 +77,23 @@ pub(in crate::contract) fn messages(work: &[Do]) -> u64 {
         .count() as u64
 }
 
-pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
-    let mut figures = Figures::default();
+pub(in crate::contract) fn totals(work: &[Do]) -> PartTotals {
+    let mut totals = PartTotals::default();
     for work in work {
         match work {
             Do::Add(_, _, body) => {
-                figures.adds += 1;
-                figures.bytes += body.len() as u64;
+                totals.adds += 1;
+                totals.bytes += body.len() as u64;
             }
             Do::Large(_, _, length) => {
-                figures.adds += 1;
-                figures.bytes += length;
+                totals.adds += 1;
+                totals.bytes += length;
             }
-            Do::Remove(..) | Do::Return(..) => figures.removes += 1,
+            Do::Remove(..) | Do::Return(..) => totals.removes += 1,
             Do::Number(..) | Do::Id(_) => {}
         }
     }
-    figures
+    totals
 }
 
 /// Returns `work` as recovery should report it.
@@ -151,14 +151,14 @@ pub(in crate::contract) struct Part {
     pub(in crate::contract) numbers: Option<Numbers>,
     /// Totals for the whole part, including operations that were written ahead or are not
     /// persistent.
-    pub(in crate::contract) figures: Figures,
+    pub(in crate::contract) totals: PartTotals,
 }
 
 /// Returns a part with nothing written ahead.
 pub(in crate::contract) fn part(work: &[Do]) -> Part {
     Part {
         work: work.to_vec(),
-        figures: figures(work),
+        totals: totals(work),
         ..Part::default()
     }
 }
@@ -270,7 +270,7 @@ impl Build {
     ) -> Build {
         let parts = parts
             .iter()
-            .map(|(queue, part)| (*queue, self.txn_part(part), part.figures))
+            .map(|(queue, part)| (*queue, self.txn_part(part), part.totals))
             .collect();
         let client = "ann".into();
         let wall_ms = at_ms as i64 - 5;

@@ -24,7 +24,7 @@ use packhorse_api::replicas::ReplicaSetStatus;
 use packhorse_api::status::{
     AlarmLine, BlockedProducers, DiskStatus, ProcessStatus, Redundancy, Status, Store,
 };
-use packhorse_api::transactions::Figures;
+use packhorse_api::transactions::TransactionStats;
 use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 
@@ -41,7 +41,10 @@ const NODE_COLUMNS: &[NodeColumn] = &[
     NodeColumn::new("Connections", &[field!(Status.connections)]),
     NodeColumn::new(
         "In doubt",
-        &[field!(Status.transactions), field!(Figures.in_doubt)],
+        &[
+            field!(Status.transactions),
+            field!(TransactionStats.in_doubt),
+        ],
     ),
     NodeColumn::size(
         "Memory",
@@ -255,8 +258,8 @@ fn findings(snapshot: &Snapshot) -> Vec<Finding<'_>> {
                 messages: 0,
             });
         finding.queues += 1;
-        finding.messages += queue.figures.counters.depth;
-        if queue.figures.oldest_age_ms > finding.worst.figures.oldest_age_ms {
+        finding.messages += queue.statistics.counters.depth;
+        if queue.statistics.oldest_age_ms > finding.worst.statistics.oldest_age_ms {
             finding.worst = queue;
         }
     }

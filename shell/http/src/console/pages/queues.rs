@@ -31,16 +31,16 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
     // The column is matched once and not for each row, because there may be very many rows.
     let sort_key: fn(&QueueRow) -> u64 = match table.sort {
-        "" => |queue| queue.figures.counters.blocked_producers.min(1),
+        "" => |queue| queue.statistics.counters.blocked_producers.min(1),
         // By severity, and then by age.
-        "state" => |queue| queue.severity << 48 | queue.figures.oldest_age_ms,
-        "depth" => |queue| queue.figures.counters.depth,
-        "ready" => |queue| queue.figures.counters.ready,
-        "unacknowledged" => |queue| queue.figures.counters.acquired,
-        "consumers" => |queue| queue.figures.counters.consumers,
-        "size" => |queue| queue.figures.counters.bytes,
-        "retained" => |queue| queue.figures.retained_bytes,
-        "age" => |queue| queue.figures.oldest_age_ms,
+        "state" => |queue| queue.severity << 48 | queue.statistics.oldest_age_ms,
+        "depth" => |queue| queue.statistics.counters.depth,
+        "ready" => |queue| queue.statistics.counters.ready,
+        "unacknowledged" => |queue| queue.statistics.counters.acquired,
+        "consumers" => |queue| queue.statistics.counters.consumers,
+        "size" => |queue| queue.statistics.counters.bytes,
+        "retained" => |queue| queue.statistics.retained_bytes,
+        "age" => |queue| queue.statistics.oldest_age_ms,
         "in" => |queue| meters::rank(queue.rates, "in"),
         "out" => |queue| meters::rank(queue.rates, "out"),
         _ => |_| 0,

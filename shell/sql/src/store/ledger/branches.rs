@@ -7,7 +7,7 @@ use crate::store::block::{Change, Span};
 use crate::store::table::Row;
 use packhorse_model::{EntryKey, QueueId, TxnId, Xid};
 use packhorse_store::{
-    Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered,
+    Commit, Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, PartTotals, Prepare, Recovered,
     RecoveredBranch, Redelivery, TxnOp,
 };
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,7 @@ impl Row for Branch {
 }
 
 impl Branch {
-    pub(super) fn recover(&self, parts: Vec<(QueueId, Figures)>) -> Recovered {
+    pub(super) fn recover(&self, parts: Vec<(QueueId, PartTotals)>) -> Recovered {
         Recovered::Branch(Box::new(RecoveredBranch {
             txn: self.txn.0,
             xid: self.key(),
@@ -245,7 +245,7 @@ impl Ledger {
         } = prepare;
 
         let mut volatile = 0;
-        for (queue, part, figures) in parts {
+        for (queue, part, totals) in parts {
             if !self.accept_or_discard(queue, &part.ops) {
                 continue;
             }
@@ -260,9 +260,9 @@ impl Ledger {
             );
             self.write_work(txn, queue, part.ops);
 
-            // The operations that the figures count and that were not stored are those on
+            // The operations that the totals count and that were not stored are those on
             // non-persistent messages.
-            volatile += figures.adds + figures.removes;
+            volatile += totals.adds + totals.removes;
             let Some(stored) = self.parts.get_mut(txn, queue) else {
                 continue;
             };
@@ -329,7 +329,7 @@ impl Ledger {
     }
 
     fn end_branch(&mut self, txn: TxnId, commit: bool, numbers: &[(QueueId, Numbers)], at_ms: u64) {
-        for (queue, _) in self.parts.figures(txn) {
+        for (queue, _) in self.parts.totals(txn) {
             if commit {
                 let part = self.parts.take(txn, queue, &mut self.block);
                 let part_numbers = numbers
@@ -345,7 +345,7 @@ impl Ledger {
 
     /// Applies a transaction's work in one queue. The added messages get the sequence `numbers`.
     fn commit_part(&mut self, queue: QueueId, part: Part, numbers: Option<Numbers>, at_ms: u64) {
-        if part.figures.adds > 0 {
+        if part.totals.adds > 0 {
             let span = numbers
                 .and_then(|Numbers { first, count }| Span::counted(queue, first, count.into()))
                 .expect("a commit numbers its adds");

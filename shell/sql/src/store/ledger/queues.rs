@@ -137,9 +137,9 @@ impl Queues {
         self.queues.get(&id).is_some()
     }
 
-    pub(super) fn has_companions(&self) -> bool {
+    pub(super) fn has_retention_queues(&self) -> bool {
         let mut queues = self.queues.range(..);
-        queues.any(|queue| queue.key().is_companion())
+        queues.any(|queue| queue.key().is_retention_queue())
     }
 
     pub(super) fn create(

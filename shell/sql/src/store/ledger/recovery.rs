@@ -58,7 +58,7 @@ impl Ledger {
         ledger.recover_work(reader, &held, out).await?;
         out.extend(ledger.history.recover_identities());
         for branch in ledger.branches.range(..) {
-            let parts = ledger.parts.figures(branch.txn.0);
+            let parts = ledger.parts.totals(branch.txn.0);
             out.push(branch.recover(parts));
         }
         out.extend(ledger.history.recover_outcomes());

@@ -8,7 +8,7 @@ use crate::store::ranges::Ranges;
 use crate::store::recovered::content;
 use crate::store::table::Versioned;
 use packhorse_model::{DuplicateId, Head, ProducerId, QueueId, Sequence, SortedMap, TxnId};
-use packhorse_store::{Figures, RecoveredWork, TxnOp};
+use packhorse_store::{PartTotals, RecoveredWork, TxnOp};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -145,13 +145,13 @@ pub(super) struct Part {
     pub(super) versions: Ranges,
     /// Everything but the adds, which a commit copies inside the database.
     pub(super) others: Vec<Work>,
-    pub(super) figures: Figures,
+    pub(super) totals: PartTotals,
     pub(super) prepared: bool,
 }
 
 impl Part {
     pub(super) fn messages(&self) -> u64 {
-        self.figures.adds + self.figures.removes
+        self.totals.adds + self.totals.removes
     }
 
     fn delete_rows(&self, block: &mut Block) {
@@ -187,11 +187,11 @@ impl Parts {
 
         match work {
             Work::Add { length, .. } => {
-                part.figures.adds += 1;
-                part.figures.bytes += length;
+                part.totals.adds += 1;
+                part.totals.bytes += length;
             }
             Work::Remove { .. } => {
-                part.figures.removes += 1;
+                part.totals.removes += 1;
                 part.others.push(work);
             }
             Work::Number { .. } | Work::Id { .. } => part.others.push(work),
@@ -213,10 +213,10 @@ impl Parts {
         self.parts.get_mut(&(txn, queue))
     }
 
-    pub(super) fn figures(&self, txn: TxnId) -> Vec<(QueueId, Figures)> {
+    pub(super) fn totals(&self, txn: TxnId) -> Vec<(QueueId, PartTotals)> {
         self.parts
             .range(keys(txn, ALL_QUEUES))
-            .map(|((_, queue), part)| (*queue, part.figures))
+            .map(|((_, queue), part)| (*queue, part.totals))
             .collect()
     }
 

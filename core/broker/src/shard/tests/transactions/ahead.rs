@@ -64,8 +64,8 @@ fn nothing_that_went_ahead_of_a_rollback_is_kept() {
                     Ends::Lost => rig.lose(control),
                     Ends::TimedOut => rig.later(1_001),
                     Ends::TooMuch => {
-                        // What is on its way to a home elsewhere when that is so comes to the
-                        // queues all the same.
+                        // What is on its way to a coordinator elsewhere when that is so comes to
+                        // the queues all the same.
                         let text = "x".repeat(40_000);
                         let refused = (0..600)
                             .filter(|_| rig.add_as(control, txn, b, &text, true).is_err())

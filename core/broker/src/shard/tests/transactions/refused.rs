@@ -1,5 +1,5 @@
-//! Work that a home elsewhere refuses, when a queue has it already or will: it is no rollback of
-//! the part.
+//! Work that a coordinator elsewhere refuses, when a queue has it already or will: it is no
+//! rollback of the part.
 
 use super::*;
 
@@ -64,8 +64,8 @@ fn prepared(rig: &mut Rig, late: Option<(usize, usize)>) {
 #[test]
 fn refused_work_leaves_a_prepared_branch_as_it_is() {
     prepared(&mut Rig::new(2), None);
-    // Home, connection and queue in three shards: the work overtakes its refusal, or the refusal
-    // the work.
+    // Coordinator, connection and queue in three shards: the work overtakes its refusal, or the
+    // refusal the work.
     for late in [None, Some((0, 1)), Some((0, 2)), Some((1, 0)), Some((1, 2))] {
         prepared(&mut Rig::new(3), late);
     }

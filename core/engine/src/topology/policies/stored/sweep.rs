@@ -1,4 +1,4 @@
-//! Puts changed policies in force. Each shard *sweeps* over all queues, in slices, and then reports
+//! Puts changed policies in force. Each shard sweeps over all queues, in slices, and then reports
 //! to the registry, which also sweeps over the exchanges. A change that arrives during a sweep waits
 //! for the next one.
 
@@ -218,7 +218,7 @@ impl Topology {
             schedule_slice(cx);
         }
         self.continue_restoring(cx);
-        self.follow_currency(cx);
+        self.follow_read_lease(cx);
     }
 
     fn continue_sweep(&mut self, cx: &mut Context) {

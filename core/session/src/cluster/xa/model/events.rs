@@ -17,7 +17,7 @@ pub(super) enum Event {
         search: usize,
         to: usize,
     },
-    /// A search decides, with or without a flush of the node's sightings before that.
+    /// A search decides, with or without a flush of the node's start records before that.
     Advance {
         search: usize,
         is_flushed: bool,
@@ -62,7 +62,7 @@ impl Fault {
 pub(super) struct Action {
     pub(super) node: usize,
     pub(super) event: Event,
-    /// The node that looks at its sightings knows which others have restarted.
+    /// The node that looks at its start records knows which others have restarted.
     pub(super) knows_restarts: bool,
 }
 
@@ -112,12 +112,12 @@ impl Cluster {
     /// Adds the crashes and lost connections that make a difference to the node.
     pub(super) fn loss_events(&self, state: &State, own: usize, events: &mut Vec<Event>) {
         let node = &state.nodes[own];
-        let has_unflushed = node.sightings != node.flushed_sightings;
+        let has_unflushed = node.start_records != node.flushed_start_records;
         let has_connection = node.has_waiting_client()
             || node.is_starting()
             || node.branch.standing() == Standing::Open;
 
-        if has_connection || has_unflushed || node.sightings[own].is_some() {
+        if has_connection || has_unflushed || node.start_records[own].is_some() {
             events.push(Event::Fault(Fault::Crash { is_flushed: false }));
         }
         if has_unflushed {

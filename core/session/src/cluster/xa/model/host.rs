@@ -48,12 +48,12 @@ impl<'a> Host<'a> {
             standing: node.branch.standing(),
             begun_at: Vec::new(),
             lost_at: Vec::new(),
-            is_doomed: node.searches.iter().any(is_reporting)
+            must_fail: node.searches.iter().any(is_reporting)
                 && self.cluster.follows(Rule::ReporterBlocksVotes),
         };
 
         for starter in 0..NODES {
-            if node.sightings[starter].is_some() {
+            if node.start_records[starter].is_some() {
                 knowledge.begun_at.push(id(starter));
             }
             if self.state.has_seen_ended_run(self.own, starter)
@@ -106,7 +106,7 @@ impl<'a> Host<'a> {
         if stores_start {
             let own = self.own;
             let node = self.node();
-            node.sightings[own] = Some(node.run);
+            node.start_records[own] = Some(node.run);
         }
         self.enter(search, Phase::Survey, waiter);
     }
@@ -121,8 +121,8 @@ impl<'a> Host<'a> {
         self.node().searches.push(Pending { search, waiter });
     }
 
-    /// Remembers the calls of a search, so that they can arrive late. A `Find` leaves no sighting
-    /// and runs no vote, so it is left out.
+    /// Remembers the calls of a search, so that they can arrive late. A `Find` leaves no start
+    /// record and runs no vote, so it is left out.
     fn remember_calls(&mut self, search: &Search) {
         for to in search.missing(self.view()).map(index) {
             let call = self.call(search, to);
@@ -212,7 +212,7 @@ impl<'a> Host<'a> {
             node.branch.fail();
         }
         if verdict.records_start {
-            node.sightings[call.from] = Some(call.run);
+            node.start_records[call.from] = Some(call.run);
         }
         verdict.response
     }
@@ -345,7 +345,7 @@ impl<'a> Host<'a> {
         let node = self.node();
         node.run += 1;
         node.branch.on_crash();
-        node.sightings = node.flushed_sightings;
+        node.start_records = node.flushed_start_records;
         node.searches.clear();
         node.unreported_work = 0;
     }

@@ -27,8 +27,8 @@ pub(super) struct Node {
     pub(super) run: u8,
     pub(super) branch: Branch,
     /// For each node, the latest run in which it was seen to begin the branch.
-    pub(super) sightings: [Option<u8>; NODES],
-    pub(super) flushed_sightings: [Option<u8>; NODES],
+    pub(super) start_records: [Option<u8>; NODES],
+    pub(super) flushed_start_records: [Option<u8>; NODES],
     pub(super) searches: Vec<Pending>,
     /// The connections that have dropped work, and have yet to get the client's end.
     pub(super) unreported_work: u8,
@@ -36,7 +36,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn flush(&mut self) {
-        self.flushed_sightings = self.sightings;
+        self.flushed_start_records = self.start_records;
     }
 
     pub(super) fn has_waiting_client(&self) -> bool {
@@ -111,7 +111,7 @@ impl Hash for State {
 
 impl State {
     pub(super) fn has_seen_ended_run(&self, witness: usize, starter: usize) -> bool {
-        self.nodes[witness].sightings[starter].is_some_and(|run| run != self.nodes[starter].run)
+        self.nodes[witness].start_records[starter].is_some_and(|run| run != self.nodes[starter].run)
     }
 
     pub(super) fn branches(&self) -> impl Iterator<Item = Branch> {

@@ -30,7 +30,7 @@ impl Search {
             found,
             begun_at,
             answer,
-            is_doomed,
+            must_fail,
             is_answered_early,
             is_lost,
             is_lost_here,
@@ -52,7 +52,7 @@ impl Search {
             begun_at: begun_at.iter().collect(),
             answer,
             flags: [
-                *is_doomed,
+                *must_fail,
                 *is_answered_early,
                 *is_lost,
                 *is_lost_here,

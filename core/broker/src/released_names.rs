@@ -1,0 +1,12 @@
+//! The names that earlier releases have for items of this crate.
+
+/// See [`QueueStatistics`](crate::QueueStatistics).
+#[deprecated(note = "use `QueueStatistics`")]
+pub type QueueFigures = crate::QueueStatistics;
+
+// A type alias would lack the constructor.
+pub use crate::TxStatistics as TxFigures;
+
+/// See [`OperatorAction`](crate::OperatorAction).
+#[deprecated(note = "use `OperatorAction`")]
+pub type Act = crate::OperatorAction;

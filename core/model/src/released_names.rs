@@ -1,0 +1,21 @@
+//! The names that earlier releases have for items of this crate.
+
+use crate::{QueueId, RetentionQueue};
+
+/// See [`RetentionQueue`](crate::RetentionQueue).
+#[deprecated(note = "use `RetentionQueue`")]
+pub type Companion = crate::RetentionQueue;
+
+impl QueueId {
+    /// See [`Self::retention_queue`].
+    #[deprecated(note = "use `retention_queue`")]
+    pub fn companion(self, kind: RetentionQueue) -> QueueId {
+        self.retention_queue(kind)
+    }
+
+    /// See [`Self::is_retention_queue`].
+    #[deprecated(note = "use `is_retention_queue`")]
+    pub fn is_companion(self) -> bool {
+        self.is_retention_queue()
+    }
+}
