@@ -221,13 +221,17 @@ impl Executor<'_> {
             AdminMail::QueueDeleted(queue, purges) => return self.on_queue_deleted(queue, &purges),
             AdminMail::Replay(mail) => return self.on_replay_mail(*mail),
             AdminMail::Retained(Asker::Replay(token), found) => {
-                return self.admin.replays.readers.on_found(self.cx, token, *found);
+                let readers = &mut self.admin.replays.readers;
+                return readers.on_found(self.cx, self.queues.in_transit(), token, *found);
             }
             AdminMail::Retained(Asker::Restore(job), found) => {
                 return self.admin.replays.loans.on_granted(self.cx, job, &found);
             }
             AdminMail::Retained(Asker::Lane(lane), _) => {
-                return self.cx.in_transit.remove(&mut self.cx.storage, lane);
+                return self
+                    .queues
+                    .in_transit_mut()
+                    .remove(&mut self.cx.storage, lane);
             }
             AdminMail::Retained(Asker::Command(id), found) => (id, self.on_retained(*found)),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
@@ -401,7 +405,7 @@ impl Executor<'_> {
             Command::Survey(query) => Ok(Some(Reply::Survey(Box::new(self.survey(&query))))),
             Command::TakeSpans => {
                 let wall_ms = self.cx.now.wall_ms;
-                let spans = self.cx.spans.as_mut().map(|tracer| tracer.take(wall_ms));
+                let spans = self.queues.take_spans(wall_ms);
                 Ok(Some(Reply::Spans(spans.unwrap_or_default())))
             }
 

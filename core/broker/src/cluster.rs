@@ -20,7 +20,7 @@ use membership::Membership;
 use packhorse_catalog::log::{LogEvent, LogRequest};
 use packhorse_catalog::{Mode, RequestId};
 use packhorse_engine::command::{Alarm, CatalogReport, NetworkReply, Reply};
-use packhorse_engine::context::{Context, ShardReadLease};
+use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, ClusterMail, Due, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
 };
@@ -69,8 +69,7 @@ impl Cluster {
         } else {
             Mode::Single
         };
-        cx.read_lease = ShardReadLease::new(mode);
-        cx.log.set_mode(&cx.catalog, mode, cx.now.mono_ms());
+        cx.start_in(mode);
 
         if cx.shard() == REGISTRY && mode == Mode::Log && self.legacy.is_upgrading() {
             cx.set_mode(Mode::Upgrading);

@@ -448,7 +448,7 @@ impl Reconciler<'_> {
 
         let declared = self.topology.exchanges().queues().get(key.name.as_str());
         let owner = declared.and_then(|queue| queue.owner);
-        let is_of_this_run = owner.is_some_and(|(_, (run, _))| run == self.cx.incarnation);
+        let is_of_this_run = owner.is_some_and(|(_, (run, _))| run == self.cx.incarnation());
         if is_of_this_run {
             Disposal::Discard
         } else {
@@ -465,7 +465,7 @@ impl Reconciler<'_> {
             return false;
         };
         let (node, (run, _)) = owner;
-        if node != self.cx.storage.broker_id() || run != self.cx.incarnation {
+        if node != self.cx.storage.broker_id() || run != self.cx.incarnation() {
             return false;
         }
 

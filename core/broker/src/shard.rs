@@ -157,6 +157,7 @@ impl<S: Store> Shard<S> {
             .topology
             .set_options(&mut self.owners.cx, &options);
         self.owners.queues.set_options(&options);
+        self.owners.links.set_protocol_options(&options);
         if self.owners.cx.config.shards > 1 {
             self.owners
                 .links
@@ -170,17 +171,6 @@ impl<S: Store> Shard<S> {
         }
 
         let cx = &mut self.owners.cx;
-        cx.javax_exceptions = options.javax_exceptions;
-        cx.populates_user_id = options.populates_user_id;
-        cx.stomp_rabbitmq_topics = options.stomp_rabbitmq_topics;
-        cx.stomp_bare_topics = options.stomp_bare_topics;
-        cx.is_unoptimized = options.is_unoptimized;
-        cx.amqp_rabbitmq_outcomes = options.amqp_rabbitmq_outcomes;
-        cx.artemis_addresses = options.artemis_addresses;
-        cx.classic_cron = options.classic_cron;
-        cx.prefixes = options.prefixes.clone();
-        cx.crashed_queue = options.crashed_queue;
-        cx.spans = options.tracing.then(Default::default);
         cx.network = Arc::new(options.network);
         self.owners.cluster.on_configured(cx);
         self
@@ -193,7 +183,7 @@ impl<S: Store> Shard<S> {
 
     /// Returns the marker that a crash handler on this shard's thread reads.
     pub fn delivery_marker(&self) -> &DeliveryMarker {
-        &self.owners.cx.delivery_marker
+        self.owners.queues.delivery_marker()
     }
 
     /// Returns the store handle, for statistics.
@@ -615,7 +605,7 @@ impl<S: Store> Shard<S> {
             self.connections.next_deadline(),
             queues.next_deadline(),
             self.owners.cx.notices_deadline(),
-            self.owners.cx.read_lease.next_deadline(),
+            self.owners.cx.read_lease().next_deadline(),
             transactions.coordinator().next_deadline(),
             lanes.next_deadline(),
             peers.next_deadline(),
@@ -728,7 +718,7 @@ impl<S: Store> Shard<S> {
             &queues.table_sizes(),
             &topology.table_sizes(),
             &cx.storage.table_sizes(),
-            &[("delayed confirms", cx.pending_answers.table_size())],
+            &[("delayed confirms", cx.outbox.pending_answers().table_size())],
         ]
         .concat()
     }

@@ -3,42 +3,34 @@
 mod advisories;
 mod catalog;
 mod cluster;
-mod homes;
-mod in_transit;
+mod cluster_state;
 mod notices;
-mod pending_answers;
 mod producers;
 mod read_lease;
 mod rights;
-mod tracer;
-mod unroutable;
 
-pub use catalog::Continuations;
-pub use in_transit::{InTransit, TransitRecord};
+pub use cluster_state::ClusterState;
 pub(crate) use notices::Notice;
-pub use notices::Notices;
-pub use pending_answers::{CREDIT_TAG, PendingAnswers};
-pub use producers::ProducerConnection;
+pub use producers::{ProducerConnection, Producers};
 pub use read_lease::ShardReadLease;
-pub use unroutable::{DeadEnd, UnroutableMessage};
 
 use crate::config::Config;
-use crate::delivery_marker::DeliveryMarker;
-use crate::mail::{
-    Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY, SubscriptionKey,
-};
+use crate::mail::{Acknowledgement, Body, Interest, LanesMail, LinkRef, Members, REGISTRY};
 use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
+use catalog::Continuations;
+use notices::Notices;
 use packhorse_access::{Access, Principal, Role};
-use packhorse_catalog::{Catalog, Participant};
-use packhorse_model::{
-    Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId, SortedMap, SortedSet,
-};
+use packhorse_catalog::{Catalog, Holder, Mode, Participant};
+use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId};
+use packhorse_store::Store;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-/// The state and services that all modules of a shard share. Most functions take it as `cx`.
+/// What every turn needs: the time, settings, storage and mail. Most functions take it as `cx`.
+///
+/// State that only some modules use belongs to one of them, and not here.
 pub struct Context {
     /// The time of the current turn.
     pub now: Now,
@@ -50,75 +42,66 @@ pub struct Context {
     pub network: Arc<NetworkOptions>,
     /// The other nodes of the cluster.
     pub members: Arc<Members>,
+    /// This node's state in its cluster.
+    pub cluster: ClusterState,
     /// The definitions that the cluster shares.
     pub catalog: Catalog,
     /// Registry only: this node's part in its cluster's log.
     pub log: Participant,
-    /// Registry only: what waits for the decisions of `log`.
-    pub continuations: Continuations,
-    /// Until when this node may rely on its catalog.
-    pub read_lease: ShardReadLease,
-    /// Registry only, during an upgrade: the users whose definition differs between nodes.
-    pub disputed_users: SortedSet<String>,
-    /// During an upgrade: the durable subscriptions whose filters differ between nodes.
-    pub disputed_subscriptions: SortedSet<SubscriptionKey>,
-    /// Why this node refuses clients, or `None` while it accepts them.
-    pub closure: Option<Closure>,
-    /// Whether this broker has ever had a session with another.
-    pub has_peers: bool,
-    /// Registry only: the running replays, restores and handovers, which a drain must wait for.
-    pub running_jobs: u64,
-    /// The queue of this shard that each running replay or restore fills, by the job's id.
-    pub job_targets: SortedMap<u64, QueueId>,
-    /// The messages of deleted queues that another node may have too.
-    pub in_transit: InTransit,
-    /// The queues whose home is another node.
-    pub remote_homes: homes::RemoteHomes,
-    /// The confirms of this shard's producers that wait for several queues.
-    pub pending_answers: PendingAnswers,
-    /// Identifies this run to other brokers. It is the same on all shards.
-    pub incarnation: u64,
-    /// The secret seed of [`Context::random`], and the number of values that it has generated.
-    pub entropy: (Seed, u64),
-    /// See [`crate::options::Options::javax_exceptions`].
-    pub javax_exceptions: bool,
-    /// See [`crate::options::Options::populates_user_id`].
-    pub populates_user_id: bool,
-    /// See [`crate::options::Options::stomp_rabbitmq_topics`].
-    pub stomp_rabbitmq_topics: bool,
-    /// See [`crate::options::Options::stomp_bare_topics`].
-    pub stomp_bare_topics: bool,
-    /// See [`crate::options::Options::amqp_rabbitmq_outcomes`].
-    pub amqp_rabbitmq_outcomes: bool,
-    /// See [`crate::options::Options::is_unoptimized`].
-    pub is_unoptimized: bool,
-    /// See [`crate::options::Options::artemis_addresses`].
-    pub artemis_addresses: bool,
-    /// See [`crate::options::Options::classic_cron`].
-    pub classic_cron: bool,
-    /// See [`crate::options::Options::prefixes`].
-    pub prefixes: crate::options::AddressPrefixes,
-    /// Spans that await export. `None` without tracing.
-    pub spans: Option<tracer::Tracer>,
-    /// See [`crate::options::Options::crashed_queue`].
-    pub crashed_queue: Option<QueueId>,
-    /// Tells the crash handler which queue is delivering.
-    pub delivery_marker: DeliveryMarker,
-    /// The counters of the rate-limited log.
-    pub notices: Notices,
-    /// Who has sent the messages whose heads have a producer's key.
-    pub producers: producers::Producers,
-    /// The latest messages that no queue took.
-    pub unroutable: unroutable::Unroutable,
-    /// The advisories that somebody subscribes to.
-    pub advisories: crate::mail::Interest,
     /// The turn's batch, and what waits for the store.
     pub storage: Storage,
     /// The effects, mail and local events that wait to be delivered.
     pub outbox: Outbox,
+
+    /// Registry only: what waits for the decisions of `log`.
+    continuations: Continuations,
+    /// Until when this node may rely on its catalog.
+    read_lease: ShardReadLease,
+    incarnation: u64,
+    /// The secret seed of [`Context::random`].
+    seed: Seed,
+    /// The number of values that [`Context::random`] has generated.
+    generated: u64,
+    /// The counters of the rate-limited log.
+    notices: Notices,
+    producers: Producers,
+    advisories: Interest,
 }
 
 impl Context {
+    /// Creates the context of the shard `id`, with default options and without users.
+    pub fn new(config: Arc<Config>, id: ShardId, seed: Seed, store: &impl Store) -> Context {
+        let holder = Holder {
+            node: store.broker(),
+            run: seed.hash_one((store.broker(), store.run())).max(1),
+        };
+        Context {
+            now: Now::default(),
+            access: Arc::default(),
+            network: Arc::default(),
+            members: Arc::default(),
+            cluster: ClusterState::default(),
+            catalog: Catalog::new(store.broker()),
+            log: Participant::new(holder, &config.broker_name),
+            storage: Storage::new(&config, id, store),
+            outbox: Outbox::new(id, config.shards),
+            continuations: Continuations::default(),
+            read_lease: ShardReadLease::new(Mode::Single),
+            incarnation: holder.run,
+            seed,
+            generated: 0,
+            notices: Notices::default(),
+            producers: Producers::default(),
+            advisories: Interest::default(),
+            config,
+        }
+    }
+
+    /// Returns the number that identifies this run to other brokers. It is the same on all shards.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
     /// Returns this shard's id.
     pub fn shard(&self) -> ShardId {
         self.outbox.shard()
@@ -136,9 +119,14 @@ impl Context {
 
     /// Returns a number that cannot be predicted without the node's seed.
     pub fn random(&mut self) -> u64 {
-        let (seed, generated) = &mut self.entropy;
-        *generated += 1;
-        seed.hash_one((self.incarnation, self.outbox.shard(), *generated))
+        self.generated += 1;
+        self.seed
+            .hash_one((self.incarnation, self.outbox.shard(), self.generated))
+    }
+
+    /// Returns a hash of a message id or correlation id that no client can predict.
+    pub fn hash_id(&self, id: &[u8]) -> u64 {
+        self.seed.hash_one(id)
     }
 
     /// Returns whether `name` is a temporary destination that `user` may use without a permission.

@@ -3,6 +3,10 @@
 //!
 //! The shard delivers local events within the turn in which they were sent.
 
+mod pending_answers;
+
+pub use pending_answers::{CREDIT_TAG, PendingAnswers};
+
 use crate::command::Reply;
 use crate::io::{Effect, Level, Mail};
 use crate::mail::{
@@ -27,6 +31,7 @@ pub struct Outbox {
     answers: Vec<(LinkRef, Answer)>,
     /// Answers about transactions for this shard's connections, delivered after `answers`.
     txn_answers: VecDeque<TxnAnswer>,
+    pending_answers: PendingAnswers,
 }
 
 impl Outbox {
@@ -40,7 +45,20 @@ impl Outbox {
             events: VecDeque::new(),
             answers: Vec::new(),
             txn_answers: VecDeque::new(),
+            pending_answers: PendingAnswers::default(),
         }
+    }
+
+    /// Returns the confirms of this shard's producers that wait for several queues.
+    #[inline]
+    pub fn pending_answers(&self) -> &PendingAnswers {
+        &self.pending_answers
+    }
+
+    /// Borrows [`Outbox::pending_answers`], to expect or to count an answer.
+    #[inline]
+    pub fn pending_answers_mut(&mut self) -> &mut PendingAnswers {
+        &mut self.pending_answers
     }
 
     /// Returns this shard's id.

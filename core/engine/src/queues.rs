@@ -13,6 +13,7 @@ mod copies;
 mod deletions;
 mod driver;
 mod duplicates;
+mod in_transit;
 mod lapse_marks;
 mod limits;
 mod memory;
@@ -25,6 +26,7 @@ mod rates;
 mod recovery;
 mod refusals;
 mod relocation;
+mod remote_homes;
 mod reserved_ids;
 mod retention;
 mod retired;
@@ -36,20 +38,24 @@ mod subscribers;
 mod temporary;
 mod terminating;
 mod topics;
+mod tracer;
 mod unchecked_ids;
 mod waiting;
 mod watch;
 
+pub use in_transit::{InTransit, TransitRecord};
 pub use preservation::{Preservation, PreservationStep};
 pub use relocation::Move;
+pub use remote_homes::RemoteHomes;
 pub use reserved_ids::connection_id_of;
 pub use retention::{Retention, can_lend_together, check_retention_formats};
 pub use seals::arrivals;
 pub use topics::Subscriptions;
 pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
 
-use crate::command::{Alarm, Blocked, Command, Rates};
+use crate::command::{Alarm, Blocked, Command, Rates, Spans};
 use crate::context::Context;
+use crate::delivery_marker::DeliveryMarker;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
@@ -86,6 +92,7 @@ use subscribers::Consumers;
 use temporary::Temporaries;
 use terminating::{Evictions, EvictionsMut, Evictor};
 use topics::{TopicView, Topics, TopicsMut};
+use tracer::Tracer;
 use unchecked_ids::UncheckedIds;
 use watch::Watches;
 
@@ -129,6 +136,9 @@ pub struct QueueSet {
     retired: Retired,
     lists: Lists,
     clock: ClockWatch,
+    delivery_marker: DeliveryMarker,
+    /// See [`Options::crashed_queue`].
+    crashed_queue: Option<QueueId>,
 }
 
 impl QueueSet {
@@ -142,8 +152,10 @@ impl QueueSet {
         queues
     }
 
-    /// Applies the options for producers whose queue is full.
+    /// Applies the options for tracing, recovery and producers whose queue is full.
     pub fn set_options(&mut self, options: &Options) {
+        self.crashed_queue = options.crashed_queue;
+        self.driver.tracer = options.tracing.then(Tracer::default);
         self.backpressure
             .waiting
             .set_relay_timeout(options.block_timeout_ms);
@@ -210,6 +222,39 @@ impl QueueSet {
         &mut self.driver.rounds
     }
 
+    /// Returns the queues whose home is another node.
+    #[inline]
+    pub fn remote_homes(&self) -> &RemoteHomes {
+        &self.driver.remote_homes
+    }
+
+    /// Borrows [`QueueSet::remote_homes`] mutably.
+    #[inline]
+    pub fn remote_homes_mut(&mut self) -> &mut RemoteHomes {
+        &mut self.driver.remote_homes
+    }
+
+    /// Returns the messages of deleted queues that another node may have too.
+    pub fn in_transit(&self) -> &InTransit {
+        &self.driver.in_transit
+    }
+
+    /// Borrows [`QueueSet::in_transit`] mutably.
+    pub fn in_transit_mut(&mut self) -> &mut InTransit {
+        &mut self.driver.in_transit
+    }
+
+    /// Returns the marker that tells the crash handler which queue is delivering.
+    #[inline]
+    pub fn delivery_marker(&self) -> &DeliveryMarker {
+        &self.delivery_marker
+    }
+
+    /// Takes the spans that await export. Returns `None` without tracing.
+    pub fn take_spans(&mut self, wall_ms: i64) -> Option<Spans> {
+        Some(self.driver.tracer.as_mut()?.take(wall_ms))
+    }
+
     /// Borrows what serving consumers needs.
     #[inline]
     pub fn consumers<'a>(&'a mut self, cx: &'a mut Context) -> Consumers<'a> {
@@ -274,6 +319,7 @@ impl QueueSet {
             memory: &mut self.memory,
             id_budget: &mut self.id_budget,
             temporaries: &mut self.temporaries,
+            crashed_queue: self.crashed_queue,
         }
     }
 
@@ -291,6 +337,13 @@ impl QueueSet {
             evictions: &mut self.evictions,
             driver: &mut self.driver,
         }
+    }
+
+    fn record_in_transit(&mut self, cx: &mut Context, slot: usize, first_letter: Sequence) {
+        let Driver {
+            in_transit, slots, ..
+        } = &mut self.driver;
+        in_transit.record(&mut cx.storage, &slots[slot], first_letter);
     }
 
     fn driver(&self) -> &Driver {
@@ -629,6 +682,9 @@ impl QueueSet {
         self.backpressure
             .waiting
             .remove_queue(cx, &mut self.driver, slot, id);
+        if let Some(tracer) = &mut self.driver.tracer {
+            tracer.remove_queue(id, cx.now.wall_ms);
+        }
         self.driver.subscribers.remove_queue(cx, slot, id);
         self.driver.relocations.remove_queue(cx, id);
         self.driver.staged.remove_queue(cx, id);
@@ -952,6 +1008,10 @@ impl QueueSet {
                 operations,
                 resolution,
             } => {
+                if let Some(tracer) = &mut self.driver.tracer {
+                    tracer.resolve(id, txn, resolution, cx.now.wall_ms);
+                }
+
                 let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
                 self.driver.apply_to(
                     cx,
@@ -1049,9 +1109,9 @@ impl QueueSet {
                 .check_dead_letter_queue(cx, topology, slot, queue);
         }
 
-        cx.delivery_marker.enter(queue.id());
+        self.delivery_marker.enter(queue.id());
         let mut has_more = self.driver.dispatch(cx, slot);
-        cx.delivery_marker.leave();
+        self.delivery_marker.leave();
 
         let belongs_to_topics = self.driver.slots[slot].id().belongs_to_topics();
         let retry_us = if belongs_to_topics {

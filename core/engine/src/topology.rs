@@ -27,6 +27,7 @@ mod sharing;
 mod subscriptions;
 mod transient;
 mod undo;
+mod unroutable;
 mod unrouted;
 mod virtual_hosts;
 
@@ -43,6 +44,7 @@ pub use policies::{Revision, Revisions};
 pub use records::Record;
 pub use route_changes::{Outcomes, RouteChange, check_current};
 pub use routing::{Route, check_publishable, virtual_topic_of};
+pub use unroutable::{DeadEnd, Unroutable, UnroutableMessage};
 pub use virtual_hosts::{
     command_in_host, define_host, have_same_host_settings, merge_host_records,
     prerequisites_in_host,
@@ -57,7 +59,7 @@ use crate::mail::{
     QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, SettingAuthors, StoredGeneration,
     TopicsMail, TopologyMail,
 };
-use crate::options::Options;
+use crate::options::{AddressPrefixes, Options};
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
@@ -108,6 +110,9 @@ pub struct Topology {
     cluster_name: Option<String>,
     subscriptions: Subscriptions,
     max_queues: u32,
+    has_artemis_addresses: bool,
+    prefixes: AddressPrefixes,
+    unroutable: Unroutable,
     /// Registry only: the id of the next queue.
     next_id: QueueId,
     /// How many transient queues this shard has created.
@@ -147,6 +152,9 @@ impl Topology {
         Topology {
             directory: Directory::new(shards, seed),
             max_queues: Options::default().max_queues,
+            has_artemis_addresses: false,
+            prefixes: AddressPrefixes::default(),
+            unroutable: Unroutable::default(),
             creators: Creators::default(),
             forwarding: Default::default(),
             hosts: Default::default(),
@@ -166,6 +174,26 @@ impl Topology {
             terminating: SortedSet::new(),
             waiters: SortedMap::new(),
         }
+    }
+
+    /// Returns [`Options::artemis_addresses`].
+    pub fn has_artemis_addresses(&self) -> bool {
+        self.has_artemis_addresses
+    }
+
+    /// Returns the prefixes that are removed from the addresses of clients.
+    pub fn prefixes(&self) -> &AddressPrefixes {
+        &self.prefixes
+    }
+
+    /// Returns this shard's latest messages that no queue took.
+    pub fn unroutable(&self) -> &Unroutable {
+        &self.unroutable
+    }
+
+    /// Borrows [`Topology::unroutable`], to add a message.
+    pub fn unroutable_mut(&mut self) -> &mut Unroutable {
+        &mut self.unroutable
     }
 
     /// Returns the directory of queues and topics.

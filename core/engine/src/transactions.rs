@@ -13,7 +13,7 @@ use crate::mail::{
     AdminMail, Body, CoordinatorInput, DecidedBy, Due, REGISTRY, Request, TransactionsMail,
     TxnAnswer, TxnHandle,
 };
-use crate::queues::QueueSet;
+use crate::queues::{QueueSet, RemoteHomes};
 use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
 use packhorse_txn::{
@@ -231,7 +231,7 @@ impl Transactions {
             TransactionsMail::Coordinator(input) => self.route(cx, queues, input),
             TransactionsMail::AfterHomeNodes(reply) => {
                 let (queue_ids, answer) = *reply;
-                answer_after_home_nodes(cx, queue_ids, answer)
+                answer_after_home_nodes(cx, queues.remote_homes_mut(), queue_ids, answer)
             }
             TransactionsMail::Session(input) => self.sessions.handle(cx, input),
             TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
@@ -443,6 +443,7 @@ impl Transactions {
                 }
                 Effect::Reply { to, reply } if !forwarding.is_empty() => answer_after_home_nodes(
                     cx,
+                    queues.remote_homes_mut(),
                     std::mem::take(&mut forwarding),
                     TxnAnswer::Reply { to, reply },
                 ),
@@ -471,7 +472,7 @@ impl Transactions {
                     operations,
                     resolution,
                 } => {
-                    if cx.remote_homes.contains(queue) && resolution == Resolution::Commit {
+                    if queues.remote_homes().contains(queue) && resolution == Resolution::Commit {
                         forwarding.push(queue);
                     }
                     queues.request(
@@ -546,7 +547,12 @@ impl Transactions {
 /// Each call handles the last queue in the list. The remaining queues and the answer then travel on
 /// as mail, whose handler calls this function again.
 #[cold]
-fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: TxnAnswer) {
+fn answer_after_home_nodes(
+    cx: &mut Context,
+    homes: &mut RemoteHomes,
+    mut queues: Vec<QueueId>,
+    answer: TxnAnswer,
+) {
     let Some(&queue) = queues.last() else {
         return cx.outbox.answer_txn(answer);
     };
@@ -561,7 +567,7 @@ fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: T
     let shard = cx.outbox.owner(queue);
     let next = Body::Transactions(TransactionsMail::AfterHomeNodes(Box::new((queues, answer))));
     if is_local {
-        cx.remote_homes.hold(queue, Due::mail(shard, next))
+        homes.hold(queue, Due::mail(shard, next))
     } else {
         cx.outbox.send(shard, next)
     }

@@ -58,11 +58,11 @@ use forwarders::Forwarders;
 use inlet::Inlet;
 use outlet::Outlets;
 use packhorse_engine::command::Traffic;
-use packhorse_engine::context::{Context, InTransit};
+use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef,
 };
-use packhorse_engine::queues::{QueueSet, Subscriptions};
+use packhorse_engine::queues::{InTransit, QueueSet, Subscriptions};
 use packhorse_engine::storage::{Due, Pressure};
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{Conflict, Credit, Terms};
@@ -107,6 +107,8 @@ struct Shared {
     draining: bool,
     /// The bridges whose queues a drain leaves here.
     retaining: Arc<[Terms]>,
+    /// The queue that each running replay or restore fills, by the job's id.
+    job_targets: SortedMap<u64, QueueId>,
     /// Queues whose credit is withheld because of the store.
     starved: SortedSet<QueueId>,
     /// The totals of lanes that no longer exist.
@@ -251,11 +253,11 @@ impl Lanes {
     }
 
     /// Takes in the unconfirmed messages of a deleted queue's lane.
-    pub fn recover_in_transit(&mut self, cx: &mut Context, meta: &Meta) {
+    pub fn recover_in_transit(&mut self, cx: &Context, queues: &mut QueueSet, meta: &Meta) {
         if let Some(lane) = InTransit::lane_of(meta)
             && cx.owns(lane.queue)
         {
-            cx.in_transit.recover(lane, meta);
+            queues.in_transit_mut().recover(lane, meta);
             self.shared.visit_schedule.push(lane.queue);
         }
     }
@@ -287,7 +289,9 @@ impl Lanes {
             LanesMail::MarksStored(since_ms) => {
                 queues.unchecked_ids().on_marks_stored(cx, since_ms)
             }
-            LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
+            LanesMail::RemoteHome(queue, is_remote) => {
+                queues.remote_homes_mut().set(queue, is_remote)
+            }
 
             LanesMail::Reauthorize(queue) => {
                 if self.by_queue.contains_key(&queue) {
@@ -298,6 +302,18 @@ impl Lanes {
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
                 self.review();
+            }
+            LanesMail::JobTarget {
+                job,
+                queue,
+                is_running,
+            } => {
+                let targets = &mut self.shared.job_targets;
+                if is_running {
+                    targets.insert(job, queue);
+                } else if targets.remove(&job).is_some() && cx.network.cluster.is_some() {
+                    self.on_mail(host, LanesMail::PairingsChanged(vec![queue]));
+                }
             }
             LanesMail::Retaining(bridges) => {
                 self.shared.retaining = bridges;
@@ -389,7 +405,9 @@ impl Lanes {
 
     /// Adds a session that has completed its handshake, and lets every queue pair over it.
     fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
-        cx.has_peers |= !session.plain;
+        if !session.plain {
+            cx.cluster.note_peer();
+        }
         for queue in queues.iter() {
             self.shared.visit_schedule.push(queue.id());
         }
@@ -462,8 +480,8 @@ impl Lanes {
     /// served before.
     #[inline]
     pub fn end_turn(&mut self, cx: &mut Context, topology: &Topology, queues: &mut QueueSet) {
-        let is_standalone = !cx.has_peers
-            && !cx.remote_homes.has_replies()
+        let is_standalone = !cx.cluster.has_peers()
+            && !queues.remote_homes().has_replies()
             && cx.network.cluster.is_none()
             && self.by_queue.is_empty()
             && self.shared.outlets.is_empty()
@@ -483,7 +501,7 @@ impl Lanes {
         topology: &Topology,
         queues: &mut QueueSet,
     ) {
-        for (id, reply) in cx.remote_homes.take_replies() {
+        for (id, reply) in queues.remote_homes_mut().take_replies() {
             let mut env = Env {
                 id,
                 cx,

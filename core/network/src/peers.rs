@@ -90,6 +90,8 @@ pub struct Peers {
     /// The latest refusal of a peer that dialed this broker, and its time.
     refusal: Option<(String, u64)>,
     draining: bool,
+    /// The running replays, restores and handovers, which a drain must wait for.
+    running_jobs: u64,
     /// While draining: the bridges whose queues stay on this node.
     retaining: Arc<[Terms]>,
     stopping: bool,
@@ -156,6 +158,7 @@ impl Peers {
             // This mail only has to wake the peers.
             PeersMail::InForce => {}
             PeersMail::HandedOver => self.hand_over.on_shard_finished(),
+            PeersMail::RunningJobs(count) => self.running_jobs = count,
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => {
                 self.conflicts.insert(peer);

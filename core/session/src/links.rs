@@ -22,6 +22,7 @@ mod peer;
 mod placement;
 mod presence;
 mod producer;
+mod protocol_options;
 mod qualified;
 mod received_letters;
 mod recovery;
@@ -75,7 +76,7 @@ use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_engine::config::Config;
-use packhorse_engine::context::{Context, PendingAnswers};
+use packhorse_engine::context::Context;
 use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Level};
@@ -83,7 +84,8 @@ use packhorse_engine::mail::{
     AdvisoryDelivery, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Members, Pause,
     PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request, TransactionsMail, TxnAnswer,
 };
-use packhorse_engine::options::NetworkOptions;
+use packhorse_engine::options::{NetworkOptions, Options};
+use packhorse_engine::outbox::PendingAnswers;
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::storage::{Due, Pressure};
 use packhorse_engine::topology::Topology;
@@ -92,6 +94,7 @@ use packhorse_engine::transactions::Transactions;
 use packhorse_model::{
     BrokerId, ClientSession, ConnectionId, QueueId, ShardId, SortedMap, SortedSet, is_system_queue,
 };
+use protocol_options::ProtocolOptions;
 use temporary::Temporaries;
 
 /// The value of `bare_is_topic` with which an address without a prefix names a queue.
@@ -137,6 +140,7 @@ pub enum Event {
 /// What a shard knows about links beyond the values that front ends store.
 #[derive(Debug, Default)]
 pub struct Links {
+    options: ProtocolOptions,
     opening: SortedMap<LinkRef, Opening>,
     grants: SortedMap<LinkRef, Grant>,
     hosts: SortedMap<ConnectionId, host_limits::ConnectionHosts>,
@@ -167,6 +171,15 @@ pub struct Links {
 }
 
 impl Links {
+    /// Applies the options of the protocols.
+    pub fn set_protocol_options(&mut self, options: &Options) {
+        self.options = options.into();
+    }
+
+    pub(crate) fn protocol_options(&self) -> &ProtocolOptions {
+        &self.options
+    }
+
     /// Returns whether producers of closed connections still have messages to publish.
     pub fn has_orphans(&self) -> bool {
         !self.orphans.is_empty()
@@ -386,16 +399,17 @@ impl<'a> Broker<'a> {
 
     /// Returns whether this node sends all clients away, as when it is removed from its cluster.
     pub fn is_closed_to_clients(&self) -> bool {
-        self.cx.closure.is_some()
+        self.cx.cluster.closure().is_some()
     }
 
     /// Returns the broker's identity, settings and time.
     #[inline]
     pub fn env(&self) -> Environment<'_> {
         let cx = &*self.cx;
+        let options = &self.links.options;
         Environment {
             id: cx.storage.broker_id(),
-            incarnation: cx.incarnation,
+            incarnation: cx.incarnation(),
             config: &cx.config,
             network: &cx.network,
             members: &cx.members,
@@ -403,11 +417,11 @@ impl<'a> Broker<'a> {
             wall_ms: cx.now.wall_ms,
             broker_ms: cx.broker_ms(),
             has_users: !cx.access.is_open(),
-            javax_exceptions: cx.javax_exceptions,
-            populates_user_id: cx.populates_user_id,
-            stomp_rabbitmq_topics: cx.stomp_rabbitmq_topics,
-            stomp_bare_topics: cx.stomp_bare_topics,
-            is_unoptimized: cx.is_unoptimized,
+            javax_exceptions: options.javax_exceptions,
+            populates_user_id: options.populates_user_id,
+            stomp_rabbitmq_topics: options.stomp_rabbitmq_topics,
+            stomp_bare_topics: options.stomp_bare_topics,
+            is_unoptimized: options.is_unoptimized,
         }
     }
 
@@ -421,7 +435,7 @@ impl<'a> Broker<'a> {
     /// Returns the table that combines the answers of several queues to one message.
     #[inline]
     pub fn pending_answers(&mut self) -> &mut PendingAnswers {
-        &mut self.cx.pending_answers
+        self.cx.outbox.pending_answers_mut()
     }
 
     /// Returns the broker's settings.
@@ -478,7 +492,7 @@ impl<'a> Broker<'a> {
 
     #[inline]
     pub(crate) fn delivery_marker(&self) -> &DeliveryMarker {
-        &self.cx.delivery_marker
+        self.queues.delivery_marker()
     }
 
     /// Logs a line about a connection.

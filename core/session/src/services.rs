@@ -177,8 +177,8 @@ impl Agent {
                 self.advisories.watch(broker, origin, watcher, new)
             }
             AgentMail::Interest(interest) => {
-                let is_new_period = broker.cx.advisories.period != interest.period;
-                broker.cx.advisories = interest;
+                let is_new_period = broker.cx.advisory_interest().period != interest.period;
+                broker.cx.set_advisory_interest(interest);
                 if is_new_period {
                     let snapshot = AgentMail::Events {
                         period: interest.period,
@@ -333,7 +333,7 @@ impl Sender {
         write: impl FnOnce(Stamp<'_>) -> Option<(Head, Vec<u8>)>,
     ) {
         self.sent += 1;
-        let sender = &format!("ID:packhorse-{:x}", broker.cx.incarnation);
+        let sender = &format!("ID:packhorse-{:x}", broker.cx.incarnation());
         let stamp = Stamp {
             sender,
             number: self.sent,

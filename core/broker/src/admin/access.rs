@@ -67,7 +67,7 @@ impl Executor<'_> {
         // A node that is closed to clients refuses commands on messages. A leaving node refuses
         // only new messages, because an operator may have to move or delete those that it still
         // holds.
-        if let Some(closure) = self.cx.closure {
+        if let Some(closure) = self.cx.cluster.closure() {
             let is_refused = match command {
                 Command::Messages { command, .. } => {
                     closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_))

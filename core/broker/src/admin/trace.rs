@@ -4,8 +4,9 @@ use super::Executor;
 use packhorse_access::Right;
 use packhorse_content::id_spellings;
 use packhorse_engine::command::{NewMessage, TraceQuery, TraceReply, UnroutableReport};
-use packhorse_engine::context::{ProducerConnection, UnroutableMessage};
+use packhorse_engine::context::ProducerConnection;
 use packhorse_engine::mail::Principal;
+use packhorse_engine::topology::UnroutableMessage;
 use packhorse_model::{ProducerKey, ProducerRecord, QueueId, SortedSet};
 
 /// Maximum unroutable messages in the reply of one shard.
@@ -16,7 +17,7 @@ impl Executor<'_> {
     pub(super) fn answer_trace(&self, user: &Principal, query: &TraceQuery) -> TraceReply {
         match query {
             TraceQuery::Producers(keys) => {
-                let record = |key| self.cx.producers.get(key).map(ProducerRecord::decode);
+                let record = |key| self.cx.producers().get(key).map(ProducerRecord::decode);
                 TraceReply::Producers(keys.iter().copied().map(record).collect())
             }
             TraceQuery::Unroutable(id) => TraceReply::Unroutable(self.find_unroutable(user, id)),
@@ -42,7 +43,7 @@ impl Executor<'_> {
     fn find_unroutable(&self, user: &Principal, id: &str) -> Vec<UnroutableReport> {
         let spellings = id_spellings(id);
         let hashes = Vec::from_iter(spellings.iter().map(|id| Some(self.cx.hash_id(id))));
-        let latest_first = self.cx.unroutable.messages.iter().rev();
+        let latest_first = self.topology.unroutable().latest_first();
 
         let matches: Vec<_> = latest_first
             .clone()
@@ -51,7 +52,7 @@ impl Executor<'_> {
             .take(MAX_REPORTS)
             .map(|message| self.unroutable_report(message, true))
             .collect();
-        if !matches.is_empty() || !self.cx.unroutable.has_forgotten {
+        if !matches.is_empty() || !self.topology.unroutable().has_forgotten() {
             return matches;
         }
 

@@ -109,7 +109,7 @@ impl Calls {
 
         let from = cx.storage.broker_id();
         let to = call.to;
-        let incarnation = cx.incarnation;
+        let incarnation = cx.incarnation();
         let mut envelope = || Envelope {
             from,
             to,
@@ -163,7 +163,7 @@ impl Calls {
     pub(super) fn on_response(&mut self, cx: &mut Context, response: Envelope) {
         if response.to != cx.storage.broker_id() {
             relay(cx, response.to, ClusterFrame::Response(response));
-        } else if response.incarnation == cx.incarnation {
+        } else if response.incarnation == cx.incarnation() {
             self.silent.remove(&response.from);
             self.finish(cx, response.number, Ok(response.payload));
         }

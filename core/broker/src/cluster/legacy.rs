@@ -217,7 +217,7 @@ impl Legacy {
         let is_in_force = is_in_force && cx.catalog.is_in_force();
         self.replication.update(cx, old, is_in_force);
 
-        cx.disputed_users = conflicts::users(old);
+        cx.cluster.set_disputed_users(conflicts::users(old));
         conflicts::set_disputed_subscriptions(cx, conflicts::subscriptions(old));
         let conflict = conflicts::alarm(old);
         let awaited = awaited_nodes(cx, &self.replication);
@@ -257,7 +257,7 @@ impl Legacy {
 
         if let Some(old) = self.old.take() {
             erase(cx, old);
-            cx.disputed_users.clear();
+            cx.cluster.set_disputed_users(Default::default());
             conflicts::set_disputed_subscriptions(cx, Default::default());
             self.set_alarm(cx, CONFLICT, None);
             self.set_alarm(cx, UPGRADING, None);

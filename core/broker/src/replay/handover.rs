@@ -82,7 +82,7 @@ impl Drain {
     pub(super) fn can_take(&self, cx: &Context) -> bool {
         !self.is_draining
             && cx.is_current()
-            && cx.closure.is_none()
+            && cx.cluster.closure().is_none()
             && !cx.storage.pressure().low_space
     }
 

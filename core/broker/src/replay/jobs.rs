@@ -7,7 +7,8 @@ use packhorse_engine::command::{
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    CommandStep, JobEnd, JobFilter, JobKind, JobRecord, ReplayMail, Service, SourceList,
+    Body, CommandStep, JobEnd, JobFilter, JobKind, JobRecord, PeersMail, ReplayMail, Service,
+    SourceList,
 };
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{Trailing, Wire};
@@ -26,11 +27,13 @@ pub(crate) struct Jobs {
     by_id: SortedMap<u64, ReplayJob>,
     /// The job that each command has begun or canceled, by the command's id.
     commands: SortedMap<u64, u64>,
+    /// The number of running jobs that the peers were last told.
+    reported: u64,
 }
 
 /// Returns a random id that JSON can represent, and that is none of the service's other tokens.
 pub(crate) fn new_id(cx: &mut Context) -> u64 {
-    (cx.random() ^ cx.incarnation) >> 16 | 1 << 47
+    (cx.random() ^ cx.incarnation()) >> 16 | 1 << 47
 }
 
 /// Returns the record of a job that has neither lists nor a target yet.
@@ -77,7 +80,16 @@ impl Jobs {
             Some(cx.now.mono_ms() + RESUME_DELAY_MS),
         );
         self.by_id.insert(record.id, ReplayJob::new(record));
-        cx.running_jobs = self.running().count() as u64;
+        self.report_running(cx);
+    }
+
+    /// Tells the peers how many jobs a drain must wait for.
+    fn report_running(&mut self, cx: &mut Context) {
+        let running = self.running().count() as u64;
+        if running != self.reported {
+            self.reported = running;
+            cx.outbox.post(Body::Peers(PeersMail::RunningJobs(running)));
+        }
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &JobRecord> {
@@ -148,7 +160,7 @@ impl Jobs {
         if job.is_finished() && !was_finished && job.record().target.is_some() {
             log_end(cx, job.record());
         }
-        cx.running_jobs = self.running().count() as u64;
+        self.report_running(cx);
     }
 
     /// Takes the commands that wait, at a shutdown.

@@ -9,6 +9,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     EarlierList, HandedOver, JobContent, JobFilter, JobMessage, ListId, SourceList,
 };
+use packhorse_engine::queues::InTransit;
 use packhorse_engine::retained::{Found, OutcomeKind, RetainedMessage, Section};
 use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_model::{BrokerId, Head, LargeId, Overlay, QueueId, Reason, Sequence, SortedMap};
@@ -110,6 +111,7 @@ enum Verdict {
 /// Applies a selection to the messages of a scan.
 pub(super) struct Matcher<'a> {
     cx: &'a Context,
+    in_transit: &'a InTransit,
     selection: &'a Selection,
     conditions: Conditions<'a>,
     earlier: Vec<Earlier<'a>>,
@@ -122,6 +124,7 @@ impl<'a> Matcher<'a> {
     /// Returns `None` if a selector is invalid.
     pub(super) fn new(
         cx: &'a Context,
+        in_transit: &'a InTransit,
         queue: QueueId,
         selection: &'a Selection,
         narrowing: &'a Narrowing,
@@ -140,6 +143,7 @@ impl<'a> Matcher<'a> {
 
         Some(Matcher {
             cx,
+            in_transit,
             selection,
             conditions: Conditions::new(&selection.filter, &narrowing.sequences)?,
             earlier,
@@ -163,7 +167,7 @@ impl<'a> Matcher<'a> {
                     });
                     count.last = message.sequence;
                     count.messages += 1;
-                    count.is_in_doubt |= self.cx.in_transit.contains(found.queue, message.sequence);
+                    count.is_in_doubt |= self.in_transit.contains(found.queue, message.sequence);
                 }
                 Verdict::Skip => skipped += 1,
                 Verdict::Ignore => {}

@@ -12,7 +12,7 @@ pub(super) fn encode_response(cx: &Context, response: &Response) -> Vec<u8> {
     let mut payload = response.encode();
     if let Response::Page { messages, .. } = response {
         let heads = messages.iter().map(|message| &message.head);
-        let records = Vec::from_iter(heads.map(|head| cx.producers.of(head)));
+        let records = Vec::from_iter(heads.map(|head| cx.producers().of(head)));
         if records.iter().any(Option::is_some) {
             records.put(&mut payload);
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use packhorse_content::FIELDS_BYTES;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Caller, ListId, SourceList};
+use packhorse_engine::queues::InTransit;
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::{Asker, Found, ListReport, Query, RetainedScan, Section};
 use packhorse_engine::storage::Client;
@@ -107,7 +108,13 @@ impl Readers {
         }
     }
 
-    pub(crate) fn on_found(&mut self, cx: &mut Context, token: u64, mut found: Found) {
+    pub(crate) fn on_found(
+        &mut self,
+        cx: &mut Context,
+        in_transit: &InTransit,
+        token: u64,
+        mut found: Found,
+    ) {
         let Some(Waiting {
             caller,
             request,
@@ -117,17 +124,18 @@ impl Readers {
             return;
         };
 
-        if cx.in_transit.is_asking(found.queue) {
+        if in_transit.is_asking(found.queue) {
             return cx.respond(caller, Response::Busy.encode());
         }
-        for withheld in cx.in_transit.withheld(found.queue, &cx.members) {
+        for withheld in in_transit.withheld(found.queue, &cx.members) {
             found
                 .messages
                 .retain(|message| !withheld.contains(&message.sequence));
         }
 
         let queue = found.queue;
-        let matcher = |selection| Matcher::new(cx, queue, selection, &narrowing, caller.node);
+        let matcher =
+            |selection| Matcher::new(cx, in_transit, queue, selection, &narrowing, caller.node);
         let response = match &request {
             ListRequest::Count(selection) => {
                 matcher(selection).map(|matcher| matcher.count(&found))

@@ -100,12 +100,12 @@ pub(super) fn store(cx: &mut Context, queues: &mut QueueSet, batch: JobBatch) {
 
 /// Keeps a drain from moving the target's messages away until the job ends.
 fn track_target(cx: &mut Context, record: &JobRecord, target: QueueId) {
-    if record.end.is_none() && !matches!(record.kind, JobKind::Handover(_)) {
-        cx.job_targets.insert(record.id, target);
-    } else if cx.job_targets.remove(&record.id).is_some() && cx.network.cluster.is_some() {
-        cx.outbox
-            .post(Body::Lanes(LanesMail::PairingsChanged(vec![target])));
-    }
+    let mail = LanesMail::JobTarget {
+        job: record.id,
+        queue: target,
+        is_running: record.end.is_none() && !matches!(record.kind, JobKind::Handover(_)),
+    };
+    cx.outbox.post(Body::Lanes(mail));
 }
 
 pub(super) fn free_capacity(queue: &Queue) -> FreeCapacity {

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use packhorse_content::amqp091::Mark;
-use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{
     DeletedList, DeletedQueue, EarlierReplay, FreeCapacity, JobFilter, JobMessage, JobRecord,
     JobSubject, ListId, NewReplay, SourceList, UndoRecord,
 };
+use packhorse_engine::queues::TransitRecord;
 use packhorse_lane::wire::{Trailing, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, Overlay, QueueId, QueueName, Sequence};

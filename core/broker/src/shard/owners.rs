@@ -5,16 +5,13 @@ use super::connections::Connections;
 use crate::admin::{Admin, Executor};
 use crate::cluster::Cluster;
 use crate::definitions::{Definitions, Reconciler};
-use packhorse_catalog::{Catalog, Holder, Mode, Participant};
 use packhorse_engine::config::Config;
-use packhorse_engine::context::{Context, Notices, ShardReadLease};
+use packhorse_engine::context::Context;
 use packhorse_engine::io::Effect;
 use packhorse_engine::mail::{
     AGENT, Answer, Body, LanesMail, LinkRef, QueuesMail, Service, ServiceEvent,
 };
-use packhorse_engine::outbox::Outbox;
 use packhorse_engine::queues::{Preservation, QueueSet};
-use packhorse_engine::storage::Storage;
 use packhorse_engine::topology::Topology;
 use packhorse_engine::transactions::Transactions;
 use packhorse_frontends::LinkNames;
@@ -24,7 +21,6 @@ use packhorse_network::peers::Peers;
 use packhorse_session::cluster::{Browsing, CALLING_NODES, CURSORS, ClusterXa, OTHER_NODES};
 use packhorse_session::links::{Broker, Event, Links, TemporaryService};
 use packhorse_store::Store;
-use std::hash::BuildHasher;
 use std::sync::Arc;
 
 /// The components of a shard. Each owns one part of its state.
@@ -46,50 +42,7 @@ pub(super) struct Owners {
 impl Owners {
     pub(super) fn new(config: Arc<Config>, id: ShardId, seed: Seed, store: &impl Store) -> Owners {
         let shards = config.shards;
-        let holder = Holder {
-            node: store.broker(),
-            run: seed.hash_one((store.broker(), store.run())).max(1),
-        };
-        let cx = Context {
-            now: Now::default(),
-            access: Arc::default(),
-            network: Arc::default(),
-            members: Arc::default(),
-            catalog: Catalog::new(store.broker()),
-            log: Participant::new(holder, &config.broker_name),
-            continuations: Default::default(),
-            read_lease: ShardReadLease::new(Mode::Single),
-            disputed_users: Default::default(),
-            disputed_subscriptions: Default::default(),
-            closure: None,
-            has_peers: false,
-            running_jobs: 0,
-            job_targets: Default::default(),
-            in_transit: Default::default(),
-            remote_homes: Default::default(),
-            pending_answers: Default::default(),
-            producers: Default::default(),
-            unroutable: Default::default(),
-            incarnation: holder.run,
-            entropy: (seed, 0),
-            javax_exceptions: false,
-            populates_user_id: false,
-            stomp_rabbitmq_topics: false,
-            stomp_bare_topics: false,
-            amqp_rabbitmq_outcomes: false,
-            is_unoptimized: false,
-            artemis_addresses: false,
-            classic_cron: false,
-            prefixes: Default::default(),
-            spans: None,
-            crashed_queue: None,
-            delivery_marker: Default::default(),
-            advisories: Default::default(),
-            notices: Notices::default(),
-            storage: Storage::new(&config, id, store),
-            outbox: Outbox::new(id, shards),
-            config,
-        };
+        let cx = Context::new(config, id, seed, store);
 
         let mut queues = QueueSet::new(seed);
         queues.configure_paging(&cx, None);
@@ -179,7 +132,7 @@ impl Owners {
             Body::Agent(mail) => connections.agent.on_mail(&mut self.broker(), *mail),
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Closure(closure) => {
-                cx.closure = closure;
+                cx.cluster.set_closure(closure);
                 // No message is to blame when the node sends its clients away.
                 if closure.is_some() {
                     queues.excuse_rollbacks();
@@ -335,7 +288,7 @@ impl Owners {
             || self.queues.has_unsent()
             || outbox.has_events()
             || outbox.has_answers()
-            || self.cx.remote_homes.has_replies()
+            || self.queues.remote_homes().has_replies()
             || storage.has_unsubmitted()
             || self.admin.can_resume(&self.queues)
     }

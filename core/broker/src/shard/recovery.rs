@@ -129,7 +129,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),
-        Some(MetaKind::InTransit) => lanes.recover_in_transit(cx, meta),
+        Some(MetaKind::InTransit) => lanes.recover_in_transit(cx, queues, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
         // Only version 0.2 wrote and used these records.
         Some(MetaKind::OrderedSession) => {}

@@ -2,7 +2,7 @@
 //! *advisory* is an event that ActiveMQ clients receive on an `ActiveMQ.Advisory.*` topic.
 
 use super::Context;
-use crate::mail::{Advisory, AdvisoryKind, AgentMail, REGISTRY};
+use crate::mail::{Advisory, AdvisoryKind, AgentMail, Interest, REGISTRY};
 use bytes::Bytes;
 use packhorse_content::fields_length;
 use packhorse_model::{EntryKey, Head, QueueKind, Sequence};
@@ -35,6 +35,17 @@ fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
 }
 
 impl Context {
+    /// Returns the advisories that somebody subscribes to.
+    #[inline]
+    pub fn advisory_interest(&self) -> &Interest {
+        &self.advisories
+    }
+
+    /// Replaces [`Context::advisory_interest`] with what the agent has announced.
+    pub fn set_advisory_interest(&mut self, interest: Interest) {
+        self.advisories = interest;
+    }
+
     /// Sends an advisory to the agent, which distributes it.
     pub fn advise(&mut self, advisory: Advisory) {
         let events = AgentMail::Events {

@@ -13,7 +13,7 @@ type Continuation = Box<dyn FnOnce(&mut Context, Decision) + Send + Sync>;
 
 /// What to do when each request to the catalog is decided.
 #[derive(Default)]
-pub struct Continuations(SortedMap<RequestId, Continuation>);
+pub(super) struct Continuations(SortedMap<RequestId, Continuation>);
 
 impl From<Unavailable> for Error {
     fn from(why: Unavailable) -> Error {

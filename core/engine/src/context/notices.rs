@@ -65,7 +65,7 @@ struct Counter {
 
 /// The counters of the rate-limited log.
 #[derive(Debug, Default)]
-pub struct Notices {
+pub(super) struct Notices {
     counters: SortedMap<(Option<QueueName>, Notice), Counter>,
     /// When the current interval ends, in monotonic microseconds.
     interval_end_us: u64,

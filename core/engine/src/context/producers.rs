@@ -51,8 +51,7 @@ fn store_op(key: ProducerKey, value: Option<Bytes>) -> Op {
 /// The records of this node's producers.
 #[derive(Debug, Default)]
 pub struct Producers {
-    /// Some queue has had retention since the start. Until then, no send looks any further.
-    pub is_enabled: bool,
+    is_enabled: bool,
     records: SortedMap<ProducerKey, StoredProducer>,
     /// The records of each user, by the time at which they were written.
     by_user: SortedMap<Bytes, SortedSet<(u64, ProducerKey)>>,
@@ -61,6 +60,13 @@ pub struct Producers {
 }
 
 impl Producers {
+    /// Returns whether some queue has had retention since the start. Until then, no send looks any
+    /// further.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     /// Returns whether a key still has its record.
     pub fn contains(&self, key: ProducerKey) -> bool {
         self.records.contains_key(&key)
@@ -129,6 +135,17 @@ impl Producers {
 }
 
 impl Context {
+    /// Returns who has sent the messages whose heads have a producer's key.
+    #[inline]
+    pub fn producers(&self) -> &Producers {
+        &self.producers
+    }
+
+    /// Has all further sends record their producer.
+    pub(crate) fn enable_attribution(&mut self) {
+        self.producers.is_enabled = true;
+    }
+
     /// Returns the record of a user who sends on a connection to this node.
     pub fn describe_producer(
         &self,
@@ -180,7 +197,7 @@ impl Context {
         }
 
         // The seed is secret, so no client can choose its key.
-        let hash = self.entropy.0.hash_one(text) as u32;
+        let hash = self.seed.hash_one(text) as u32;
         let key = self.producers.key_for(text, hash);
         if self.producers.contains(key) {
             return Some(key);

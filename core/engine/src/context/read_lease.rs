@@ -175,6 +175,18 @@ impl ShardReadLease {
 }
 
 impl Context {
+    /// Returns until when this node may rely on its catalog, and what waits for that.
+    #[inline]
+    pub fn read_lease(&self) -> &ShardReadLease {
+        &self.read_lease
+    }
+
+    /// Sets the mode in which the catalog starts, before anything waits for it.
+    pub fn start_in(&mut self, mode: Mode) {
+        self.read_lease = ShardReadLease::new(mode);
+        self.log.set_mode(&self.catalog, mode, self.now.mono_ms());
+    }
+
     /// Returns how this broker's catalog changes.
     #[inline]
     pub fn mode(&self) -> Mode {

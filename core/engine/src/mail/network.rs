@@ -229,6 +229,12 @@ pub enum LanesMail {
     /// Registry only: a shard has stored which of its queues are exempt from a home's duplicate
     /// check. Carries the broker time since which it marks them.
     MarksStored(u64),
+    /// A replay or restore fills a queue of this shard, or has ended.
+    JobTarget {
+        job: u64,
+        queue: QueueId,
+        is_running: bool,
+    },
     /// Whether replies to the producers of a queue wait for another node.
     RemoteHome(QueueId, bool),
     /// The bridges whose queues keep their messages on this node while it is being drained.
@@ -365,6 +371,8 @@ pub enum PeersMail {
     Quiet(SessionRef),
     /// At a shutdown, one shard has passed on the homes and messages that can move.
     HandedOver,
+    /// The number of running replays, restores and handovers has changed.
+    RunningJobs(u64),
     /// A connection to another broker has closed. `dial` is the token of the connection attempt, if
     /// this broker dialed.
     Closed {

@@ -73,7 +73,8 @@ impl Outcome {
             && let Some(tag) = send.delayable_tag()
         {
             // The answer below is one more.
-            cx.pending_answers
+            cx.outbox
+                .pending_answers_mut()
                 .expect(link, tag, self.delaying_targets + 1);
         }
 

@@ -222,8 +222,8 @@ fn delay_confirm(
         publisher
             .reservations
             .confirm_duplicate(cx, queue, &Identity::Id(id), receipt);
-    } else if cx.remote_homes.contains(queue) {
-        cx.remote_homes.confirm(queue, send.link, tag);
+    } else if publisher.driver.remote_homes.contains(queue) {
+        publisher.driver.remote_homes.confirm(queue, send.link, tag);
     } else {
         cx.outbox.answer(send.link, Answer::confirmed(tag));
     }

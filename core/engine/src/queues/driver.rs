@@ -2,13 +2,16 @@
 
 use super::DISPATCH_RUN;
 use super::contents::{Prefixes, ShardContents};
+use super::in_transit::InTransit;
 use super::paging::Paging;
 use super::relocation::Relocations;
+use super::remote_homes::RemoteHomes;
 use super::seals::Seals;
 use super::slots::Slots;
 use super::staged::Staged;
 use super::subscribers::Subscribers;
 use super::topics::Source;
+use super::tracer::Tracer;
 use crate::context::{Context, Notice};
 use crate::io::Level;
 use crate::mail::CommandStep;
@@ -40,6 +43,10 @@ pub(super) struct Driver {
     pub(super) prefixes: Prefixes,
     /// Set if the store is paged.
     pub(super) paging: Option<Paging>,
+    pub(super) remote_homes: RemoteHomes,
+    pub(super) in_transit: InTransit,
+    /// `None` without tracing.
+    pub(super) tracer: Option<Tracer>,
     /// Reused buffer for the effects of one queue.
     effects: Vec<Effect>,
 }
@@ -176,7 +183,7 @@ impl Driver {
             match effect {
                 Effect::Deliver(deliver) => {
                     self.subscribers
-                        .deliver(cx, queue, &deliver, overlay.take())
+                        .deliver(cx, &mut self.tracer, queue, &deliver, overlay.take())
                 }
                 Effect::Overlay(next) => overlay = Some(next),
                 Effect::Load(load) => cx.storage.load(load),

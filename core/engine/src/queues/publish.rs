@@ -304,7 +304,7 @@ impl Publisher<'_> {
 
         if is_excess {
             Ok(CopyVerdict::AcceptedAsExcess)
-        } else if cx.remote_homes.contains(id) {
+        } else if self.driver.remote_homes.contains(id) {
             Ok(CopyVerdict::AcceptedForHome)
         } else {
             Ok(CopyVerdict::Accepted)
@@ -328,8 +328,15 @@ impl Publisher<'_> {
             queue.apply_provisional_ttl(&mut message.head);
         }
 
-        super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
-        if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue
+        super::spans::on_enqueue(
+            cx,
+            &mut self.driver.tracer,
+            queue,
+            &message.head,
+            &message.payload,
+        );
+        if cx.advisory_interest().includes(AdvisoryKind::NoConsumer)
+            && queue.id().kind() == QueueKind::Queue
         {
             cx.advise_no_consumer(queue, message.head, message.payload.bytes());
         }
@@ -382,9 +389,10 @@ impl Publisher<'_> {
                 match confirm {
                     // A row of the outbox must be deleted in the batch of its message.
                     Some(tag)
-                        if cx.remote_homes.contains(id) && from.connection != STORE_OUTBOX =>
+                        if self.driver.remote_homes.contains(id)
+                            && from.connection != STORE_OUTBOX =>
                     {
-                        cx.remote_homes.confirm(id, from, tag)
+                        self.driver.remote_homes.confirm(id, from, tag)
                     }
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
                     Some(tag) => cx.outbox.answer(from, Answer::confirmed(tag)),

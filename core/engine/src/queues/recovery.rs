@@ -17,6 +17,7 @@ pub struct Recovery<'a> {
     pub(super) memory: &'a mut Memory,
     pub(super) id_budget: &'a mut IdBudget,
     pub(super) temporaries: &'a mut Temporaries,
+    pub(super) crashed_queue: Option<QueueId>,
 }
 
 impl Recovery<'_> {
@@ -33,7 +34,7 @@ impl Recovery<'_> {
         match recovered {
             Recovered::Entry(mut entry) => {
                 // A crash while another queue was delivering must not mark this entry as poison.
-                if cx.crashed_queue.is_some_and(|id| id != entry.key.queue) {
+                if self.crashed_queue.is_some_and(|id| id != entry.key.queue) {
                     entry.suspect = entry.suspect.map(|blame| blame.at_most(CRASHES - 1));
                 }
 

@@ -569,7 +569,7 @@ impl Driver {
             && let Some(letter) = &relocation.overlay.dead_letter
         {
             self.log_dead_letter(cx, slot, from.sequence, letter.reason);
-            if cx.advisories.kinds != 0 {
+            if cx.advisory_interest().kinds != 0 {
                 advise(cx, &self.slots[slot], to, &relocation);
             }
         }

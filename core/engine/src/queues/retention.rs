@@ -282,7 +282,9 @@ impl Retention<'_> {
 
         if section.is_some() {
             note_fetched(cx, queue);
-            cx.in_transit.record(&mut cx.storage, queue, Sequence::MAX);
+            driver
+                .in_transit
+                .record(&mut cx.storage, queue, Sequence::MAX);
 
             driver.lend(cx, slot, |queue, turn, out| {
                 queue.reclaim_all(turn, out);

@@ -1,6 +1,7 @@
 //! Records spans for messages that carry a trace context. Without tracing, each hook costs one
 //! comparison.
 
+use super::tracer::Tracer;
 use crate::command::{Span, SpanEvent};
 use crate::context::Context;
 use crate::mail::{Payload, Subscription};
@@ -9,30 +10,36 @@ use packhorse_model::{Content, EntryKey, Head, Outcome, QueueId, Sequence, TxnId
 use packhorse_queue::{Deliver, DeliveryKey, Queue};
 
 #[inline]
-pub(super) fn on_enqueue(cx: &mut Context, queue: &Queue, head: &Head, payload: &Payload<'_>) {
-    if cx.spans.is_some()
+pub(super) fn on_enqueue(
+    cx: &mut Context,
+    tracer: &mut Option<Tracer>,
+    queue: &Queue,
+    head: &Head,
+    payload: &Payload<'_>,
+) {
+    if let Some(tracer) = tracer
         && let Some(content) = payload.bytes()
     {
-        record_enqueue(cx, queue, head, content);
+        record_enqueue(cx, tracer, queue, head, content);
     }
 }
 
 #[inline]
 pub(super) fn on_deliver(
     cx: &mut Context,
+    tracer: &mut Option<Tracer>,
     queue: &Queue,
     entry: &Deliver,
     subscription: &Subscription,
 ) {
-    if cx.spans.is_some() {
-        record_delivery(cx, queue, entry, subscription);
+    if let Some(tracer) = tracer {
+        record_delivery(cx, tracer, queue, entry, subscription);
     }
 }
 
 /// Records what a settlement that the queue has accepted did to its entry.
 #[cold]
-pub(super) fn on_settled(cx: &mut Context, queue: &Queue, sequence: Sequence) {
-    let Some(tracer) = &mut cx.spans else { return };
+pub(super) fn on_settled(cx: &Context, tracer: &mut Tracer, queue: &Queue, sequence: Sequence) {
     let outcome = if queue.is_relocating(sequence) {
         "dead-lettered"
     } else if queue.entry(sequence).is_some() {
@@ -52,13 +59,13 @@ pub(super) fn on_settled(cx: &mut Context, queue: &Queue, sequence: Sequence) {
 
 #[inline]
 pub(super) fn on_staged(
-    cx: &mut Context,
+    tracer: &mut Option<Tracer>,
     queue: QueueId,
     txn: TxnId,
     keys: &[DeliveryKey],
     outcome: &Outcome,
 ) {
-    let Some(tracer) = &mut cx.spans else { return };
+    let Some(tracer) = tracer else { return };
     let outcome = match outcome {
         Outcome::Acknowledge => "acknowledged",
         Outcome::Reject { .. } => "dead-lettered",
@@ -70,18 +77,28 @@ pub(super) fn on_staged(
 }
 
 #[cold]
-fn record_enqueue(cx: &mut Context, queue: &Queue, head: &Head, content: &[u8]) {
+fn record_enqueue(
+    cx: &mut Context,
+    tracer: &mut Tracer,
+    queue: &Queue,
+    head: &Head,
+    content: &[u8],
+) {
     let Some(mut span) = describe(cx, queue, head, content) else {
         return;
     };
     span.id = cx.random().max(1);
-    if let Some(tracer) = &mut cx.spans {
-        tracer.add(span);
-    }
+    tracer.add(span);
 }
 
 #[cold]
-fn record_delivery(cx: &mut Context, queue: &Queue, entry: &Deliver, subscription: &Subscription) {
+fn record_delivery(
+    cx: &mut Context,
+    tracer: &mut Tracer,
+    queue: &Queue,
+    entry: &Deliver,
+    subscription: &Subscription,
+) {
     let Content::Body(place) = entry.content() else {
         return;
     };
@@ -105,7 +122,6 @@ fn record_delivery(cx: &mut Context, queue: &Queue, entry: &Deliver, subscriptio
         .actor_of(consumer)
         .map(|actor| actor.consumer().into());
 
-    let Some(tracer) = &mut cx.spans else { return };
     if subscription.browses || subscription.pre_settled {
         span.outcome = Some(if subscription.browses {
             "browsed"

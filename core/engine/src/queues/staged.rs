@@ -191,10 +191,6 @@ impl Staged {
         txn: TxnId,
         resolution: Resolution,
     ) -> Vec<u64> {
-        if let Some(tracer) = &mut cx.spans {
-            tracer.resolve(queue, txn, resolution, cx.now.wall_ms);
-        }
-
         let mut first_sequence = 0;
         let pieces = if resolution == Resolution::Prepared {
             let Some(part) = self.parts.get_mut(&(queue, txn)) else {
@@ -324,7 +320,7 @@ impl Driver {
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
-        super::spans::on_staged(cx, id, txn, &[key], &outcome);
+        super::spans::on_staged(&mut self.tracer, id, txn, &[key], &outcome);
         self.stage_removal(
             cx,
             id,
@@ -343,7 +339,7 @@ impl Driver {
         keys: &[DeliveryKey],
     ) {
         if cx.owns(id) {
-            super::spans::on_staged(cx, id, txn, keys, &Outcome::Acknowledge);
+            super::spans::on_staged(&mut self.tracer, id, txn, keys, &Outcome::Acknowledge);
             self.stage_removal(cx, id, txn, keys, Input::StageAccept { txn, keys });
         } else {
             let request = Request::StageAccept {

@@ -2,6 +2,7 @@
 
 use super::driver::Driver;
 use super::topics::{TopicView, Topics};
+use super::tracer::Tracer;
 use super::watch::{POLL_WAIT_MS, Watches};
 use crate::context::Context;
 use crate::error::Error;
@@ -124,10 +125,6 @@ impl Subscribers {
 
     /// Ends the links of a deleted queue's consumers.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
-        if let Some(tracer) = &mut cx.spans {
-            tracer.remove_queue(queue, cx.now.wall_ms);
-        }
-
         while let Some(&(_, id)) = self.by_queue.range(consumers_in(slot)).next()
             && let Some(subscriber) = self.remove(id)
         {
@@ -142,6 +139,7 @@ impl Subscribers {
     pub(super) fn deliver(
         &self,
         cx: &mut Context,
+        tracer: &mut Option<Tracer>,
         queue: &Queue,
         entry: &queue::Deliver,
         mut overlay: Option<Box<Overlay>>,
@@ -154,7 +152,7 @@ impl Subscribers {
         else {
             return;
         };
-        super::spans::on_deliver(cx, queue, entry, subscription);
+        super::spans::on_deliver(cx, tracer, queue, entry, subscription);
 
         let key = entry.key();
         let content = entry.content();
@@ -287,7 +285,7 @@ impl Consumers<'_> {
             self.on_role_ended(subscriber.slot, subscriber.role, reason);
         }
         let id = self.driver.slots[subscriber.slot].id();
-        if let Some(tracer) = &mut self.cx.spans {
+        if let Some(tracer) = &mut self.driver.tracer {
             tracer.remove_consumer(id, consumer, self.cx.now.wall_ms);
         }
         if id.kind() == QueueKind::Subscription {
@@ -493,8 +491,10 @@ impl Consumers<'_> {
             settled = self.driver.apply_with(self.cx, slot, |queue, turn, out| {
                 queue.settle(key, outcome, turn, out)
             });
-            if self.cx.spans.is_some() && settled {
-                super::spans::on_settled(self.cx, &self.driver.slots[slot], key.sequence);
+            if let Some(tracer) = &mut self.driver.tracer
+                && settled
+            {
+                super::spans::on_settled(self.cx, tracer, &self.driver.slots[slot], key.sequence);
             }
         }
 

@@ -162,7 +162,8 @@ impl Evictor<'_> {
             queue.name()
         ));
 
-        cx.in_transit.record(&mut cx.storage, queue, first_letter);
+        queues.record_in_transit(cx, slot, first_letter);
+        let queue = &queues.driver().slots[slot];
 
         if id.kind() != QueueKind::Subscription {
             for txn in queue.transactions().filter(|txn| queue.is_open(*txn)) {

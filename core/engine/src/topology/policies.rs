@@ -124,6 +124,8 @@ impl Topology {
     /// Applies the options to all queues.
     pub fn set_options(&mut self, cx: &mut Context, options: &Options) {
         self.max_queues = options.max_queues;
+        self.has_artemis_addresses = options.artemis_addresses;
+        self.prefixes = options.prefixes.clone();
         self.policies.expiry_queue = options.expiry_queue.clone();
         self.policies.discard_expired = options.discard_expired;
         self.set_rules(cx, options.addresses.clone());
@@ -422,7 +424,9 @@ impl Topology {
             cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
         }
 
-        cx.producers.is_enabled |= policy.retain_ms != 0;
+        if policy.retain_ms != 0 {
+            cx.enable_attribution();
+        }
         self.policies.recent = policy.clone();
         self.policies.in_force.insert(id, policy);
     }

@@ -106,7 +106,7 @@ impl Topology {
         name: &QueueName,
         user: Option<&Arc<str>>,
     ) -> Result<(), Error> {
-        let may_be_remote = cx.has_peers
+        let may_be_remote = cx.cluster.has_peers()
             && Temporary::parse(name.as_str())
                 .is_some_and(|parts| parts.home != cx.storage.broker_id());
         if !may_be_remote {

@@ -14,7 +14,9 @@ const TERMINATING_INTERVAL_MS: u64 = 1_000;
 /// Fences the lane's last epoch, if its target is connected. The answer has the final floor.
 pub(super) fn ask_target(env: &mut Env<'_>, lane: &mut Outgoing, name: &QueueName) {
     let session = lane.session.or(env.shared.outlets.newest_to(lane.id.peer));
-    env.cx.in_transit.set_asking(lane.id, session.is_some());
+    env.queues
+        .in_transit_mut()
+        .set_asking(lane.id, session.is_some());
     if let Some(session) = session {
         lane.use_session(env, session);
         lane.propose(env, name);
@@ -35,24 +37,24 @@ pub(super) fn on_frame(env: &mut Env<'_>, lane: &Outgoing, frame: ToSource) {
 
     let source = lane.source();
     if source.phase() == Phase::Proposed && epoch == source.epoch() {
-        env.cx
-            .in_transit
+        env.queues
+            .in_transit_mut()
             .on_answer(&mut env.cx.storage, lane.id, source.used(), floor);
     }
 }
 
 /// Acts on the answers that have come. `outgoing` are the lanes that the queue still has.
 pub(super) fn erase_duplicates(env: &mut Env<'_>, outgoing: &[Outgoing]) {
-    for id in env.cx.in_transit.lanes(env.id) {
-        if env.cx.in_transit.is_unanswered(id) {
+    for id in env.queues.in_transit().lanes(env.id) {
+        if env.queues.in_transit().is_unanswered(id) {
             let is_abandoned = outgoing.iter().all(|lane| lane.id != id);
             if is_abandoned {
-                env.cx.in_transit.remove(&mut env.cx.storage, id);
+                env.queues.in_transit_mut().remove(&mut env.cx.storage, id);
             }
         } else if env.queues.get_even_if_terminating(env.id).is_some() {
             // The queue may not have retained the messages yet.
             env.revisit_at(env.now_ms() + TERMINATING_INTERVAL_MS);
-        } else if let Some(sequences) = env.cx.in_transit.begin_erasure(id) {
+        } else if let Some(sequences) = env.queues.in_transit_mut().begin_erasure(id) {
             let query = correction(env, id.peer, sequences);
             env.queues
                 .retention(env.cx)

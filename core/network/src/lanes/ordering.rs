@@ -411,9 +411,9 @@ impl OrderState {
             }
         }
 
-        let Env { id, cx, .. } = visit.env;
-        if cx.remote_homes.contains(*id) != holds_confirms {
-            cx.remote_homes.set(*id, holds_confirms);
+        let Env { id, cx, queues, .. } = visit.env;
+        if queues.remote_homes().contains(*id) != holds_confirms {
+            queues.remote_homes_mut().set(*id, holds_confirms);
             cx.outbox
                 .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, holds_confirms)));
         }

@@ -304,7 +304,7 @@ impl Outgoing {
             return;
         }
 
-        if env.cx.in_transit.is_unanswered(self.id) {
+        if env.queues.in_transit().is_unanswered(self.id) {
             return deleted::on_frame(env, self, frame);
         }
 

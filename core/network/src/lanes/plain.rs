@@ -170,7 +170,7 @@ pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, se
         }
 
         // No consumer would read a queue that has `ADDRESS::QUEUE` as its name.
-        if cx.artemis_addresses && name.as_str().contains("::") {
+        if topology.has_artemis_addresses() && name.as_str().contains("::") {
             cx.outbox.warn(format!("a bridge cannot pull \"{name}\"; include an anycast queue by its name, without its address"));
         } else {
             topology.require(cx, name, Waiter::Nobody);

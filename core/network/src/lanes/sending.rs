@@ -326,7 +326,7 @@ impl QueueLanes {
         };
         // A replay would fill one node after the other up to the queue's limit, and consumers would
         // get those parts interleaved. The drain waits for the replay anyway.
-        let is_job_target = || env.cx.job_targets.values().any(|id| *id == env.id);
+        let is_job_target = || env.shared.job_targets.values().any(|id| *id == env.id);
         let drains = env.shared.draining && !is_retained() && !is_job_target();
         let nodes = self.pairings.iter().filter(|pairing| {
             let flow = pairing.restrictions.flow;
@@ -421,7 +421,7 @@ impl QueueLanes {
     /// Reconciles a lane after a reconnect, or closes it if it is not wanted. Returns whether it
     /// must be remembered.
     fn maintain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) -> bool {
-        if env.cx.in_transit.is_unanswered(self.outgoing[at].id) {
+        if env.queues.in_transit().is_unanswered(self.outgoing[at].id) {
             deleted::ask_target(env, &mut self.outgoing[at], name);
             return true;
         }

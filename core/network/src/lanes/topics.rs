@@ -147,7 +147,7 @@ impl Lanes {
 
     /// Makes the queues of these subscriptions reconsider which nodes they pair with.
     pub(super) fn renew_pairings(&mut self, cx: &Context, ids: Vec<QueueId>) {
-        if !cx.has_peers {
+        if !cx.cluster.has_peers() {
             return;
         }
         for id in ids {
@@ -443,7 +443,7 @@ impl Lanes {
 /// Returns whether every node has its own queue for a subscription, with the same filters.
 pub(super) fn is_on_every_node(cx: &Context, binding: &Binding) -> bool {
     let key = binding.key.as_ref();
-    key.is_some_and(|key| key.durable && !cx.disputed_subscriptions.contains(key))
+    key.is_some_and(|key| key.durable && !cx.cluster.is_subscription_disputed(key))
 }
 
 pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {

@@ -111,7 +111,7 @@ impl ControlConnections {
         self.connections.insert(opened.session, control);
 
         let attach = Control::Attach {
-            incarnation: cx.incarnation,
+            incarnation: cx.incarnation(),
             serial: session.opened.dial.unwrap_or(0),
         };
         send(cx, opened.session, attach);

@@ -80,11 +80,11 @@ impl Peers {
     }
 
     /// Says which retained messages or replays keep a drain from finishing.
-    pub(super) fn retention_obstacle(&self, cx: &Context, survey: &Survey) -> Option<String> {
-        if self.draining && cx.running_jobs > 0 {
+    pub(super) fn retention_obstacle(&self, survey: &Survey) -> Option<String> {
+        if self.draining && self.running_jobs > 0 {
             return Some(format!(
                 "{} replays or restores are running; wait for them or cancel them",
-                cx.running_jobs
+                self.running_jobs
             ));
         }
         (survey.retained > 0).then(|| format!("{} retained messages have yet to move to another node, which waits while a replay reads them", survey.retained))

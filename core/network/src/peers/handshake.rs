@@ -165,8 +165,8 @@ impl Peers {
     }
 
     fn send_hello(&mut self, cx: &mut Context, session: SessionRef) {
-        if self.lineage.current() != cx.incarnation {
-            self.lineage.begin(cx.incarnation);
+        if self.lineage.current() != cx.incarnation() {
+            self.lineage.begin(cx.incarnation());
             cx.storage
                 .set_meta(MetaKind::Lineage, Vec::new(), Some(self.lineage.encode()));
         }
@@ -293,7 +293,7 @@ impl Peers {
             ));
         }
         if hello.broker == cx.storage.broker_id() {
-            let is_same_run = hello.lineage.current() == cx.incarnation;
+            let is_same_run = hello.lineage.current() == cx.incarnation();
             return Err(Stall::same_broker(is_same_run));
         }
 

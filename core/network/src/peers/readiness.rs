@@ -233,7 +233,7 @@ impl Peers {
 /// Returns whether a node has stopped being current just now, and probably because of slow disks or
 /// links. Requests wait until it has caught up, and its clients would gain nothing by moving.
 fn is_briefly_behind(cx: &Context) -> bool {
-    let lapsed_ms = cx.read_lease.current_until_ms();
+    let lapsed_ms = cx.read_lease().current_until_ms();
     let tolerated_ms = TOLERATED_LAPSE_MS * cx.time_scale();
     let has_just_lapsed = lapsed_ms > 0 && cx.now.mono_ms() - lapsed_ms < tolerated_ms;
 

@@ -45,7 +45,9 @@ impl KnownPeer {
 impl Peers {
     /// Restores a stored value. Kinds of values that do not concern peers are ignored.
     pub fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {
-        cx.has_peers |= kind == MetaKind::Peer;
+        if kind == MetaKind::Peer {
+            cx.cluster.note_peer();
+        }
         if cx.shard() == REGISTRY
             && let Err(malformed) =
                 self.restore(kind, &meta.key, meta.value.as_deref().unwrap_or_default())

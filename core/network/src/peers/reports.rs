@@ -222,7 +222,7 @@ impl Peers {
         report.node = cx.config.broker_name.clone();
         report.advertise = cluster.and_then(|cluster| cluster.advertise.clone());
         report.draining = self.draining;
-        let retention_obstacle = self.retention_obstacle(cx, survey);
+        let retention_obstacle = self.retention_obstacle(survey);
         report.drained = self.draining
             && survey.messages == 0
             && survey.open_lanes == 0

@@ -164,7 +164,7 @@ impl Broker<'_> {
 
     /// Fails if the login is no longer valid. The front end must then close the connection.
     pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
-        if let Some(closure) = self.cx.closure
+        if let Some(closure) = self.cx.cluster.closure()
             && *user != Principal::System
         {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));

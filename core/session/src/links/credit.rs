@@ -8,8 +8,8 @@
 
 use super::{Broker, Producer, TxnWork};
 use packhorse_engine::config::Config;
-use packhorse_engine::context::CREDIT_TAG;
 use packhorse_engine::mail::{Claim, ExtraCredit, Request};
+use packhorse_engine::outbox::CREDIT_TAG;
 
 /// The extra credit for a transaction that has already failed. The peer learns of the failure only
 /// when it commits, so it needs credit to get that far.
@@ -91,7 +91,12 @@ impl Producer {
             return if revokes { Some(0) } else { None };
         }
 
-        if broker.cx.pending_answers.awaits(self.link, CREDIT_TAG) {
+        if broker
+            .cx
+            .outbox
+            .pending_answers()
+            .awaits(self.link, CREDIT_TAG)
+        {
             return None;
         }
         if self.route.limited {

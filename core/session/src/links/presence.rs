@@ -206,7 +206,7 @@ impl Presence {
 
 /// Returns whether any connection, on any node, wants advisories.
 fn is_watched(cx: &Context) -> bool {
-    cx.advisories.kinds != 0
+    cx.advisory_interest().kinds != 0
 }
 
 /// Returns the key of a connection's own advisory. Those of its links have the link's generation as

@@ -781,7 +781,7 @@ impl Broker<'_> {
             txn,
             pacing,
         } = message;
-        if self.cx.producers.is_enabled {
+        if self.cx.producers().is_enabled() {
             head = from.attribute(self, &[route], head);
         }
 

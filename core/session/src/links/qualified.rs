@@ -53,12 +53,12 @@ impl<'a> Addresses<'a> {
     /// Removes a configured prefix from an address. Returns `None` if it has none.
     #[inline]
     pub fn strip_prefix<'t>(&self, text: &'t str) -> Option<Unprefixed<'t>> {
-        if self.cx.prefixes.is_empty() {
+        if self.topology.prefixes().is_empty() {
             return None;
         }
 
         let (name, _) = split_scheme(text);
-        let unprefixed = self.cx.prefixes.strip(name)?;
+        let unprefixed = self.topology.prefixes().strip(name)?;
         if self.is_literal(name) {
             return None;
         }
@@ -106,7 +106,7 @@ impl<'a> Addresses<'a> {
     /// Splits `ADDRESS::QUEUE` if it can only mean an anycast queue, and is not a
     /// [`Addresses::qualified_queue`].
     pub(super) fn unbound_queue(&self, text: &str, bare_is_topic: bool) -> Option<UnboundQueue> {
-        if !self.cx.artemis_addresses {
+        if !self.topology.has_artemis_addresses() {
             return None;
         }
 
@@ -169,7 +169,7 @@ impl<'a> Addresses<'a> {
     /// Fails if a client would create a destination whose name is that of the other kind, because
     /// the existing consumers would not get its messages.
     pub fn check_routing_type(&self, address: &Address) -> Result<(), Error> {
-        if !self.cx.artemis_addresses {
+        if !self.topology.has_artemis_addresses() {
             return Ok(());
         }
 
@@ -234,7 +234,7 @@ impl<'a> Addresses<'a> {
                 queue.is_some() && self.topology.directory().by_name(name).is_none()
             }
             _ if queue.is_some() => true,
-            Some(is_topic) => is_topic && (has_topic || self.cx.artemis_addresses),
+            Some(is_topic) => is_topic && (has_topic || self.topology.has_artemis_addresses()),
             None => bare_is_topic || has_topic,
         };
         if !means_subscription {

@@ -35,7 +35,7 @@ impl Broker<'_> {
         host_prefix: &str,
         queue: packhorse_model::QueueId,
     ) -> bool {
-        let is_rabbitmq = self.cx.amqp_rabbitmq_outcomes || !host_prefix.is_empty();
+        let is_rabbitmq = self.links.options.amqp_rabbitmq_outcomes || !host_prefix.is_empty();
         is_rabbitmq && self.has_queue_type(queue)
     }
 }

@@ -253,7 +253,7 @@ impl Declarations {
 
             Declaration::Release => {
                 // A node that is being removed has closed its clients.
-                if broker.cx.closure.is_some() {
+                if broker.cx.cluster.closure().is_some() {
                     self.owners.dismiss(broker, link);
                 }
 

@@ -114,7 +114,7 @@ impl ScheduledJob {
             return Err(Error::new(ErrorKind::Invalid, text));
         };
 
-        if broker.cx.classic_cron {
+        if broker.links.protocol_options().classic_cron {
             schedule = schedule.with_classic_cron()?;
         }
 

@@ -164,10 +164,10 @@ impl Login {
         state: State,
         verdict: Verdict,
     ) -> Result<LoginStep, Error> {
-        if let Some(closure) = broker.cx.closure {
+        if let Some(closure) = broker.cx.cluster.closure() {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        let has_capacity = broker.cx.read_lease.waiting_requests() < MAX_WAITING_REQUESTS;
+        let has_capacity = broker.cx.read_lease().waiting_requests() < MAX_WAITING_REQUESTS;
         if !broker.cx.may_await_read_lease() || !has_capacity {
             return Err(not_current());
         }

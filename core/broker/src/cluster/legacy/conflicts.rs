@@ -86,8 +86,8 @@ pub(super) fn subscriptions(old: &OldCatalog) -> SortedSet<SubscriptionKey> {
 
 /// Has the other nodes forward topic messages for this node's version of these subscriptions.
 pub(super) fn set_disputed_subscriptions(cx: &mut Context, keys: SortedSet<SubscriptionKey>) {
-    if cx.disputed_subscriptions != keys {
-        cx.disputed_subscriptions = keys;
+    let has_changed = cx.cluster.set_disputed_subscriptions(keys);
+    if has_changed {
         cx.outbox
             .post(Body::Lanes(LanesMail::TopicsChanged(Pattern::any())));
     }

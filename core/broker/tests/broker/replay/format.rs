@@ -1,8 +1,8 @@
 //! The stored records of jobs and deleted queues stay readable.
 
 use packhorse_broker::fuzz_replay;
-use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{DeletedQueue, JobRecord};
+use packhorse_engine::queues::TransitRecord;
 use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
 

@@ -157,7 +157,7 @@ impl TopicsMut<'_> {
             !is_routed && message.letter.is_none() && keeps_unrouted(&self.driver.slots[slot]);
         source.published += 1;
         if !is_routed {
-            if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.is_topic() {
+            if cx.advisory_interest().includes(AdvisoryKind::NoConsumer) && source.is_topic() {
                 cx.advise_no_consumer(
                     &self.driver.slots[slot],
                     message.head,

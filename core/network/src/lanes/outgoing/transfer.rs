@@ -272,7 +272,7 @@ impl Outgoing {
         }
 
         // The names of this cluster's users are not for a bridged broker.
-        let producer = env.cx.producers.of(&head);
+        let producer = env.cx.producers().of(&head);
         let producer = producer.filter(|_| rules.is_within_cluster());
 
         let transfer = Transfer {

@@ -41,7 +41,7 @@ pub(super) fn check_current(cx: &Context) -> Result<(), Refusal> {
     if cx.is_current() {
         return Ok(());
     }
-    if let Some(closure) = cx.closure {
+    if let Some(closure) = cx.cluster.closure() {
         return Err(closure.refusal());
     }
 

@@ -191,7 +191,7 @@ impl Branches<'_> {
     /// or only a viewer here, or if the nodes disagree about the user's definition or role.
     fn principal_of(&self, client: &Client) -> Option<Principal> {
         let user = match client.user.as_deref() {
-            Some(name) if self.cx.disputed_users.contains(name) => return None,
+            Some(name) if self.cx.cluster.is_user_disputed(name) => return None,
             Some(name) => self.cx.access.principal_from_node(name)?,
             None => Principal::Guest(None),
         };

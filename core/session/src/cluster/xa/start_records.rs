@@ -67,14 +67,14 @@ impl Starter {
     pub(super) fn own(cx: &Context) -> Starter {
         Starter {
             node: cx.storage.broker_id(),
-            incarnation: cx.incarnation,
+            incarnation: cx.incarnation(),
         }
     }
 
     /// Returns whether the node has restarted since this run, or has left the cluster.
     fn has_ended(self, cx: &Context) -> bool {
         if self.node == cx.storage.broker_id() {
-            return self.incarnation != cx.incarnation;
+            return self.incarnation != cx.incarnation();
         }
 
         match cx.members.others.get(&self.node) {

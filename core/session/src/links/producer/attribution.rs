@@ -4,8 +4,9 @@ use super::{Producer, Publish};
 use crate::links::Broker;
 use packhorse_content::for_each_id;
 use packhorse_content::table::Properties;
-use packhorse_engine::context::{DeadEnd, ProducerConnection};
+use packhorse_engine::context::ProducerConnection;
 use packhorse_engine::mail::Principal;
+use packhorse_engine::topology::DeadEnd;
 use packhorse_engine::topology::Route;
 use packhorse_model::{Head, ProducerKey, QueueId, QueueKind};
 
@@ -57,7 +58,7 @@ impl Producer {
             return head;
         }
 
-        if !key.is_some_and(|key| broker.cx.producers.contains(key)) {
+        if !key.is_some_and(|key| broker.cx.producers().contains(key)) {
             *key = broker.cx.record_producer(&self.user, connection);
         }
         head.with_producer(*key)
@@ -78,7 +79,8 @@ impl Producer {
     ) {
         let ids = [message.message_id, message.correlation_id];
         let hashes = ids.map(|id| Some(broker.cx.hash_id(id?)));
-        broker.cx.remember_unroutable(at, hashes, self.client());
+        let unroutable = broker.topology.unroutable_mut();
+        unroutable.remember(broker.cx, at, hashes, self.client());
     }
 
     /// Remembers a message that the filters of all queues of an address refuse.
@@ -99,6 +101,7 @@ impl Producer {
             name: address,
             routing_key: None,
         };
-        broker.cx.remember_unroutable(at, hashes, self.client());
+        let unroutable = broker.topology.unroutable_mut();
+        unroutable.remember(broker.cx, at, hashes, self.client());
     }
 }

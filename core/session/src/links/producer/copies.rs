@@ -5,12 +5,12 @@ use super::routed::delay_queue;
 use super::{Producer, Publish, Published};
 use crate::links::relay::Recipient;
 use crate::links::{Broker, TxnWork};
-use packhorse_engine::context::CREDIT_TAG;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     LinkRef, OnRefusal, Payload, Principal, Receipt, Request, RoutedSend, STORE_OUTBOX, TxnHandle,
     UncheckedId, head_of_copy,
 };
+use packhorse_engine::outbox::CREDIT_TAG;
 use packhorse_engine::publish::Rounds;
 use packhorse_engine::topology::Route;
 use packhorse_model::{Address, LargeId, QueueId};
@@ -137,7 +137,7 @@ impl Copies {
         };
 
         let mut head = message.head;
-        if broker.cx.producers.is_enabled {
+        if broker.cx.producers().is_enabled() {
             head = from.attribute(broker, &self.routes, head);
         }
 
@@ -236,7 +236,7 @@ impl Copies {
         let link = from.link;
         let follows_targets =
             from.uses_credit && from.relay.is_none() && can_wait_for_targets(from);
-        if !follows_targets || broker.cx.pending_answers.awaits(link, CREDIT_TAG) {
+        if !follows_targets || broker.cx.outbox.pending_answers().awaits(link, CREDIT_TAG) {
             return;
         }
 
@@ -245,7 +245,11 @@ impl Copies {
             tag: CREDIT_TAG,
         };
         for route in self.routes.iter().filter(|route| route.limited) {
-            broker.cx.pending_answers.expect(link, CREDIT_TAG, 1);
+            broker
+                .cx
+                .outbox
+                .pending_answers_mut()
+                .expect(link, CREDIT_TAG, 1);
             broker.request(route.queue, Request::AwaitCapacity(receipt));
         }
     }

@@ -11,9 +11,9 @@ use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdres
 use packhorse_content::is_standard;
 use packhorse_content::table::Properties;
 use packhorse_content::view::Outgoing;
-use packhorse_engine::context::DeadEnd;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal, TxnHandle};
+use packhorse_engine::topology::DeadEnd;
 use packhorse_engine::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
 use packhorse_model::{
     Address, FullName, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue,
@@ -146,7 +146,7 @@ impl Addresses<'_> {
     pub(crate) fn check_not_exclusive(&self, link: LinkRef, queue: &str) -> Result<(), Error> {
         let asker = (
             self.cx.storage.broker_id(),
-            (self.cx.incarnation, link.connection.0),
+            (self.cx.incarnation(), link.connection.0),
         );
         if let Some(declared) = self.topology.exchanges().queues().get(queue)
             && let Some(owner) = declared.owner

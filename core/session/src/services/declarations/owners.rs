@@ -21,7 +21,7 @@ pub(super) struct Owners {
 /// Returns the number of the connection that a queue is exclusive to, if that is one of this run.
 pub(super) fn local_owner(broker: &Broker<'_>, queue: &str) -> Option<u64> {
     let (node, (run, connection)) = broker.topology.exchanges().queues().get(queue)?.owner?;
-    let is_local = node == broker.env().id && run == broker.cx.incarnation;
+    let is_local = node == broker.env().id && run == broker.cx.incarnation();
     is_local.then_some(connection)
 }
 

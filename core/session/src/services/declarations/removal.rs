@@ -71,7 +71,7 @@ impl QueueRemoval {
         disposal: Disposal,
     ) -> Result<Step, Error> {
         let is_over = |(node, (run, connection))| {
-            let is_this_run = run == broker.cx.incarnation;
+            let is_this_run = run == broker.cx.incarnation();
             let has_closed = match closed {
                 Some(closed) => is_this_run && closed == connection,
                 None => !is_this_run,

@@ -1,10 +1,9 @@
 //! Remembers the latest messages that no queue took, so that a trace can name that as their fate.
 
-use super::{Context, ProducerConnection};
+use crate::context::{Context, ProducerConnection};
 use packhorse_access::Principal;
 use packhorse_model::Host;
 use std::collections::VecDeque;
-use std::hash::BuildHasher;
 
 /// Maximum messages that a shard remembers.
 const MAX_MESSAGES: usize = 1024;
@@ -53,21 +52,26 @@ impl UnroutableMessage {
 #[derive(Debug, Default)]
 pub struct Unroutable {
     /// The messages, oldest first.
-    pub messages: VecDeque<UnroutableMessage>,
-    /// There have been more.
-    pub has_forgotten: bool,
+    messages: VecDeque<UnroutableMessage>,
+    has_forgotten: bool,
 }
 
-impl Context {
-    /// Returns the hash under which a message id or correlation id is remembered.
-    pub fn hash_id(&self, id: &[u8]) -> u64 {
-        self.entropy.0.hash_one(id)
+impl Unroutable {
+    /// Returns the messages, the latest first.
+    pub fn latest_first(&self) -> impl Iterator<Item = &UnroutableMessage> + Clone {
+        self.messages.iter().rev()
+    }
+
+    /// Returns whether there have been more messages than are remembered.
+    pub fn has_forgotten(&self) -> bool {
+        self.has_forgotten
     }
 
     /// Remembers a message that no queue takes, unless it has no id to trace it by.
     #[cold]
-    pub fn remember_unroutable(
+    pub fn remember(
         &mut self,
+        cx: &Context,
         at: DeadEnd<'_>,
         ids: [Option<u64>; 2],
         producer: Option<(Principal, ProducerConnection)>,
@@ -77,20 +81,19 @@ impl Context {
         }
 
         // The oldest message passes its buffers on, so that a flood allocates nothing.
-        let unroutable = &mut self.unroutable;
         let mut message = UnroutableMessage::default();
-        if unroutable.messages.len() == MAX_MESSAGES {
-            message = unroutable.messages.pop_front().unwrap_or_default();
-            unroutable.has_forgotten = true;
+        if self.messages.len() == MAX_MESSAGES {
+            message = self.messages.pop_front().unwrap_or_default();
+            self.has_forgotten = true;
         }
 
         let key = at.routing_key.unwrap_or_default();
         at.name.clone_into(&mut message.name);
         key[..key.floor_char_boundary(MAX_KEY_BYTES)].clone_into(&mut message.routing_key);
         message.is_exchange = at.routing_key.is_some();
-        message.at_ms = self.now.wall_ms;
+        message.at_ms = cx.now.wall_ms;
         message.producer = producer;
         message.ids = ids;
-        unroutable.messages.push_back(message);
+        self.messages.push_back(message);
     }
 }

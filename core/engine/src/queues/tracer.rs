@@ -14,7 +14,7 @@ const OUTCOME_TIMEOUT_MS: u64 = 5_000;
 
 /// The spans of one shard.
 #[derive(Debug, Default)]
-pub struct Tracer {
+pub(super) struct Tracer {
     finished: Spans,
     open: SortedMap<EntryKey, OpenDelivery>,
 }
@@ -68,7 +68,7 @@ fn entries_of(queue: QueueId) -> RangeInclusive<EntryKey> {
 
 impl Tracer {
     /// Returns the spans that are ready for export.
-    pub fn take(&mut self, wall_ms: i64) -> Spans {
+    pub(super) fn take(&mut self, wall_ms: i64) -> Spans {
         for delivery in self.open.values_mut() {
             if delivery.reported.is_none()
                 && wall_ms.abs_diff(delivery.span.end_unix_ms) >= OUTCOME_TIMEOUT_MS
@@ -79,12 +79,12 @@ impl Tracer {
         std::mem::take(&mut self.finished)
     }
 
-    pub(crate) fn add(&mut self, span: Span) {
+    pub(super) fn add(&mut self, span: Span) {
         push(&mut self.finished, span);
     }
 
     /// Keeps the span of a delivery until its outcome is known.
-    pub(crate) fn open(&mut self, entry: EntryKey, consumer: ConsumerId, span: Span) {
+    pub(super) fn open(&mut self, entry: EntryKey, consumer: ConsumerId, span: Span) {
         if let Some(earlier) = self.open.remove(&entry) {
             self.abandon(earlier, span.end_unix_ms);
         }
@@ -103,13 +103,13 @@ impl Tracer {
         );
     }
 
-    pub(crate) fn settle(&mut self, entry: EntryKey, outcome: &'static str, wall_ms: i64) {
+    pub(super) fn settle(&mut self, entry: EntryKey, outcome: &'static str, wall_ms: i64) {
         if let Some(mut delivery) = self.open.remove(&entry) {
             delivery.report(outcome, wall_ms, &mut self.finished);
         }
     }
 
-    pub(crate) fn stage(&mut self, entry: EntryKey, txn: TxnId, outcome: &'static str) {
+    pub(super) fn stage(&mut self, entry: EntryKey, txn: TxnId, outcome: &'static str) {
         if let Some(delivery) = self.open.get_mut(&entry) {
             delivery.staged = Some((txn, outcome));
         }
@@ -117,7 +117,7 @@ impl Tracer {
 
     /// Ends the deliveries that a transaction has settled in a queue.
     #[cold]
-    pub(crate) fn resolve(
+    pub(super) fn resolve(
         &mut self,
         queue: QueueId,
         txn: TxnId,
@@ -146,7 +146,7 @@ impl Tracer {
 
     /// Ends the deliveries of a consumer that has left, except those in a transaction.
     #[cold]
-    pub(crate) fn remove_consumer(&mut self, queue: QueueId, consumer: ConsumerId, wall_ms: i64) {
+    pub(super) fn remove_consumer(&mut self, queue: QueueId, consumer: ConsumerId, wall_ms: i64) {
         let ended = self.open.extract_if(entries_of(queue), |_, delivery| {
             let is_rolled_back = delivery.reported == Some("rolled-back");
             delivery.staged.is_none() && (delivery.consumer == consumer || is_rolled_back)
@@ -157,7 +157,7 @@ impl Tracer {
     }
 
     #[cold]
-    pub(crate) fn remove_queue(&mut self, queue: QueueId, wall_ms: i64) {
+    pub(super) fn remove_queue(&mut self, queue: QueueId, wall_ms: i64) {
         for (_, delivery) in Vec::from_iter(self.open.extract_if(entries_of(queue), |_, _| true)) {
             self.abandon(delivery, wall_ms);
         }

@@ -7,6 +7,7 @@
 use crate::mail::{Due, LinkRef};
 use packhorse_model::{QueueId, SortedSet};
 
+/// The queues whose home is another node, and the replies that wait for it.
 #[derive(Debug, Default)]
 pub struct RemoteHomes {
     /// The queues of all shards whose home is another node, or is not chosen yet.
@@ -16,11 +17,13 @@ pub struct RemoteHomes {
 }
 
 impl RemoteHomes {
+    /// Returns whether the replies for `queue` must wait for another node.
     #[inline]
     pub fn contains(&self, queue: QueueId) -> bool {
         !self.queues.is_empty() && self.queues.contains(&queue)
     }
 
+    /// Sets what [`RemoteHomes::contains`] returns for `queue`.
     pub fn set(&mut self, queue: QueueId, is_remote: bool) {
         if is_remote {
             self.queues.insert(queue);
@@ -54,11 +57,13 @@ impl RemoteHomes {
         self.hold(queue, confirm);
     }
 
+    /// Returns whether the lanes have replies to take.
     #[inline]
     pub fn has_replies(&self) -> bool {
         !self.replies.is_empty()
     }
 
+    /// Takes the replies, each with the queue that it waits for.
     pub fn take_replies(&mut self) -> Vec<(QueueId, Due)> {
         std::mem::take(&mut self.replies)
     }
