@@ -137,9 +137,7 @@ impl Reconciler<'_> {
                 token,
                 from,
                 result,
-            } => self
-                .coordinator()
-                .on_response(token, from, result.ok().as_deref()),
+            } => self.coordinator().on_response(token, from, &result),
             ServiceEvent::Decided { token, result } => self.coordinator().on_decided(token, result),
             ServiceEvent::Timer(token) if Topology::is_policy_timer(token) => {
                 self.topology.on_policy_timer(self.cx, token)

@@ -187,12 +187,12 @@ impl Replayer<'_> {
                 from,
                 result,
             } => {
-                let response = result
-                    .ok()
-                    .and_then(|payload| producers::decode_response(self.cx, &payload));
                 if drain.has_called(token) {
-                    drain.on_response(self.cx, jobs, token, from, response);
+                    drain.on_response(self.cx, jobs, token, from, &result);
                 } else {
+                    let response = result
+                        .ok()
+                        .and_then(|payload| producers::decode_response(self.cx, &payload));
                     jobs.update(self.cx, self.topology, token, |job, cx| {
                         job.on_response(cx, from, response)
                     });

@@ -18,6 +18,7 @@ pub mod config;
 pub mod context;
 pub mod delivery_marker;
 pub mod error;
+pub mod gather;
 pub mod greeting;
 pub mod idle;
 pub mod io;

@@ -16,11 +16,13 @@ use super::final_counts::{MAX_COUNTS, digest};
 use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
+use bytes::Bytes;
 use packhorse_catalog::{Command, Condition, Decision, Disposal, Key, Kind, Lease, Mode};
 use packhorse_engine::command::{By, Reply, TopicReply};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, Deleter, Deletion, Inquiry, Service, UndoRecord};
+use packhorse_engine::gather::{self, Call, Gather, Nodes};
+use packhorse_engine::mail::{Answer, CallError, Deleter, Deletion, Inquiry, Service, UndoRecord};
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
@@ -32,6 +34,23 @@ const CALL_TIMEOUT_MS: u64 = 2_500;
 const RETRY_MS: u64 = 100;
 /// The token of calls whose response is not needed.
 const NO_TASK: u64 = 0;
+
+impl Call for Request {
+    const SERVICE: Service = Service::Definitions;
+    type Answer = Usage;
+
+    fn timeout_ms(&self) -> u64 {
+        CALL_TIMEOUT_MS
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<Usage> {
+        Usage::decode(payload).ok()
+    }
+}
 
 /// What the nodes were last asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +70,7 @@ struct Task {
     began_ms: u64,
     generation: u64,
     phase: DeletionPhase,
-    unanswered: usize,
+    calls: Gather<Request>,
     parts: SortedMap<BrokerId, Usage>,
     silent: Vec<BrokerId>,
     /// The [`digest`] of each subscription that the command deletes with its topic.
@@ -86,19 +105,12 @@ impl Task {
         }
     }
 
-    fn call(&self, cx: &mut Context, token: u64, node: BrokerId, inquiry: Inquiry) {
-        let request = Request {
+    fn request(&self, inquiry: Inquiry) -> Request {
+        Request {
             key: self.key.clone(),
             generation: self.generation,
             inquiry,
-        };
-        cx.call(
-            node,
-            Service::Definitions,
-            token,
-            CALL_TIMEOUT_MS,
-            request.encode(),
-        );
+        }
     }
 
     /// Begins a round with the nodes that have answered so far.
@@ -110,17 +122,18 @@ impl Task {
         inquiry: impl Fn(&Usage) -> Inquiry,
     ) {
         self.phase = phase;
-        self.unanswered = self.parts.len();
         for (node, usage) in std::mem::take(&mut self.parts) {
-            self.call(cx, token, node, inquiry(&usage));
+            let request = self.request(inquiry(&usage));
+            self.calls.ask(cx, token, node, &request);
         }
     }
 
     /// Lets the sends go on that the nodes hold for this task.
     fn unseal(&mut self, cx: &mut Context, attempt: u64) {
         if std::mem::replace(&mut self.phase, DeletionPhase::Count) == DeletionPhase::Seal {
+            let request = self.request(Inquiry::Unseal { attempt });
             for &node in self.parts.keys().chain(&self.silent) {
-                self.call(cx, NO_TASK, node, Inquiry::Unseal { attempt });
+                gather::send(cx, NO_TASK, node, &request);
             }
         }
     }
@@ -179,7 +192,7 @@ impl Coordinator<'_> {
             began_ms: self.cx.now.mono_ms(),
             generation: 0,
             phase: DeletionPhase::Count,
-            unanswered: 0,
+            calls: Gather::default(),
             parts: SortedMap::new(),
             silent: Vec::new(),
             subscriptions: Vec::new(),
@@ -227,21 +240,24 @@ impl Coordinator<'_> {
         self.deletions.tasks.insert(token, task);
     }
 
-    pub(super) fn on_response(&mut self, token: u64, from: BrokerId, payload: Option<&[u8]>) {
+    pub(super) fn on_response(
+        &mut self,
+        token: u64,
+        from: BrokerId,
+        result: &Result<Bytes, CallError>,
+    ) {
         let Some(mut task) = self.deletions.tasks.remove(&token) else {
             return;
         };
 
-        task.unanswered -= 1;
-        if let Some(usage) = payload.and_then(|payload| Usage::decode(payload).ok()) {
-            task.parts.insert(from, usage);
-        } else {
-            task.silent.push(from);
-        }
-
-        if task.unanswered > 0 {
+        let Some(gathered) = task.calls.collect(from, result) else {
             self.deletions.tasks.insert(token, task);
-        } else if task.phase == DeletionPhase::Recount {
+            return;
+        };
+        task.parts.extend(gathered.answers);
+        task.silent.extend(gathered.missing);
+
+        if task.phase == DeletionPhase::Recount {
             self.succeed(&task);
         } else if task.phase == DeletionPhase::RollBack {
             self.count(token, task);
@@ -409,10 +425,7 @@ impl Coordinator<'_> {
             subscriptions: std::mem::take(&mut task.subscriptions),
         };
         task.phase = DeletionPhase::Recount;
-        task.unanswered = nodes.len();
-        for node in nodes {
-            task.call(self.cx, token, node, inquiry.clone());
-        }
+        task.calls = Gather::begin(self.cx, token, Nodes::Only(&nodes), &task.request(inquiry));
         self.deletions.tasks.insert(token, task);
     }
 

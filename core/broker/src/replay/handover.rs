@@ -7,9 +7,12 @@
 use super::jobs::{Jobs, RESUME_DELAY_MS, new_id, new_record};
 use super::wire::{Offer, Request, Response};
 use super::{DRAIN, DeletedQueues, Replayer, has_left, subject_of, to_wall_ms};
+use bytes::Bytes;
 use packhorse_engine::context::Context;
+use packhorse_engine::gather::{Call, Gather, Nodes};
 use packhorse_engine::mail::{
-    ClusterMail, DeletedList, DeletedQueue, JobKind, ListId, REGISTRY, Service, SourceList,
+    CallError, ClusterMail, DeletedList, DeletedQueue, JobKind, ListId, REGISTRY, Service,
+    SourceList,
 };
 use packhorse_engine::retained::ListReport;
 use packhorse_engine::topology::Topology;
@@ -34,13 +37,41 @@ wire_struct! {
     }
 }
 
+/// A [`Request::Take`] or [`Request::Standing`].
+#[derive(Debug)]
+struct DrainCall(Request);
+
+impl Call for DrainCall {
+    const SERVICE: Service = Service::Replay;
+    type Answer = Response;
+
+    fn timeout_ms(&self) -> u64 {
+        CALL_TIMEOUT_MS
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<Response> {
+        Response::get(&mut &*payload).ok()
+    }
+}
+
 /// One call for each handover, and one to each node if more lists wait.
 #[derive(Debug, Default)]
 struct HandoverPoll {
     offers: Vec<Offer>,
-    unanswered: usize,
+    /// By their token, which is a handover's id or [`DRAIN`].
+    calls: SortedMap<u64, Gather<DrainCall>>,
     takers: Vec<BrokerId>,
     has_reader: bool,
+}
+
+impl HandoverPoll {
+    fn is_complete(&self) -> bool {
+        self.calls.values().all(Gather::is_complete)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -104,33 +135,29 @@ impl Drain {
     pub(super) fn begin_poll(&mut self, cx: &mut Context, jobs: &Jobs, mut offers: Vec<Offer>) {
         offers.retain(|offer| !self.is_handing_over(offer.list));
 
-        let mut unanswered = self.handovers.len();
+        let mut calls = SortedMap::new();
         for (&id, Handover { to, offer }) in &self.handovers {
-            let request = Request::Take {
+            let take = DrainCall(Request::Take {
                 id,
                 offer: offer.clone(),
-            };
-            cx.call(*to, Service::Replay, id, CALL_TIMEOUT_MS, request.encode());
+            });
+            calls.insert(id, Gather::begin(cx, id, Nodes::Only(&[*to]), &take));
         }
         if self.is_draining && !offers.is_empty() {
-            for node in cx.retaining_nodes() {
-                cx.call(
-                    node,
-                    Service::Replay,
-                    DRAIN,
-                    CALL_TIMEOUT_MS,
-                    Request::Standing.encode(),
-                );
-                unanswered += 1;
-            }
+            let nodes = cx.retaining_nodes();
+            let standing = DrainCall(Request::Standing);
+            calls.insert(
+                DRAIN,
+                Gather::begin(cx, DRAIN, Nodes::Only(&nodes), &standing),
+            );
         }
 
         self.poll = HandoverPoll {
             offers,
-            unanswered,
+            calls,
             ..HandoverPoll::default()
         };
-        if unanswered == 0 {
+        if self.poll.is_complete() {
             self.end_poll(cx, jobs);
         }
     }
@@ -141,8 +168,13 @@ impl Drain {
         jobs: &Jobs,
         token: u64,
         from: BrokerId,
-        response: Option<Response>,
+        result: &Result<Bytes, CallError>,
     ) {
+        let Some(calls) = self.poll.calls.get_mut(&token) else {
+            return;
+        };
+
+        let response = calls.accept(from, result);
         if let Some(Response::Standing {
             is_reading,
             can_take,
@@ -158,8 +190,7 @@ impl Drain {
                 .set_meta(MetaKind::Handover, token.encode(), None);
         }
 
-        self.poll.unanswered -= 1;
-        if self.poll.unanswered == 0 {
+        if self.poll.is_complete() {
             self.end_poll(cx, jobs);
         }
     }

@@ -6,6 +6,7 @@
 //! The node that has a branch is its *owner*. Within a node, the coordinator of XA branches runs on
 //! the registry.
 
+mod call;
 mod catch_up;
 mod dropped_work;
 mod finishing;
@@ -25,17 +26,18 @@ pub(super) use majority::is_checked_vote;
 pub use start_records::fuzz as fuzz_xa_starts;
 
 use crate::links::{Branches, Broker};
+use call::XaCall;
 use catch_up::CatchUp;
 use finishing::Finishing;
 use packhorse_access::Role;
 use packhorse_catalog::Decision;
 use packhorse_engine::context::Context;
+use packhorse_engine::gather;
 use packhorse_engine::io::decode_answer;
 use packhorse_engine::mail::{
     Caller, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, TxnAnswer, XaMail, XaMode,
     XaQuery, XaRequest,
 };
-use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
 use packhorse_txn::{Cause, Input, Page, Reply, ReplyTo, Scan, SessionInput};
 use search::{Phase, Search, Step};
@@ -366,12 +368,7 @@ impl<'a> ClusterXa<'a> {
                     start_records,
                     ..
                 } = &mut *self.state;
-                catch_up.on_response(
-                    self.branches.cx,
-                    start_records,
-                    from,
-                    &result.unwrap_or_default(),
-                );
+                catch_up.on_response(self.branches.cx, start_records, from, &result);
             }
 
             ServiceEvent::Request(caller, payload) => self.serve(caller, &payload),
@@ -393,9 +390,7 @@ impl<'a> ClusterXa<'a> {
                     self.announce(from);
                 }
 
-                let response = result
-                    .ok()
-                    .and_then(|payload| Response::decode(&payload).ok());
+                let response = gather::decode::<XaCall>(&result);
                 let has_more = matches!(response, Some(Response::Page { more: true, .. }));
                 let response = response.unwrap_or(Response::Failed);
                 if let Some(search) = self.state.searches.get_mut(&token) {
@@ -442,14 +437,11 @@ impl<'a> ClusterXa<'a> {
     fn announce(&mut self, node: BrokerId) {
         let hashes = Vec::from_iter(self.branches.announced().iter().map(hash));
         if !hashes.is_empty() {
-            let payload = Request::Announce(hashes).encode();
-            self.branches.cx.call(
-                node,
-                Service::Transactions,
-                ANNOUNCEMENT,
-                ANNOUNCEMENT_TIMEOUT_MS,
-                payload,
-            );
+            let call = XaCall {
+                request: Request::Announce(hashes),
+                timeout_ms: ANNOUNCEMENT_TIMEOUT_MS,
+            };
+            gather::send(self.branches.cx, ANNOUNCEMENT, node, &call);
         }
     }
 }

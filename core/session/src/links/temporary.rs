@@ -14,9 +14,10 @@ pub use nodes::TemporaryService;
 
 use super::{Addresses, Broker, TemporaryInfo};
 use index::{Index, creating_node_of};
-use nodes::{Asker, Question, is_joining, missing, possible_creating_nodes};
+use nodes::{Asker, Find, Question, is_joining, missing, possible_creating_nodes};
 use packhorse_access::Role;
 use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::gather::Gathers;
 use packhorse_engine::mail::{
     Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY, Receipt,
 };
@@ -32,8 +33,7 @@ pub(crate) struct Temporaries {
     owners: SortedMap<QueueName, Vec<LinkRef>>,
     pub(crate) index: Index,
     feeds: feeds::Feeds,
-    last_question: u64,
-    questions: SortedMap<u64, Question>,
+    questions: Gathers<Find, Question>,
     /// In a cluster, the most recently deleted destination and its connection. When that connection
     /// next waits for its earlier work to take effect (`Broker::barrier`), it also waits until the
     /// other nodes know of the deletion.
@@ -96,7 +96,9 @@ impl Temporaries {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.by_creator.len().max(self.owners.len()) + self.questions.len() + self.feeds.len()
+        self.by_creator.len().max(self.owners.len())
+            + self.questions.table_size()
+            + self.feeds.len()
     }
 }
 

@@ -690,7 +690,7 @@ impl Declarations {
                 from,
                 result,
             } if let Some(task) = self.tasks.get_mut(&token) => {
-                let is_last = task.broadcast.on_response(from, result.ok().as_deref());
+                let is_last = task.broadcast.on_response(from, &result);
                 if is_last {
                     task.removal.keeps_backlog = self.grace_periods.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);

@@ -11,13 +11,14 @@ use packhorse_content::classic::reply_address;
 use packhorse_content::schedule::JOB_ID;
 use packhorse_engine::command::Reply;
 use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::gather::{Call, Gathered, Gathers, Nodes};
 use packhorse_engine::mail::{
     AgentMail, Body, Caller, Inventory, LinkRef, LinksMail, MAX_CALL_BYTES, Principal, Query, Row,
     Service, ServiceEvent, ServiceRequest,
 };
 use packhorse_engine::topology::{ServiceName, Waiter};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, BrokerId, QueueKind, QueueName, ShardId, SortedMap};
+use packhorse_model::{Address, QueueKind, QueueName, ShardId, SortedMap};
 use packhorse_selector::{Field, Fields, Value};
 use std::collections::VecDeque;
 
@@ -158,39 +159,58 @@ fn parse_query(
     })
 }
 
-/// A request that waits for the nodes.
-struct Call {
-    link: LinkRef,
-    request: ServiceRequest,
-    unanswered: usize,
-    rows: Vec<Row>,
-    error: Option<Error>,
+/// Asks a node for its part of a request.
+struct PartCall(ServiceRequest);
+
+impl Call for PartCall {
+    const SERVICE: Service = Service::Requests;
+    type Answer = Response;
+
+    fn timeout_ms(&self) -> u64 {
+        TIMEOUT_MS
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<Response> {
+        Response::get(&mut &*payload).ok()
+    }
 }
 
-impl Call {
-    /// Adds a node's response, which is `None` if the node has not answered.
-    fn record(&mut self, broker: &Broker<'_>, from: BrokerId, response: Option<Response>) {
-        match response {
-            Some((rows, None)) => self.rows.extend(rows),
-            Some((_, Some(text))) => self.error = Some(invalid(text)),
-            // Statistics simply leave out a node that does not answer.
-            None if !is_about_jobs(&self.request.query) => {}
-            None => {
-                let name = broker
-                    .cx
-                    .members
-                    .others
-                    .get(&from)
-                    .map_or(&broker.cx.config.broker_name, |member| &member.name);
-                let text = format!(
-                    "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
-                );
-                self.error = Some(Error::new(ErrorKind::NotJoined, text));
-            }
-        }
+/// A request that waits for the nodes.
+struct Waiting {
+    link: LinkRef,
+    request: ServiceRequest,
+}
 
-        self.unanswered -= 1;
+/// Returns the rows of all nodes, or why the request has failed.
+fn combine(
+    broker: &Broker<'_>,
+    query: &Query,
+    gathered: Gathered<Response>,
+) -> Result<Vec<Row>, Error> {
+    // Statistics simply leave out a node that does not answer.
+    if is_about_jobs(query)
+        && let Some(node) = gathered.missing.last()
+    {
+        let member = broker.cx.members.others.get(node);
+        let name = member.map_or(&broker.cx.config.broker_name, |member| &member.name);
+        let text = format!(
+            "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
+        );
+        return Err(Error::new(ErrorKind::NotJoined, text));
     }
+
+    let mut all_rows = Vec::new();
+    for (_, (rows, error)) in gathered.answers {
+        if let Some(text) = error {
+            return Err(invalid(text));
+        }
+        all_rows.extend(rows);
+    }
+    Ok(all_rows)
 }
 
 enum Step {
@@ -200,8 +220,7 @@ enum Step {
 }
 
 pub(super) struct Requests {
-    calls: SortedMap<u64, Call>,
-    last_call: u64,
+    calls: Gathers<PartCall, Waiting>,
     /// The requests in which this node has yet to do its part. `step` belongs to the first.
     parts: VecDeque<(Caller, ServiceRequest)>,
     step: Step,
@@ -211,8 +230,7 @@ pub(super) struct Requests {
 impl Default for Requests {
     fn default() -> Requests {
         Requests {
-            calls: SortedMap::new(),
-            last_call: 0,
+            calls: Gathers::default(),
             parts: VecDeque::new(),
             step: Step::Idle,
             replies: Sender::new(REPLY_LINK),
@@ -222,7 +240,7 @@ impl Default for Requests {
 
 impl Requests {
     pub(super) fn len(&self) -> usize {
-        self.calls.len() + self.parts.len()
+        self.calls.table_size() + self.parts.len()
     }
 
     pub(super) fn call_nodes(
@@ -231,36 +249,19 @@ impl Requests {
         link: LinkRef,
         request: ServiceRequest,
     ) {
-        self.last_call += 1;
-        let others = broker.cx.members.others.keys().copied();
-        let nodes = Vec::from_iter(others.chain([broker.cx.storage.broker_id()]));
-        for node in nodes.iter() {
-            broker.cx.call(
-                *node,
-                Service::Requests,
-                self.last_call,
-                TIMEOUT_MS,
-                request.encode(),
-            )
-        }
-
-        let call = Call {
-            link,
-            request,
-            unanswered: nodes.len(),
-            rows: Vec::new(),
-            error: None,
-        };
-        self.calls.insert(self.last_call, call);
+        let call = PartCall(request.clone());
+        let waiting = Waiting { link, request };
+        self.calls.begin(broker.cx, Nodes::All, &call, waiting);
     }
 
     pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {
-        for call in std::mem::take(&mut self.calls).into_values() {
-            let error = Some(Error::new(
-                ErrorKind::NotJoined,
-                "the broker is stopping; repeat the request",
-            ));
-            self.conclude(broker, Call { error, ..call });
+        for waiting in self.calls.cancel_all() {
+            let text = "the broker is stopping; repeat the request";
+            self.conclude(
+                broker,
+                &waiting,
+                Err(Error::new(ErrorKind::NotJoined, text)),
+            );
         }
     }
 
@@ -281,29 +282,35 @@ impl Requests {
                 token,
                 from,
                 result,
-            } if let Some(call) = self.calls.get_mut(&token) => {
-                let response = result
-                    .ok()
-                    .and_then(|payload| Response::get(&mut &*payload).ok());
-                call.record(broker, from, response);
-
-                if call.unanswered == 0
-                    && let Some(call) = self.calls.remove(&token)
-                {
-                    self.conclude(broker, call);
+            } => {
+                if let Some((waiting, gathered)) = self.calls.collect(token, from, &result) {
+                    let rows = combine(broker, &waiting.request.query, gathered);
+                    self.conclude(broker, &waiting, rows);
                 }
             }
             _ => {}
         }
     }
 
-    fn conclude(&mut self, broker: &mut Broker<'_>, call: Call) {
-        if call.error.is_none() {
-            statistics::reply(broker, &mut self.replies, &call.request, call.rows);
-        }
+    fn conclude(
+        &mut self,
+        broker: &mut Broker<'_>,
+        waiting: &Waiting,
+        rows: Result<Vec<Row>, Error>,
+    ) {
+        let error = match rows {
+            Ok(rows) => {
+                statistics::reply(broker, &mut self.replies, &waiting.request, rows);
+                None
+            }
+            Err(error) => Some(Box::new(error)),
+        };
 
-        let served = LinksMail::Served(call.link, call.error.map(Box::new));
-        broker.cx.outbox.send(call.link.shard, Body::Links(served));
+        let served = LinksMail::Served(waiting.link, error);
+        broker
+            .cx
+            .outbox
+            .send(waiting.link.shard, Body::Links(served));
     }
 
     /// Passes an inventory from shard to shard. Each shard gets it twice: first to wait until what

@@ -12,9 +12,11 @@
 use super::claims::ALARM;
 use super::rivals::Rivals;
 use super::wire::{Request, Response, Stage};
+use bytes::Bytes;
 use packhorse_catalog::{Command, Decision, Holder, Kind, Mode};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{ClientIdEvent, Service, ServiceEvent};
+use packhorse_engine::gather::{Call, Gather, Nodes};
+use packhorse_engine::mail::{CallError, ClientIdEvent, Service, ServiceEvent};
 use packhorse_lane::wire::Wire;
 use packhorse_model::BrokerId;
 use std::sync::Arc;
@@ -33,7 +35,7 @@ pub(super) struct ClientIdUse {
     pub(super) token: u64,
     began_ms: u64,
     claim: Claim,
-    calls: Option<ContestCalls>,
+    contest: Option<Contest>,
     next_contest_ms: u64,
     /// The id was granted although an unreachable node had its claim.
     has_failed_over: bool,
@@ -52,14 +54,33 @@ enum Claim {
     Failed,
 }
 
+/// A [`Request::Contest`].
+#[derive(Debug)]
+struct ContestCall(Request);
+
+impl Call for ContestCall {
+    const SERVICE: Service = Service::ClientIds;
+    type Answer = Response;
+
+    fn timeout_ms(&self) -> u64 {
+        CALL_TIMEOUT_MS
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<Response> {
+        Response::decode(payload).ok()
+    }
+}
+
 /// The calls of one contest.
 #[derive(Debug)]
-struct ContestCalls {
+struct Contest {
     /// The holder of the claim when the contest began.
     holder: Holder,
-    awaited: usize,
-    /// `None` while no node has answered.
-    response: Option<Response>,
+    calls: Gather<ContestCall>,
 }
 
 impl ClientIdUse {
@@ -69,7 +90,7 @@ impl ClientIdUse {
             token,
             began_ms: cx.now.mono_ms(),
             claim: Claim::NeverProposed,
-            calls: None,
+            contest: None,
             next_contest_ms: 0,
             has_failed_over: false,
             predates_cluster: rivals.is_granted(),
@@ -98,12 +119,8 @@ impl ClientIdUse {
                 self.claim = Claim::Failed;
                 self.pause(cx, rivals);
             }
-            ServiceEvent::Response { result, .. } => {
-                let response = result
-                    .as_ref()
-                    .ok()
-                    .and_then(|payload| Response::decode(payload).ok());
-                self.on_response(cx, rivals, response);
+            ServiceEvent::Response { from, result, .. } => {
+                self.on_response(cx, rivals, *from, result)
             }
             ServiceEvent::ClaimsLost
                 if self.needs_claim(rivals)
@@ -134,7 +151,9 @@ impl ClientIdUse {
         if self.claim == Claim::Acknowledged && !is_own_claim(cx, &self.id) {
             self.claim = Claim::Failed;
         }
-        if self.claim != Claim::Undecided && self.calls.is_none() && now_ms >= self.next_contest_ms
+        if self.claim != Claim::Undecided
+            && self.contest.is_none()
+            && now_ms >= self.next_contest_ms
         {
             self.step(cx, rivals);
         }
@@ -193,56 +212,50 @@ impl ClientIdUse {
         } else {
             Stage::Waiting
         };
-        let request = Request::Contest(rivals.describe(&self.id, stage));
+        let call = ContestCall(Request::Contest(rivals.describe(&self.id, stage)));
 
-        let mut calls = ContestCalls {
-            holder,
-            awaited: 0,
-            response: None,
-        };
-        for node in nodes {
-            if cx
-                .members
-                .others
-                .get(node)
-                .is_some_and(|member| member.path.is_some())
-            {
-                cx.call(
-                    *node,
-                    Service::ClientIds,
-                    self.token,
-                    CALL_TIMEOUT_MS,
-                    request.encode(),
-                );
-                calls.awaited += 1;
-            }
-        }
-
-        if calls.awaited == 0 {
-            self.end_contest(cx, rivals, &calls);
+        let calls = Gather::begin(cx, self.token, Nodes::Reachable(nodes), &call);
+        if calls.is_complete() {
+            self.end_contest(cx, rivals, holder, None);
         } else {
-            self.calls = Some(calls);
+            self.contest = Some(Contest { holder, calls });
         }
     }
 
-    fn on_response(&mut self, cx: &mut Context, rivals: &mut Rivals, response: Option<Response>) {
-        if let Some(calls) = &mut self.calls {
-            calls.awaited -= 1;
-            calls.response = calls.response.max(response);
-        }
+    fn on_response(
+        &mut self,
+        cx: &mut Context,
+        rivals: &mut Rivals,
+        from: BrokerId,
+        result: &Result<Bytes, CallError>,
+    ) {
+        let Some(contest) = &mut self.contest else {
+            return;
+        };
+        let Some(gathered) = contest.calls.collect(from, result) else {
+            return;
+        };
+        let holder = contest.holder;
+        self.contest = None;
 
         // The answers are void if the claim has changed hands meanwhile.
-        if let Some(calls) = self.calls.take_if(|calls| calls.awaited == 0)
-            && holder_of(cx, &self.id) == Some(calls.holder)
-        {
+        if holder_of(cx, &self.id) == Some(holder) {
+            let responses = gathered.answers.into_iter().map(|(_, response)| response);
             self.pause(cx, rivals);
-            self.end_contest(cx, rivals, &calls);
+            self.end_contest(cx, rivals, holder, responses.max());
         }
     }
 
-    fn end_contest(&mut self, cx: &mut Context, rivals: &mut Rivals, calls: &ContestCalls) {
-        let is_own = calls.holder == cx.log.holder();
-        match calls.response {
+    /// `response` is the strongest of the responses, or `None` if no node has answered.
+    fn end_contest(
+        &mut self,
+        cx: &mut Context,
+        rivals: &mut Rivals,
+        holder: Holder,
+        response: Option<Response>,
+    ) {
+        let is_own = holder == cx.log.holder();
+        match response {
             // Two nodes have granted the id while they were apart. The one with the claim keeps it.
             Some(Response::InUse) if rivals.is_granted() => {
                 rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Evicted)

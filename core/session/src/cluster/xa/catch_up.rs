@@ -10,12 +10,15 @@
 //! A node cannot always tell that its disk was rolled back, so every run copies. Only one that knows
 //! of a loss waits for the copy.
 
+use super::call::XaCall;
 use super::majority::counted_others;
 use super::start_records::{StartRecords, lost_period_ms};
 use super::wire::{PageId, Request, Response};
+use bytes::Bytes;
 use packhorse_catalog::{Kind, Mode, hex, stable_hash};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::Service;
+use packhorse_engine::gather::Gather;
+use packhorse_engine::mail::{CallError, Service};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedSet};
 use packhorse_store::MetaKind;
@@ -36,8 +39,8 @@ pub(super) struct CatchUp {
     repaired: Option<u64>,
     /// When the lost start records would have expired, in monotonic milliseconds.
     deadline_ms: Option<u64>,
-    /// The nodes that are sending their start records, or have done so.
-    asked: SortedSet<BrokerId>,
+    calls: Gather<XaCall>,
+    /// The nodes that have sent all their start records.
     finished: SortedSet<BrokerId>,
 }
 
@@ -59,12 +62,15 @@ fn find_loss(cx: &Context, entered: u64) -> Option<u64> {
     has_loss.then(|| stable_hash(&(backup, entered).encode()))
 }
 
-fn ask(cx: &mut Context, node: BrokerId, after: Option<PageId>) {
-    let payload = Request::Starts { after }.encode();
-    cx.call(node, Service::Transactions, TOKEN, CALL_TIMEOUT_MS, payload);
-}
-
 impl CatchUp {
+    fn ask(&mut self, cx: &mut Context, node: BrokerId, after: Option<PageId>) {
+        let call = XaCall {
+            request: Request::Starts { after },
+            timeout_ms: CALL_TIMEOUT_MS,
+        };
+        self.calls.ask(cx, TOKEN, node, &call);
+    }
+
     /// Returns whether every majority includes a node whose start records were copied.
     fn has_copied_enough(&self, cx: &Context) -> bool {
         let missing = counted_others(cx)
@@ -100,8 +106,9 @@ impl CatchUp {
         let loss = find_loss(cx, member.generation);
 
         for (node, member) in cx.members.clone().others.iter() {
-            if member.path.is_some() && self.asked.insert(*node) {
-                ask(cx, *node, None);
+            let is_asked = self.finished.contains(node) || self.calls.awaited().contains(node);
+            if member.path.is_some() && !is_asked {
+                self.ask(cx, *node, None);
             }
         }
 
@@ -134,15 +141,14 @@ impl CatchUp {
         cx: &mut Context,
         start_records: &mut StartRecords,
         from: BrokerId,
-        payload: &[u8],
+        result: &Result<Bytes, CallError>,
     ) {
-        let Ok(Response::Starts(pages)) = Response::decode(payload) else {
-            self.asked.remove(&from);
+        let Some(Response::Starts(pages)) = self.calls.accept(from, result) else {
             return;
         };
 
         if let Some(last) = pages.last() {
-            ask(cx, from, Some(last.id()));
+            self.ask(cx, from, Some(last.id()));
             start_records.merge(cx, pages);
         } else {
             self.finished.insert(from);

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod model_state;
 
+use super::call::XaCall;
 use super::start_records::{logged_nodes, needs_flush};
 use super::view::View;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
@@ -11,9 +12,9 @@ use crate::links::txn_access::not_owner;
 use packhorse_access::Role;
 use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
+use packhorse_engine::gather::Gather;
 use packhorse_engine::io::{decode_answer, merge_page};
-use packhorse_engine::mail::{Service, TxnAnswer, XaMode, XaQuery, XaRequest};
-use packhorse_lane::wire::Wire;
+use packhorse_engine::mail::{TxnAnswer, XaMode, XaQuery, XaRequest};
 use packhorse_model::{BrokerId, SortedMap, SortedSet, Xid};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, Page, Reply};
@@ -58,8 +59,8 @@ pub(super) struct Search {
     pub(super) request: XaRequest,
     phase: Phase,
     deadline_ms: u64,
-    /// The nodes with a call in progress in this phase.
-    awaited: SortedSet<BrokerId>,
+    /// The calls in progress in this phase.
+    calls: Gather<XaCall>,
     /// The nodes that have answered in this phase.
     answered: SortedSet<BrokerId>,
     /// The nodes that know the branch.
@@ -93,7 +94,7 @@ impl Search {
             request,
             phase: Phase::Survey,
             deadline_ms: 0,
-            awaited: SortedSet::new(),
+            calls: Gather::default(),
             answered: SortedSet::new(),
             found: SortedSet::new(),
             begun_at: SortedSet::new(),
@@ -223,7 +224,7 @@ impl Search {
 
         self.phase = phase;
         self.deadline_ms = view.mono_ms.saturating_add(wait_ms);
-        self.awaited = SortedSet::new();
+        self.calls = Gather::default();
         self.answered = SortedSet::new();
     }
 
@@ -251,7 +252,7 @@ impl Search {
 
         let unasked = self
             .missing(view)
-            .filter(|node| !self.awaited.contains(node));
+            .filter(|node| !self.calls.awaited().contains(node));
         for node in Vec::from_iter(unasked) {
             let timeout_ms = match self.phase {
                 Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
@@ -260,16 +261,13 @@ impl Search {
             };
             let user = &self.request.user;
             let is_admin = cx.access.role(user) == Some(Role::Admin);
-            let question = self.question(view, node, is_admin);
+            let request = self.question(view, node, is_admin);
 
-            self.awaited.insert(node);
-            cx.call(
-                node,
-                Service::Transactions,
-                token,
+            let call = XaCall {
+                request,
                 timeout_ms,
-                question.encode(),
-            );
+            };
+            self.calls.ask(cx, token, node, &call);
         }
     }
 
@@ -355,7 +353,7 @@ impl Search {
     /// Records a node's response. The arms that return early leave the node unanswered, so that it
     /// is asked again.
     pub(super) fn on_response(&mut self, view: &View, from: BrokerId, response: Response) {
-        self.awaited.remove(&from);
+        self.calls.stop_awaiting(from);
         match (response, self.phase, &self.request.query) {
             // The node cannot fail the branch before it has begun it. Nor may a vote run there: the
             // branch could be open by then, and nobody would have checked it.
@@ -415,7 +413,7 @@ impl Search {
 
     /// Returns whether a missing answer may still come, from a call in progress or from a retry.
     fn may_wait(&self, view: &View) -> bool {
-        if !self.awaited.is_empty() {
+        if !self.calls.is_complete() {
             return true;
         }
 
@@ -445,7 +443,12 @@ impl Search {
         let has_all = self.missing(view).next().is_none();
         let is_complete = has_all && (view.members.is_complete || self.phase != Phase::Survey);
         let best = self.found.iter().next_back().copied();
-        let awaits_responsive = self.awaited.difference(unresponsive).next().is_some();
+        let awaits_responsive = self
+            .calls
+            .awaited()
+            .difference(unresponsive)
+            .next()
+            .is_some();
 
         // A remembered outcome that answers the verb makes the unresponsive nodes irrelevant.
         let is_settled = matches!((self.phase, &self.request.query, best),

@@ -11,9 +11,10 @@ use crate::links::{Broker, DirectoryEvent, Event, TemporaryInfo};
 use bytes::Bytes;
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::gather::{Call, Gathered, Nodes};
 use packhorse_engine::mail::{
-    Answer, Body, Caller, LinkRef, LinksMail, OpenStep, Principal, QueuesMail, REGISTRY, Receipt,
-    Service, ServiceEvent,
+    Answer, Body, CallError, Caller, LinkRef, LinksMail, OpenStep, Principal, QueuesMail, REGISTRY,
+    Receipt, Service, ServiceEvent,
 };
 use packhorse_engine::topology::Waiter;
 use packhorse_lane::wire::Wire;
@@ -39,9 +40,34 @@ pub(in crate::links) enum Asker {
 pub(crate) struct Question {
     name: QueueName,
     asker: Asker,
-    unanswered: usize,
-    /// A node that has not denied having the destination.
-    possible_creating_node: Option<BrokerId>,
+}
+
+/// Asks a node whether it has a temporary destination.
+#[derive(Debug)]
+pub(crate) struct Find(QueueName);
+
+impl Call for Find {
+    const SERVICE: Service = Service::Temporary;
+    type Answer = bool;
+
+    fn timeout_ms(&self) -> u64 {
+        FIND_TIMEOUT_MS
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        Request::Find(self.0.clone()).encode()
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<bool> {
+        bool::decode(payload).ok()
+    }
+}
+
+/// Returns a node that has not denied having the destination.
+fn possible_creator(gathered: &Gathered<bool>) -> Option<BrokerId> {
+    let confirming = gathered.answers.iter().find(|(_, exists)| *exists);
+    let confirming = confirming.map(|(node, _)| *node);
+    gathered.missing.last().copied().or(confirming)
 }
 
 /// Returns the other nodes that may have a destination. Usually that is the creating node in its
@@ -93,12 +119,8 @@ impl TemporaryService<'_, '_> {
         } else if name.is_temporary() && is_joining(cx) {
             // The other nodes are not known yet and cannot be asked. A client whose destination is
             // not found is told to retry.
-            self.conclude(Question {
-                name: name.clone(),
-                asker,
-                unanswered: 0,
-                possible_creating_node: None,
-            });
+            let name = name.clone();
+            self.conclude(Question { name, asker }, None);
         } else {
             topology.require_for_client(cx, user, address, waiter, is_in_host);
         }
@@ -112,36 +134,16 @@ impl TemporaryService<'_, '_> {
     }
 
     fn ask(self, nodes: &[BrokerId], name: QueueName, asker: Asker) {
-        let state = &mut self.0.links.temporaries;
-        let request = Request::Find(name.clone());
-        state.last_question += 1;
-        let question = Question {
-            name,
-            asker,
-            unanswered: nodes.len(),
-            possible_creating_node: None,
-        };
-        state.questions.insert(state.last_question, question);
-        for node in nodes {
-            self.0.cx.call(
-                *node,
-                Service::Temporary,
-                state.last_question,
-                FIND_TIMEOUT_MS,
-                request.encode(),
-            );
-        }
+        let find = Find(name.clone());
+        let question = Question { name, asker };
+        let questions = &mut self.0.links.temporaries.questions;
+        questions.begin(self.0.cx, Nodes::Only(nodes), &find, question);
     }
 
     /// Resumes whatever waited for a lookup. A link or a message fails if the destination is still
     /// unknown.
-    fn conclude(self, question: Question) {
-        let Question {
-            name,
-            asker,
-            possible_creating_node,
-            ..
-        } = question;
+    fn conclude(self, question: Question, possible_creating_node: Option<BrokerId>) {
+        let Question { name, asker } = question;
         let error = match self.0.addresses().locate_temporary(&name) {
             Some(_) => None,
             None => Some(missing(self.0.cx, &name, possible_creating_node)),
@@ -183,10 +185,7 @@ impl TemporaryService<'_, '_> {
                 token,
                 from,
                 result,
-            } => {
-                let is_denied = result.is_ok_and(|response| bool::decode(&response) == Ok(false));
-                return self.on_find_response(token, from, is_denied);
-            }
+            } => return self.on_find_response(token, from, &result),
             ServiceEvent::Timer(_) => state.feeds.run(cx, &state.index),
             ServiceEvent::MembersChanged(before) => {
                 if cx.shard() == REGISTRY {
@@ -209,21 +208,20 @@ impl TemporaryService<'_, '_> {
         }
     }
 
-    /// Counts a node's answer to a lookup, which ends when all have answered or the destination is
-    /// in the index. `is_denied` says that the node does not have it.
-    fn on_find_response(self, token: u64, from: BrokerId, is_denied: bool) {
+    /// Takes in a node's answer to a lookup, which ends when all have answered or the destination is
+    /// in the index.
+    fn on_find_response(self, token: u64, from: BrokerId, result: &Result<Bytes, CallError>) {
         let state = &mut self.0.links.temporaries;
-        let Some(mut question) = state.questions.remove(&token) else {
-            return;
-        };
-        question.unanswered -= 1;
-        if !is_denied {
-            question.possible_creating_node = Some(from);
+        if let Some((question, gathered)) = state.questions.collect(token, from, result) {
+            return self.conclude(question, possible_creator(&gathered));
         }
-        if question.unanswered == 0 || state.index.current(&question.name).is_some() {
-            return self.conclude(question);
+
+        if let Some(question) = state.questions.task(token)
+            && state.index.current(&question.name).is_some()
+            && let Some((question, gathered)) = state.questions.end_early(token)
+        {
+            self.conclude(question, possible_creator(&gathered));
         }
-        state.questions.insert(token, question);
     }
 
     /// Answers a node's lookup, or applies its update. Adds the resulting events for watchers to

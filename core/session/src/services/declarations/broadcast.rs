@@ -3,9 +3,11 @@
 use super::find;
 use super::request::Request;
 use crate::links::Broker;
-use packhorse_engine::mail::{QueueCounts, Service};
+use bytes::Bytes;
+use packhorse_engine::gather::{self, Gather, Nodes};
+use packhorse_engine::mail::{CallError, QueueCounts, RemovalIntent, Service};
 use packhorse_lane::wire::Wire;
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, QueueName};
 
 const COUNT_TIMEOUT_MS: u64 = 5_000;
 const CHANGE_TIMEOUT_MS: u64 = 600_000;
@@ -32,6 +34,49 @@ packhorse_lane::wire_enum! {
     }
 }
 
+/// A [`Call`] about one generation of a queue.
+struct QueueCall {
+    name: QueueName,
+    call: Call,
+    generation: Option<u64>,
+    intent: RemovalIntent,
+}
+
+#[derive(Debug)]
+enum QueueAnswer {
+    Counts(QueueCounts),
+    /// An older release also refuses a call that it does not know.
+    Refused,
+}
+
+impl gather::Call for QueueCall {
+    const SERVICE: Service = Service::Declarations;
+    type Answer = QueueAnswer;
+
+    fn timeout_ms(&self) -> u64 {
+        match self.call {
+            Call::Count | Call::CountUsers | Call::CountRivals | Call::NoteConsumer => {
+                COUNT_TIMEOUT_MS
+            }
+            Call::FindOwner => OWNER_TIMEOUT_MS,
+            Call::Purge | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
+        }
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        let mut payload = ((self.name.clone(), self.call), self.generation).encode();
+        self.intent.put_trailing(&mut payload);
+        payload
+    }
+
+    fn decode_answer(payload: &[u8]) -> Option<QueueAnswer> {
+        if payload.is_empty() {
+            return Some(QueueAnswer::Refused);
+        }
+        QueueCounts::from_response(payload).map(QueueAnswer::Counts)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Broadcast {
     pub(super) call: Call,
@@ -39,7 +84,7 @@ pub(super) struct Broadcast {
     pub(super) is_refused: bool,
     /// The nodes whose counts are missing.
     pub(super) silent: Vec<BrokerId>,
-    outstanding: usize,
+    calls: Gather<QueueCall>,
 }
 
 impl Broadcast {
@@ -51,44 +96,42 @@ impl Broadcast {
         request: &Request,
         call: Call,
     ) {
-        let name = &request.name;
-        let others = broker.cx.members.others.keys().copied();
-        let nodes = Vec::from_iter(others.chain([broker.env().id]));
-        let timeout_ms = match call {
-            Call::Count | Call::CountUsers | Call::CountRivals | Call::NoteConsumer => {
-                COUNT_TIMEOUT_MS
-            }
-            Call::FindOwner => OWNER_TIMEOUT_MS,
-            Call::Purge | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
+        let queue = find(broker, &request.name);
+        let queue_call = QueueCall {
+            name: request.name.clone(),
+            call,
+            generation: queue.and_then(|queue| broker.topology.generation(queue)),
+            intent: request.intent.clone(),
         };
-        let generation = find(broker, name).and_then(|queue| broker.topology.generation(queue));
-        let mut payload = ((name.clone(), call), generation).encode();
-        request.intent.put_trailing(&mut payload);
 
         *self = Broadcast {
             call,
             counts: self.counts,
-            outstanding: nodes.len(),
+            calls: Gather::begin(broker.cx, id, Nodes::All, &queue_call),
             ..Broadcast::default()
         };
-        for node in nodes {
-            broker
-                .cx
-                .call(node, Service::Declarations, id, timeout_ms, payload.clone());
-        }
     }
 
-    /// Takes in a node's response, which is empty for a refusal. Returns whether it was the last.
-    pub(super) fn on_response(&mut self, from: BrokerId, payload: Option<&[u8]>) -> bool {
-        // An older release also refuses a call that it does not know.
-        let is_change = matches!(self.call, Call::Purge | Call::Delete { .. });
-        self.is_refused |= is_change && payload.is_some_and(<[u8]>::is_empty);
-        match payload.and_then(QueueCounts::from_response) {
-            Some(counts) => self.counts.add(counts),
-            None => self.silent.push(from),
-        }
+    /// Takes in a node's response. Returns whether it was the last.
+    pub(super) fn on_response(
+        &mut self,
+        from: BrokerId,
+        result: &Result<Bytes, CallError>,
+    ) -> bool {
+        let Some(gathered) = self.calls.collect(from, result) else {
+            return false;
+        };
 
-        self.outstanding -= 1;
-        self.outstanding == 0
+        self.silent = gathered.missing;
+        for (node, answer) in gathered.answers {
+            match answer {
+                QueueAnswer::Counts(counts) => self.counts.add(counts),
+                QueueAnswer::Refused => {
+                    self.is_refused |= matches!(self.call, Call::Purge | Call::Delete { .. });
+                    self.silent.push(node);
+                }
+            }
+        }
+        true
     }
 }

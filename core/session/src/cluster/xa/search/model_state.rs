@@ -36,7 +36,7 @@ impl Search {
             is_lost_here,
             is_storing,
             deadline_ms: _,
-            awaited: _,
+            calls: _,
             page: _,
             cursors: _,
             is_witness: _,
@@ -100,7 +100,7 @@ impl Clone for Search {
                 query,
                 ..self.request
             },
-            awaited: self.awaited.clone(),
+            calls: self.calls.clone(),
             answered: self.answered.clone(),
             found: self.found.clone(),
             begun_at: self.begun_at.clone(),
