@@ -1,58 +1,58 @@
 //! The running journal: [`Log`] takes batches, hands out disk operations and releases events.
 //!
-//! This file routes calls and I/O results between the components in `log/`, and decides which of
-//! them runs next on each I/O lane.
+//! This file passes calls and I/O results to the components in `log/`. Each I/O lane has a file
+//! there that decides which of them runs next.
 //!
 //! Must not know: file handles, clocks, the rules of queues.
 
 mod blocks;
 mod compaction;
+mod flush_lane;
 mod loads;
 mod operations;
 mod overlap;
 mod pages;
+mod read_lane;
 mod reads;
 mod reclaim;
 mod segments;
 mod shards;
+mod side_lane;
 mod snapshot;
 mod space;
 
-use crate::block::{self, UNIT};
+use crate::block::UNIT;
 use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::compaction::Compaction;
 use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request};
-use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Volume};
+use crate::io::{DiskOp, FileName, IoErrorKind, IoId, IoResult, Lane, Volume};
 use crate::large::{self, LargeFiles};
-use crate::page::{Extent, Outline, PageKey};
-use crate::preallocator::{Preallocator, PreallocatorTask, Segment};
+use crate::page::Outline;
+use crate::preallocator::{Preallocator, Segment};
 use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
 use crate::space::{Space, SpaceMonitor};
-use blocks::{Block, BlockPlan, Writer};
-use bytes::Bytes;
-use compaction::{CompactionContext, Compactor, Progress};
-use loads::{LoadContext, Loads};
+use blocks::Writer;
+use compaction::Compactor;
+use flush_lane::{FlushLane, is_roll_due, mark_expiry_us};
+use loads::Loads;
 use operations::{Operations, Running, Work};
-use packhorse_model::{
-    BrokerClock, LargeId, Now, Planted, QueueId, ShardId, SortedMap, TxnId, planted,
-};
+use packhorse_model::{BrokerClock, Now, Planted, ShardId, SortedMap, TxnId, planted};
 use packhorse_store::{
     Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, StoreStatus, Ticket,
 };
-use pages::{PageBatch, Refresher, check_unneeded};
-use reads::{Purpose, Read, Reads, Waiter};
-use reclaim::{ReclaimContext, Reclaimer};
+use pages::Refresher;
+use read_lane::ReadLane;
+use reads::{Purpose, Reads};
+use reclaim::Reclaimer;
 use segments::Segments;
 use shards::Shards;
+use side_lane::{SideLane, SideTurns};
 use snapshot::Retention;
 use space::{Allocation, DiskSpace};
 
-/// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is
-/// smaller.
-const BACKLOG_BYTES: u64 = 8 << 20;
 /// With this many recent bytes unconsumed, the shards are unlikely to keep new bodies in memory
 /// until their delivery.
 const LAG_BYTES: u64 = 32 << 20;
@@ -122,10 +122,7 @@ pub struct Log {
     operations: Operations,
     /// The side lane may have work, or a new deadline.
     side_due: bool,
-    /// Checkpoints alternate with the side lane's other work.
-    is_checkpoint_turn: bool,
-    /// The file of a large message was just created, so a deletion goes next.
-    is_removal_turn: bool,
+    side_turns: SideTurns,
     failed: Option<Failure>,
 }
 
@@ -150,8 +147,7 @@ impl Log {
             retention: Retention::default(),
             operations: Operations::default(),
             side_due: true,
-            is_checkpoint_turn: false,
-            is_removal_turn: false,
+            side_turns: SideTurns::default(),
             failed: None,
         }
     }
@@ -199,7 +195,7 @@ impl Log {
     /// Requests bodies.
     pub fn load(&mut self, shard: ShardId, load: Load) {
         if self.failed.is_none() {
-            self.with_loads(|loads, cx| {
+            self.read_lane().with_loads(|loads, cx| {
                 loads.search(shard.0, Lookup::new(Request::Bodies(load)), cx)
             });
         }
@@ -208,7 +204,7 @@ impl Log {
     /// Requests entries.
     pub fn load_entries(&mut self, shard: ShardId, load: LoadEntries) {
         if self.failed.is_none() {
-            self.with_loads(|loads, cx| {
+            self.read_lane().with_loads(|loads, cx| {
                 loads.search(shard.0, Lookup::new(Request::Entries(load)), cx)
             });
         }
@@ -231,7 +227,7 @@ impl Log {
     /// `txn`, it loads the messages that this prepared branch adds to the queue, numbered by their
     /// index. No batch may be in flight.
     pub fn export(&mut self, shard: ShardId, load: Load, txn: Option<TxnId>) {
-        self.with_loads(|loads, cx| match txn {
+        self.read_lane().with_loads(|loads, cx| match txn {
             Some(txn) => loads.read_bodies(shard.0, load, cx.index.export(&load, txn), cx),
             None => loads.search(shard.0, Lookup::new(Request::Export(load)), cx),
         });
@@ -240,28 +236,6 @@ impl Log {
     /// Appends a shard's events since the last call.
     pub fn poll(&mut self, shard: ShardId, out: &mut Vec<Event>) {
         self.shards.poll(shard, out);
-    }
-
-    fn with_loads(&mut self, call: impl FnOnce(&mut Loads, &mut LoadContext<'_>)) {
-        let Log {
-            loads,
-            index,
-            writer,
-            segments,
-            reads,
-            shards,
-            ..
-        } = self;
-        call(
-            loads,
-            &mut LoadContext {
-                index,
-                writer,
-                segments,
-                reads,
-                shards,
-            },
-        );
     }
 }
 
@@ -274,9 +248,10 @@ impl Log {
         }
 
         let (work, op) = match lane {
-            Lane::Flush => self.next_block_io(now)?,
+            Lane::Flush if !self.flush_due(now) => return None,
+            Lane::Flush => self.flush_lane().next_block_io(now)?,
             Lane::Side => {
-                let next = self.next_side_io(now);
+                let next = self.side_lane().next_side_io(now);
                 self.side_due = next.is_some();
                 next?
             }
@@ -315,13 +290,15 @@ impl Log {
         let now_us = now.mono_us;
         let outcome = match work {
             Work::Block { number } => result.map(|_| self.on_flushed(number, now_us)),
-            Work::Preallocator(task) => self.on_preallocator_io(task, result, now_us),
-            Work::Checkpoint => self.on_checkpoint_io(result, now_us),
-            Work::Compaction => self.on_compaction_io(result, now_us),
-            Work::Large { id, is_unlink } => self.on_large_io(id, is_unlink, result, now_us),
+            Work::Preallocator(task) => self.side_lane().on_preallocator_io(task, result, now_us),
+            Work::Checkpoint => self.side_lane().on_checkpoint_io(result, now_us),
+            Work::Compaction => self.side_lane().on_compaction_io(result, now_us),
+            Work::Large { id, is_unlink } => {
+                self.side_lane().on_large_io(id, is_unlink, result, now_us)
+            }
             Work::Remove => result.map(drop),
             Work::Measure => result.map(|done| self.on_measured(done.volume(), now_us)),
-            Work::Read(read) => self.on_read(read, result, now_us),
+            Work::Read(read) => self.read_lane().on_read(read, result, now_us),
         };
 
         if let Err(error) = outcome {
@@ -338,6 +315,11 @@ impl Log {
             .set_full(Allocation::Block, is_waiting, &mut self.shards);
         self.space.measure_soon();
         self.side_due = true;
+    }
+
+    /// Takes a measurement of the volume.
+    pub(crate) fn on_measured(&mut self, volume: Option<Volume>, now_us: u64) {
+        self.side_lane().on_measured(volume, now_us);
     }
 
     /// Appends the shards that have new events. Wake them outside the lock.
@@ -357,9 +339,8 @@ impl Log {
 
         let wants_empty_block = || {
             self.pages_due()
-                || self.is_roll_due(UNIT)
-                || self
-                    .mark_expiry_us()
+                || is_roll_due(&self.segments, &self.writer, &self.preallocator, UNIT)
+                || mark_expiry_us(&self.index, &self.writer)
                     .is_some_and(|at_us| at_us <= now.mono_us)
         };
         self.writer
@@ -414,9 +395,16 @@ impl Log {
                 if !self.writer.is_drained() {
                     return next_block;
                 }
-                next_block.into_iter().chain(self.mark_expiry_us()).min()
+                next_block
+                    .into_iter()
+                    .chain(mark_expiry_us(&self.index, &self.writer))
+                    .min()
             }
         }
+    }
+
+    pub(crate) fn next_cleanup_us(&self) -> Option<u64> {
+        self.reclaimer.next_deadline()
     }
 
     /// Returns whether the index has not yet applied all transactions of the last block; see
@@ -437,12 +425,21 @@ impl Log {
         self.index
             .catch_up(self.index.slice(), &mut unlinks)
             .expect("what was just encoded can be read");
-        self.remove_when_durable(unlinks);
+        self.flush_lane().remove_when_durable(unlinks);
 
         if !self.index.is_behind() {
             self.side_due = true;
-            self.with_loads(Loads::unpark);
+            self.read_lane().with_loads(Loads::unpark);
         }
+    }
+
+    fn on_flushed(&mut self, number: u64, now_us: u64) {
+        self.flush_lane().on_flushed(number, now_us);
+        self.read_lane().with_loads(Loads::unpark);
+    }
+
+    fn pages_due(&self) -> bool {
+        pages::are_due(&self.index, &self.writer, &self.segments, &self.space)
     }
 
     /// Ends the log for good: drops all waiting work, and tells every shard.
@@ -456,616 +453,62 @@ impl Log {
     }
 }
 
-/// The flush lane.
+/// The views that work on the lanes.
 impl Log {
-    /// Builds the next block if one is due, and applies it to the index.
-    ///
-    /// The index changes before the block is written, so it runs ahead of the disk. Confirms, reads
-    /// of bodies and deletions of files therefore wait for [`Log::on_flushed`].
-    fn next_block_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
-        if !self.flush_due(now) {
-            return None;
-        }
-
-        let plan = self.plan_block();
-
-        // The block may have to wait for index pages to be read, or for a new segment.
-        if !self.reads.resolve_sources(&plan.relocated, &mut self.index) {
-            return None;
-        }
-        if !self.roll_if_due(block::padded(plan.length), now.mono_us) {
-            return None;
-        }
-
-        let pages = if self.may_write_pages() {
-            PageBatch::draft(
-                &mut self.index,
-                &plan,
-                self.segments.active().free_bytes(),
-                self.preallocator.max_block_bytes(),
-            )
-        } else {
-            PageBatch::default()
-        };
-        let mut block = self
-            .writer
-            .build(&plan, &pages, self.segments.active(), now);
-        let offset = self.segments.append(block.header.padded());
-        let zeros = self.segments.pre_write();
-        self.writer.append_zeros(&mut block, zeros);
-
-        self.index.place_pages(pages.drafts, block.pages);
-        // Resolve again, because the new pages may hold entries that this block relocates.
-        self.reads.resolve_sources(&plan.relocated, &mut self.index);
-        let mut unlinks = Vec::new();
-        self.index
-            .apply(block.meta(), block.content, &mut unlinks)
-            .expect("what was just encoded can be read");
-        self.index.expire_marks(block.header.broker_ms);
-        self.remove_when_durable(unlinks);
-
-        self.schedule_side_work(&plan, &block, now.mono_us);
-
-        let write = DiskOp::Write {
-            name: FileName::Segment(self.segments.active().id),
-            offset,
-            pieces: block.pieces,
-            sync: true,
-        };
-        let number = block.header.number;
-        Some((Work::Block { number }, write))
-    }
-
-    /// Chooses the batches of the next block.
     #[inline]
-    fn plan_block(&self) -> BlockPlan {
-        // Use the rest of the active segment: on a small volume, skipping it could waste half of
-        // the space.
-        let preferred_bytes = if self.space.is_monitored() {
-            Some(self.segments.active().free_bytes())
-        } else {
-            None
-        };
-        self.writer
-            .plan(self.preallocator.max_block_bytes(), preferred_bytes)
-    }
-
-    /// Accounts for a new block, and wakes the side lane if the block gives it work.
-    #[inline]
-    fn schedule_side_work(&mut self, plan: &BlockPlan, block: &Block, now_us: u64) {
-        self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
-        let has_batches = block.header.count > 0;
-        self.checkpoints
-            .on_block(block.header.padded(), has_batches);
-        self.maintain_pages(now_us);
-        if plan.batches > 0 {
-            self.reclaimer.on_batch(now_us);
-            self.cleanup_soon(now_us);
-            self.preallocator.pause_fill(now_us);
-        }
-
-        let needs_next_segment =
-            self.segments.active().is_half_full() && self.preallocator.is_idle();
-        self.side_due |= needs_next_segment || self.checkpoints.is_due(now_us);
-    }
-
-    /// Confirms the batches that a flush has made durable, and resumes the work that waited for it.
-    fn on_flushed(&mut self, number: u64, now_us: u64) {
-        // The backlog throttles all shards, including those that have no batch in it.
-        if self.writer.unflushed_bytes() >= BACKLOG_BYTES.min(self.capacity().unflushed_bytes / 2) {
-            self.shards.wake_all();
-        }
-
-        let unlinks = self.writer.on_flushed(number, now_us, &mut self.shards);
-        self.side_due |= self.retention.remove(unlinks)
-            || self.checkpoints.is_running()
-            || self.writer.is_closed();
-        self.with_loads(Loads::unpark);
-    }
-
-    /// Deletes files of large messages once the block that released them, which is the last one, is
-    /// durable.
-    fn remove_when_durable(&mut self, unlinks: Vec<LargeId>) {
-        self.side_due |= self.retention.remove(self.writer.defer_unlinks(unlinks));
-    }
-
-    /// Returns whether a block of `bytes` should begin the next segment although the active one has
-    /// space.
-    fn is_roll_due(&self, bytes: u64) -> bool {
-        self.segments.wants_roll()
-            && !self.writer.is_closing()
-            && self
-                .preallocator
-                .ready_bytes()
-                .is_some_and(|free| free >= bytes)
-    }
-
-    /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if
-    /// the block has to wait.
-    fn roll_if_due(&mut self, bytes: u64, now_us: u64) -> bool {
-        if bytes <= self.segments.active().free_bytes() && !self.is_roll_due(bytes) {
-            return true;
-        }
-
-        let was_requested = self.segments.wants_roll();
-        if !self
-            .segments
-            .roll(self.writer.last_block() + 1, bytes, &mut self.preallocator)
-        {
-            self.side_due = true;
-            return false;
-        }
-
-        if was_requested {
-            self.space.measure_soon();
-            self.side_due = true;
-        }
-
-        self.cleanup_soon(now_us);
-        true
-    }
-
-    /// Returns when an idle log writes a block only to record the time, in monotonic µs.
-    ///
-    /// Recovery takes the time of a crash from the last block. Once that time is past the expiry of
-    /// an exact mark, the marked message is no longer blamed for a crash.
-    fn mark_expiry_us(&self) -> Option<u64> {
-        let expiry_ms = self.index.mark_expiry_ms()?;
-        match self.writer.clock().mono_us(expiry_ms) {
-            u64::MAX => None,
-            at_us => Some(at_us),
-        }
-    }
-
-    fn may_write_pages(&self) -> bool {
-        !self.writer.is_closing() && !self.segments.is_blocked() && self.capacity().body_bytes > 0
-    }
-
-    /// Returns whether pages need a block even if no batch waits, as after an upgrade or a large
-    /// commit.
-    fn pages_due(&self) -> bool {
-        self.index.is_overfull() && self.may_write_pages()
-    }
-
-    /// Trims the page cache, and schedules the refresh and the checkpoint that changes to pages
-    /// call for.
-    fn maintain_pages(&mut self, now_us: u64) {
-        self.index.pager.trim_cache(self.writer.durable_end());
-        self.side_due |= self.refresher.schedule(&self.index, now_us);
-        if self
-            .index
-            .pager
-            .wants_checkpoint(self.checkpoints.every_entries())
-        {
-            self.checkpoints.make_due();
-        }
-    }
-}
-
-/// The read lane.
-impl Log {
-    /// Passes the result of a read to whatever waits for it.
-    fn on_read(&mut self, read: Read, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        if let Purpose::Page { .. } = read.purpose {
-            self.cleanup_soon(now_us);
-        }
-
-        // An I/O error may be transient, so the read is repeated once. A wrong checksum would only
-        // repeat.
-        if result.is_err() && !read.is_retry {
-            self.reads.retry(read);
-            return Ok(());
-        }
-
-        let bytes = |result: IoResult| result.ok()?.into_bytes();
-        match read.purpose {
-            Purpose::Bodies { job, read } => {
-                self.loads
-                    .on_read(job, read, bytes(result), &mut self.shards)
-            }
-            Purpose::Page { queue, extent } => self.on_page_read(queue, extent, result)?,
-            Purpose::Large { shard, load } => {
-                let bytes = bytes(result)
-                    .and_then(|bytes| large::extract(load.id, load.offset, load.length, bytes));
-                self.shards.send(
-                    shard,
-                    Event::LargeLoaded {
-                        token: load.token,
-                        bytes,
-                    },
-                );
-            }
-        }
-
-        Ok(())
-    }
-
-    /// Resumes the waiters of a page. If the page is unreadable and still has entries, this returns
-    /// an error that ends the log, because the entries are recorded nowhere else.
-    fn on_page_read(
-        &mut self,
-        queue: QueueId,
-        extent: Extent,
-        result: IoResult,
-    ) -> Result<(), IoError> {
-        let bytes = match result {
-            Ok(IoDone::Read(bytes)) if extent.matches(&bytes) => {
-                self.index.pager.cache(extent.place, bytes.clone());
-                bytes
-            }
-            other => {
-                let cause = other
-                    .as_ref()
-                    .err()
-                    .map_or("wrong checksum", |error| &error.text);
-                check_unneeded(&self.index, queue, extent, cause)?;
-                Bytes::new()
-            }
-        };
-
-        for waiter in self.reads.take_waiters(extent.place) {
-            match waiter {
-                Waiter::Lookup(shard, mut lookup) => {
-                    lookup.pages.push((extent.place, bytes.clone()));
-                    self.with_loads(|loads, cx| loads.search(shard, lookup, cx));
-                }
-                Waiter::Relocation(keys) => {
-                    self.reads.resolve_sources(&keys, &mut self.index);
-                }
-                Waiter::Refresh(key) => self.refresh_page(queue, key, extent, &bytes)?,
-            }
-        }
-
-        self.index.pager.trim_cache(self.writer.durable_end());
-        Ok(())
-    }
-
-    /// Refreshes a stale page that was just read, if the index still allows it.
-    fn refresh_page(
-        &mut self,
-        queue: QueueId,
-        key: PageKey,
-        extent: Extent,
-        bytes: &Bytes,
-    ) -> Result<(), IoError> {
-        self.side_due = true;
-        if self.writer.is_closing() || !self.refresher.on_read(queue, key, extent, &self.index) {
-            return Ok(());
-        }
-
-        // Only a checkpoint frees the segments that the page releases.
-        self.checkpoints.mark_changed();
-        if self.index.refresh_page(queue, key, bytes).is_err() {
-            check_unneeded(&self.index, queue, extent, "wrong content")?;
-        }
-        Ok(())
-    }
-}
-
-/// The side lane: everything that is neither a block nor a read for a shard.
-impl Log {
-    /// Starts the page refresh and the cleanup of segments, if they are due.
-    fn run_maintenance(&mut self, now_us: u64) {
-        self.refresher.begin_round_if_due(&mut self.index, now_us);
-        if !self.writer.is_closing() {
-            let has_deferred_pages = self.refresher.read_next(
-                &mut self.index,
-                self.writer.durable_end(),
-                &mut self.reads,
-            );
-            if has_deferred_pages {
-                self.maintain_pages(now_us);
-            }
-        }
-
-        if self.reclaimer.begin_cleanup(now_us) && !self.writer.is_closing() {
-            self.side_due |= self.with_reclaimer(|reclaimer, cx| reclaimer.cleanup(cx, now_us));
-        }
-    }
-
-    /// Returns the side lane's next operation. The order of the checks is their priority.
-    fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
-        let now_us = now.mono_us;
-        self.run_maintenance(now_us);
-
-        if self.space.begin_measurement(now_us) {
-            return Some((Work::Measure, DiskOp::Measure));
-        }
-
-        let is_wanted_early = self.compactor.wants_segment() || self.preallocator.is_full();
-        if let Some(bytes) = self.segments.wanted_bytes(is_wanted_early)
-            && !self.with_reclaimer(|_, cx| cx.must_reclaim_first(now_us))
-        {
-            self.preallocator
-                .prepare(bytes, self.writer.last_block() + 1, now_us);
-        }
-
-        // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all
-        // other work.
-        if !self.segments.is_blocked()
-            && std::mem::take(&mut self.is_checkpoint_turn)
-            && let Some(op) = self.next_checkpoint_io(now)
-        {
-            return Some((Work::Checkpoint, op));
-        }
-        self.is_checkpoint_turn = true;
-
-        // A stream of large messages must not keep the reserve from being refilled.
-        if self.space.is_monitored()
-            && let Some((task, op)) = self.preallocator.next_urgent_io(now_us)
-        {
-            return Some((Work::Preallocator(task), op));
-        }
-
-        if let Some(io) = self.next_large_io(now_us) {
-            return Some(io);
-        }
-
-        if let Some((task, op)) = self.preallocator.next_io(now_us) {
-            return Some((Work::Preallocator(task), op));
-        }
-
-        let progress = self.with_compactor(|compactor, cx| compactor.advance(cx, now_us));
-        if let Some(op) = self.on_compaction(progress, now_us) {
-            return Some((Work::Compaction, op));
-        }
-
-        self.next_checkpoint_io(now)
-            .map(|op| (Work::Checkpoint, op))
-    }
-
-    /// Returns the next operation on a large message's file. Writes go before deletions, but each
-    /// new file lets one deletion through. Consumed files would otherwise fill the disk and the page
-    /// cache for as long as producers keep the lane busy.
-    fn next_large_io(&mut self, now_us: u64) -> Option<(Work, DiskOp)> {
-        if std::mem::take(&mut self.is_removal_turn)
-            && let Some(io) = self.next_removal_io()
-        {
-            return Some(io);
-        }
-
-        let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) else {
-            return self.next_removal_io();
-        };
-        self.is_removal_turn = matches!(op, DiskOp::Create { .. });
-        let is_unlink = matches!(op, DiskOp::Unlink { .. });
-        Some((Work::Large { id, is_unlink }, op))
-    }
-
-    fn next_removal_io(&mut self) -> Option<(Work, DiskOp)> {
-        let id = self.retention.next_removal(self.space.stops_producers())?;
-        let name = FileName::Large(id.0);
-        Some((Work::Remove, DiskOp::Unlink { name }))
-    }
-
-    /// Passes a result to the preallocator. Unblocks the flush lane if the next segment is now
-    /// ready, and tells the shards if the disk has become full or has space again.
-    fn on_preallocator_io(
-        &mut self,
-        task: PreallocatorTask,
-        result: IoResult,
-        now_us: u64,
-    ) -> Result<(), IoError> {
-        let outcome = self.preallocator.on_io(task, result, now_us);
-        if task == PreallocatorTask::Recycling {
-            self.cleanup_soon(now_us);
-        }
-
-        if self.preallocator.is_ready() {
-            self.segments.unblock();
-        }
-
-        // Whether the disk is full is known only once the preallocator has failed or succeeded.
-        if self.preallocator.is_full() || self.preallocator.is_ready() {
-            // A segment that only compaction wants is no reason to stop producers.
-            let is_needed = self.segments.is_blocked() || self.segments.active().is_half_full();
-            self.space.set_full(
-                Allocation::Segment,
-                self.preallocator.is_full() && is_needed,
-                &mut self.shards,
-            );
-        }
-
-        outcome
-    }
-
-    /// Takes the result of an operation on a large message's file, and tells the shards of its
-    /// progress or of a full disk.
-    fn on_large_io(
-        &mut self,
-        file: LargeId,
-        is_unlink: bool,
-        result: IoResult,
-        now_us: u64,
-    ) -> Result<(), IoError> {
-        let no_space = is_no_space(&result);
-        let events = self.large.on_io(file, result, now_us)?;
-
-        if no_space {
-            self.preallocator.release_for_large_files(now_us);
-        }
-
-        // On a monitored disk, the next measurement reports a waiting file as low space, because
-        // the log itself can continue. Without a monitor, the disk counts as full until a write
-        // succeeds or the file is deleted.
-        let ends_wait = is_unlink || matches!(events[..], [(_, Event::LargeWritten { .. })]);
-        if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
-            self.space.set_full(
-                Allocation::LargeFile,
-                self.large.is_waiting_for_space(),
-                &mut self.shards,
-            );
-        }
-
-        for (shard, event) in events {
-            self.shards.send(shard, event);
-        }
-        Ok(())
-    }
-
-    /// Begins a checkpoint if one is due, and returns the running checkpoint's next operation.
-    fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
-        let needs_space = self.segments.is_blocked() && self.preallocator.is_full();
-        let is_due = self.checkpoints.is_due(now.mono_us)
-            || (self.writer.is_closed() && self.checkpoints.is_due_at_shutdown(now.mono_us))
-            || (needs_space
-                && self
-                    .checkpoints
-                    .is_due_for_space(now.mono_us, self.segments.all()));
-
-        // Wait for the index, because a checkpoint covers whole blocks. Wait for due pages too, or
-        // the checkpoint would copy the entries that are about to be paged.
-        if is_due
-            && !self.index.is_behind()
-            && !self.pages_due()
-            && !self.preallocator.is_reclaiming()
-        {
-            let position = self.writer.position(self.segments.active().end(), now);
-            self.checkpoints
-                .begin(position, &mut self.index, now.mono_us);
-        }
-
-        let next_block = self.writer.last_block() + 1;
-        let durable = self.writer.durable_block();
-        self.checkpoints
-            .next_io(&mut self.index, self.segments.all(), next_block, durable)
-    }
-
-    /// Passes a result to the checkpointer. A completed checkpoint frees segments. One that found
-    /// the disk full is repeated if a spare file can be deleted to make space.
-    fn on_checkpoint_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        let no_space = is_no_space(&result);
-        if let Some(older) = self.checkpoints.on_io(result, &mut self.index, now_us)? {
-            self.with_reclaimer(|reclaimer, cx| reclaimer.on_checkpoint(older, cx, now_us));
-        }
-
-        if no_space && self.preallocator.release_spare(now_us) {
-            self.checkpoints.retry();
-        }
-
-        if !self.checkpoints.is_running() {
-            self.space.measure_soon();
-            self.cleanup_soon(now_us);
-        }
-        Ok(())
-    }
-
-    fn with_compactor<T>(
-        &mut self,
-        call: impl FnOnce(&mut Compactor, &mut CompactionContext<'_>) -> T,
-    ) -> T {
-        let Log {
-            compactor,
-            index,
-            segments,
-            preallocator,
-            writer,
-            space,
-            ..
-        } = self;
-        call(
-            compactor,
-            &mut CompactionContext {
-                index,
-                segments,
-                preallocator,
-                writer,
-                space,
-            },
-        )
-    }
-
-    fn on_compaction_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        let progress = self.with_compactor(|compactor, cx| compactor.on_io(result, cx, now_us))?;
-        self.on_compaction(progress, now_us);
-        Ok(())
-    }
-
-    /// Reacts to the compactor's progress. Returns the operation that it asks for, if any.
-    fn on_compaction(&mut self, progress: Progress, now_us: u64) -> Option<DiskOp> {
-        match progress {
-            Progress::None => {}
-            Progress::Io(op) => return Some(op),
-            Progress::Moved => {
-                self.checkpoints.mark_changed();
-                self.compactor
-                    .pause(&self.reclaimer, self.space.is_tight(), now_us);
-            }
-            Progress::Ended => self.cleanup_soon(now_us),
-        }
-        None
-    }
-
-    /// Takes a measurement of the volume.
-    pub(crate) fn on_measured(&mut self, volume: Option<Volume>, now_us: u64) {
-        if !self.space.is_monitored() {
-            return;
-        }
-
-        let mut available = None;
-        if let Some(volume) = volume {
-            self.preallocator.set_free_bytes(volume.free_bytes);
-            available = Some(self.available_bytes());
-        }
-
-        self.space
-            .on_measured(available, now_us, &mut self.preallocator, &mut self.shards);
-
-        let trimmed_bytes = self.refresher.trimmed_bytes(&self.index);
-        // Segments on their way to the pool count neither as empty nor as available.
-        if !self.preallocator.is_reclaiming() {
-            self.space.report_shortfall(
-                &self.index,
-                &self.segments,
-                trimmed_bytes,
-                &mut self.shards,
-            );
-        }
-        if trimmed_bytes > 0 && self.space.is_tight() {
-            self.refresher.hasten(now_us);
-            self.side_due = true;
-        }
-
-        self.with_reclaimer(|_, cx| cx.reclaim_if_scarce(available, now_us));
-    }
-
-    /// Returns the space beyond the reserve that is left once everything submitted is written.
-    fn available_bytes(&self) -> u64 {
-        // A quota can refuse writes while the volume shows free space.
-        if self.large.is_waiting_for_space() {
-            return 0;
-        }
-
-        let free = self.preallocator.bytes_beyond_reserve() + self.segments.active().free_bytes();
-        let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
-        free.saturating_sub(unwritten)
-    }
-
-    pub(crate) fn next_cleanup_us(&self) -> Option<u64> {
-        self.reclaimer.next_deadline()
-    }
-
-    /// Schedules a cleanup, because something has changed that it should see.
-    fn cleanup_soon(&mut self, now_us: u64) {
-        self.side_due |= self.reclaimer.schedule_soon(now_us);
-    }
-
-    fn with_reclaimer<T>(
-        &mut self,
-        call: impl FnOnce(&mut Reclaimer, &mut ReclaimContext<'_>) -> T,
-    ) -> T {
-        let mut cx = ReclaimContext {
+    fn flush_lane(&mut self) -> FlushLane<'_> {
+        FlushLane {
+            shards: &mut self.shards,
             index: &mut self.index,
+            writer: &mut self.writer,
             segments: &mut self.segments,
             preallocator: &mut self.preallocator,
+            reads: &mut self.reads,
+            refresher: &mut self.refresher,
+            space: &mut self.space,
+            checkpoints: &mut self.checkpoints,
+            reclaimer: &mut self.reclaimer,
+            retention: &mut self.retention,
+            side_due: &mut self.side_due,
+        }
+    }
+
+    #[inline]
+    fn read_lane(&mut self) -> ReadLane<'_> {
+        ReadLane {
+            shards: &mut self.shards,
+            index: &mut self.index,
+            writer: &self.writer,
+            segments: &self.segments,
+            reads: &mut self.reads,
+            loads: &mut self.loads,
+            refresher: &mut self.refresher,
+            checkpoints: &mut self.checkpoints,
+            reclaimer: &mut self.reclaimer,
+            side_due: &mut self.side_due,
+        }
+    }
+
+    #[inline]
+    fn side_lane(&mut self) -> SideLane<'_> {
+        SideLane {
+            shards: &mut self.shards,
+            index: &mut self.index,
+            writer: &mut self.writer,
+            segments: &mut self.segments,
+            preallocator: &mut self.preallocator,
+            large: &mut self.large,
+            reads: &mut self.reads,
+            loads: &self.loads,
+            refresher: &mut self.refresher,
+            space: &mut self.space,
             checkpoints: &mut self.checkpoints,
             compactor: &mut self.compactor,
+            reclaimer: &mut self.reclaimer,
             retention: &mut self.retention,
-            writer: &self.writer,
-            space: &self.space,
-            loads: &self.loads,
-        };
-        call(&mut self.reclaimer, &mut cx)
+            turns: &mut self.side_turns,
+            side_due: &mut self.side_due,
+        }
     }
 }
 

@@ -1,7 +1,10 @@
 //! Writes new index pages with a block, and refreshes stale ones.
 
-use super::blocks::BlockPlan;
+use super::blocks::{BlockPlan, Writer};
 use super::reads::{Reads, Waiter};
+use super::segments::Segments;
+use super::space::DiskSpace;
+use crate::checkpointer::Checkpointer;
 use crate::index::{Draft, Index, Place};
 use crate::io::{IoError, IoErrorKind};
 use crate::page::{Extent, Page, PageKey};
@@ -13,6 +16,21 @@ use packhorse_model::QueueId;
 const META_BYTES_PER_ENTRY: usize = 32;
 /// Pages that a block may write in addition, to work off a backlog.
 const EXTRA_PAGES: usize = 4;
+
+/// Returns whether a block may have pages.
+pub(super) fn may_write(writer: &Writer, segments: &Segments, space: &DiskSpace) -> bool {
+    !writer.is_closing() && !segments.is_blocked() && space.capacity().body_bytes > 0
+}
+
+/// Returns whether pages need a block even if no batch waits, as after an upgrade or a large commit.
+pub(super) fn are_due(
+    index: &Index,
+    writer: &Writer,
+    segments: &Segments,
+    space: &DiskSpace,
+) -> bool {
+    index.is_overfull() && may_write(writer, segments, space)
+}
 
 /// The pages that end a block, as a batch of their own.
 #[derive(Default)]
@@ -64,6 +82,23 @@ pub(super) struct Refresher {
 }
 
 impl Refresher {
+    /// Trims the page cache, and schedules the refresh and the checkpoint that changes to pages call
+    /// for. Returns whether the side lane has a new deadline.
+    pub(super) fn maintain(
+        &mut self,
+        index: &mut Index,
+        writer: &Writer,
+        checkpoints: &mut Checkpointer,
+        now_us: u64,
+    ) -> bool {
+        index.pager.trim_cache(writer.durable_end());
+        let is_scheduled = self.schedule(index, now_us);
+        if index.pager.wants_checkpoint(checkpoints.every_entries()) {
+            checkpoints.make_due();
+        }
+        is_scheduled
+    }
+
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.next_round_us
     }
