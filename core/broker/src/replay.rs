@@ -102,7 +102,7 @@ impl Replayer<'_> {
                 cx.send_when_durable(REGISTRY, CommandStep::Run(command).of(id))
             }
             ReplayMail::Remover(id, remover) => {
-                queues.announce_deletion(id, remover);
+                queues.lifecycle().announce_deletion(id, remover);
                 if queues.get(id).is_some_and(|queue| queue.is_paused()) {
                     cx.outbox.send(REGISTRY, ReplayMail::WasPaused(id).into());
                 }

@@ -11,10 +11,12 @@ mod clock;
 mod contents;
 mod copies;
 mod deletions;
+mod dispatcher;
 mod driver;
 mod duplicates;
 mod in_transit;
 mod lapse_marks;
+mod lifecycle;
 mod limits;
 mod memory;
 mod operator;
@@ -27,6 +29,7 @@ mod recovery;
 mod refusals;
 mod relocation;
 mod remote_homes;
+mod requests;
 mod reserved_ids;
 mod retention;
 mod retired;
@@ -34,6 +37,7 @@ mod seals;
 mod slots;
 mod spans;
 mod staged;
+mod store_events;
 mod subscribers;
 mod temporary;
 mod terminating;
@@ -57,37 +61,39 @@ use crate::command::{Alarm, Blocked, Command, Rates, Spans};
 use crate::context::Context;
 use crate::delivery_marker::DeliveryMarker;
 use crate::error::{Error, ErrorKind};
-use crate::io::Level;
 use crate::mail::{
-    AdminMail, Body, DefinitionsMail, LinkRef, Message, NewTemporary, QueueDefinition, QueuesMail,
-    REGISTRY, Receipt, ReplayMail, Request, TopologyMail,
+    Body, DefinitionsMail, LinkRef, Message, QueuesMail, REGISTRY, Receipt, Request,
 };
 use crate::options::Options;
 use crate::publish::{Reservations, Rounds};
 use crate::retained::{ListReport, Remover};
-use crate::topology::{FIRST_RESERVE, Topology};
+use crate::topology::Topology;
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use clock::ClockWatch;
 use copies::{CheckedTarget, Copier};
 use deletions::PostponedDeletions;
+use dispatcher::Dispatcher;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
 use lapse_marks::LapseMarks;
+use lifecycle::Lifecycle;
 use memory::Memory;
 use operator::Operator;
-use packhorse_model::{OnFull, Outcome, QueueId, QueueKind, Seed, Sequence, TxnId};
+use packhorse_model::{Outcome, QueueId, QueueKind, Seed, Sequence, TxnId};
 use packhorse_queue::{
-    ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
+    ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Queue, Turn, Window,
 };
-use packhorse_store::{Loaded, LoadedEntries, Meta, Ticket};
+use packhorse_store::Meta;
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
 use recovery::Recovery;
+use requests::Requests;
 use retention::{Lists, Reply};
 use retired::Retired;
 use slots::Admission;
+use store_events::StoreEvents;
 use subscribers::Consumers;
 use temporary::Temporaries;
 use terminating::{Evictions, EvictionsMut, Evictor};
@@ -106,10 +112,9 @@ const DISPATCH_RUN: u32 = 64;
 ///    [`QueueSet::consumers`], [`QueueSet::topics`], [`QueueSet::topics_mut`],
 ///    [`QueueSet::subscriptions`], [`QueueSet::operator`] and [`QueueSet::recovery`].
 /// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
-/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::insert`], [`QueueSet::delete`])
-///    concerns all owners.
-/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner
-///    that they address.
+/// 3. **The life of a queue** ([`QueueSet::lifecycle`]) concerns almost all owners.
+/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], [`QueueSet::store_events`]) go to
+///    the owner that they address.
 /// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while
 ///    [`QueueSet::has_ready`], and then [`QueueSet::evict_bodies`] and
 ///    [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
@@ -329,6 +334,77 @@ impl QueueSet {
             queues: self,
             cx,
             topology,
+        }
+    }
+
+    /// Borrows what adding and deleting queues needs.
+    #[inline]
+    pub fn lifecycle(&mut self) -> Lifecycle<'_> {
+        Lifecycle {
+            driver: &mut self.driver,
+            backpressure: &mut self.backpressure,
+            topics: &mut self.topics,
+            auto_delete: &mut self.auto_delete,
+            unchecked_ids: &mut self.unchecked_ids,
+            watches: &mut self.watches,
+            exclusive: &mut self.exclusive,
+            lapse_marks: &mut self.lapse_marks,
+            memory: &mut self.memory,
+            lists: &mut self.lists,
+            meters: &mut self.meters,
+            deletions: &mut self.deletions,
+            retired: &mut self.retired,
+            temporaries: &mut self.temporaries,
+        }
+    }
+
+    /// Borrows what serving a request needs.
+    #[inline]
+    fn requests(&mut self) -> Requests<'_> {
+        Requests {
+            publisher: Publisher {
+                driver: &mut self.driver,
+                id_budget: &mut self.id_budget,
+                backpressure: &mut self.backpressure,
+                topics: &mut self.topics,
+                auto_delete: &mut self.auto_delete,
+                reservations: &mut self.reservations,
+                unchecked_ids: &mut self.unchecked_ids,
+            },
+            watches: &mut self.watches,
+        }
+    }
+
+    /// Borrows what dispatching a queue needs.
+    #[inline]
+    fn dispatcher(&mut self) -> Dispatcher<'_> {
+        Dispatcher {
+            publisher: Publisher {
+                driver: &mut self.driver,
+                id_budget: &mut self.id_budget,
+                backpressure: &mut self.backpressure,
+                topics: &mut self.topics,
+                auto_delete: &mut self.auto_delete,
+                reservations: &mut self.reservations,
+                unchecked_ids: &mut self.unchecked_ids,
+            },
+            watches: &mut self.watches,
+            exclusive: &self.exclusive,
+            lapse_marks: &mut self.lapse_marks,
+            memory: &mut self.memory,
+            lists: &mut self.lists,
+            meters: &mut self.meters,
+            delivery_marker: &self.delivery_marker,
+        }
+    }
+
+    /// Borrows what the events of the store need.
+    #[inline]
+    pub fn store_events(&mut self) -> StoreEvents<'_> {
+        StoreEvents {
+            driver: &mut self.driver,
+            memory: &mut self.memory,
+            lists: &mut self.lists,
         }
     }
 
@@ -571,149 +647,6 @@ impl QueueSet {
         }
     }
 
-    /// Adds a new or recovered queue that may use the sequence numbers from `next` to `reserved`.
-    pub fn insert(
-        &mut self,
-        cx: &mut Context,
-        topology: &Topology,
-        queue: QueueDefinition,
-        next: Sequence,
-        reserved: Sequence,
-    ) {
-        let policy = topology.initial_policy(&cx.config, &queue);
-        let QueueDefinition { id, name, settings } = queue;
-        let is_dead_letter_queue =
-            id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
-        let is_exclusive =
-            topology.was_exclusive(id) || topology.exchanges().is_exclusive(name.as_str());
-        if id.kind() == QueueKind::Queue && is_exclusive {
-            self.exclusive.insert(id);
-        }
-
-        let mut queue = Queue::new(
-            id,
-            name,
-            (*settings).clone(),
-            next,
-            reserved,
-            is_dead_letter_queue,
-        );
-        queue.set_policy(topology.acting_policy(&cx.config, id, policy));
-        queue.remember_ids(cx.config.duplicate_ids);
-        self.lists.on_configured(cx, &queue);
-
-        let slot = self.driver.slots.insert(queue);
-        if id.kind() == QueueKind::Topic {
-            self.topics_mut().add_topic(cx, slot);
-        }
-        if self.driver.slots[slot].policy().auto_delete {
-            self.driver.slots.wake(slot);
-        }
-        self.watches.add_queue(id);
-    }
-
-    /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record
-    /// must be durable.
-    pub fn create(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
-        let reserved = if queue.id.is_transient() {
-            Sequence::MAX
-        } else {
-            FIRST_RESERVE
-        };
-        self.insert(cx, topology, queue.clone(), 1, reserved);
-        topology.announce(cx, &queue);
-    }
-
-    /// Deletes a queue, and discards its messages for `reason`.
-    ///
-    /// The queue leaves memory at once, because it must write nothing after its deletion record.
-    /// Its name becomes free when that record is durable.
-    pub fn delete(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
-        let deleter = self.deleter_of(id);
-        self.delete_as(cx, id, reason, &deleter);
-    }
-
-    /// As [`QueueSet::delete`], for a deletion that was not announced.
-    pub fn delete_as(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        reason: DiscardReason,
-        deleter: &Remover,
-    ) {
-        self.delete_explained(cx, id, reason, reason.description(), deleter);
-    }
-
-    /// As [`QueueSet::delete`], with a more specific explanation for the log.
-    fn delete_explained(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        reason: DiscardReason,
-        why: &str,
-        deleter: &Remover,
-    ) {
-        self.operator(cx).set_paused(id, false);
-        let Some(slot) = self.driver.slots.begin_deletion(id) else {
-            return;
-        };
-
-        cx.report_deletion(&mut self.driver.slots[slot], reason, why);
-        if self.driver.slots.admission(slot) != Admission::Terminating {
-            self.disconnect(cx, slot);
-        }
-
-        self.retention(cx).delete_queue(slot, reason, deleter);
-        if let Some(paging) = &mut self.driver.paging {
-            paging.remove_queue(cx, slot, id);
-        }
-
-        self.driver.slots.remove(slot);
-
-        // The slot will be reused, so every owner must forget the queue.
-        self.memory.remove_queue(cx, slot);
-        self.meters.remove_queue(slot);
-        self.auto_delete.remove_queue(slot);
-        self.deletions.remove_queue(id);
-        self.lapse_marks.remove_queue(cx, id);
-        self.exclusive.remove(&id);
-        self.unchecked_ids.remove_queue(&mut cx.storage, id);
-        self.backpressure.capacity.remove_queue(slot);
-        self.backpressure
-            .waiting
-            .remove_queue(cx, &mut self.driver, slot, id);
-        if let Some(tracer) = &mut self.driver.tracer {
-            tracer.remove_queue(id, cx.now.wall_ms);
-        }
-        self.driver.subscribers.remove_queue(cx, slot, id);
-        self.driver.relocations.remove_queue(cx, id);
-        self.driver.staged.remove_queue(cx, id);
-
-        if id.is_transient() {
-            cx.outbox
-                .send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
-        } else {
-            cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Deleted(id)));
-        }
-    }
-
-    /// Separates a deleted queue from its topics, producers, lanes and commands.
-    fn disconnect(&mut self, cx: &mut Context, slot: usize) {
-        let id = self.driver.slots[slot].id();
-        if id.belongs_to_topics() {
-            self.topics_mut().remove_from_topics(cx, slot);
-        }
-
-        self.backpressure.overflows.end(cx, slot, id);
-        self.backpressure.refusals.remove_queue(slot);
-        self.watches.remove_queue(slot, id);
-
-        let purges = self.driver.slots[slot].purges().collect();
-        cx.outbox
-            .post(Body::Admin(AdminMail::QueueDeleted(id, purges)));
-        self.retired.add(&self.driver.slots[slot]);
-    }
-
     /// Continues the automatic deletion of a queue, after no shard has found a producer for it.
     fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
         let Some(queue) = self.get(id) else {
@@ -731,7 +664,12 @@ impl QueueSet {
             "queue \"{}\" is unused and has auto_delete set",
             queue.name()
         ));
-        self.delete(cx, id, DiscardReason::QueueDeleted);
+        self.lifecycle().delete(cx, id, DiscardReason::QueueDeleted);
+    }
+
+    /// Returns whether a postponed deletion still has to wait.
+    pub fn awaits_dead_letters(&self, id: QueueId) -> bool {
+        self.deletions.is_waiting(&self.driver.slots, id)
     }
 
     /// Returns whether a queue is due for automatic deletion, provided that it has no producer.
@@ -755,33 +693,6 @@ impl QueueSet {
         has_subscriptions || self.has_record_in_flight(queue.id())
     }
 
-    /// Creates a temporary destination, and tells the link that asked for it the result.
-    fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
-        if let Some(predecessor) = topology.temporary(&new.name) {
-            self.complete_temporary_deletion(cx, predecessor);
-        }
-
-        let slots = &self.driver.slots;
-        if let Some((queue, announcement)) = self.temporaries.define(cx, topology, slots, new) {
-            self.create(cx, topology, queue);
-            announcement.send(cx);
-        }
-    }
-
-    /// Creates a temporary destination only if the connection id in its alias is already reserved
-    /// for its user. For an id that an earlier connection of another user has.
-    pub fn create_contested_temporary(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        new: NewTemporary,
-    ) {
-        match self.temporaries.check_contested(&new) {
-            Ok(()) => self.create_temporary(cx, topology, new),
-            Err(error) => self.temporaries.refuse(cx, new.creator, error),
-        }
-    }
-
     /// Reserves for `user` the connection id in the alias of a temporary destination on another
     /// node. Does nothing if the id is already reserved on this node.
     pub fn reserve_alias(
@@ -796,25 +707,6 @@ impl QueueSet {
     /// Returns the queues in which distinct messages may state the same duplicate id.
     pub fn unchecked_ids(&mut self) -> &mut UncheckedIds {
         &mut self.unchecked_ids
-    }
-
-    /// Names the operator whose deletion of a queue is decided, and will follow as an eviction or as
-    /// the end of a subscription. Purges and moves in the meantime have their own removers.
-    pub fn announce_deletion(&mut self, id: QueueId, deleter: Remover) {
-        if self.driver.slots.find(id).is_some() {
-            self.deletions.announce(id, deleter);
-        }
-    }
-
-    /// Takes back an announced deletion and its undo record, because the queue stays.
-    fn withdraw_deletion(&mut self, cx: &mut Context, id: QueueId) {
-        if self.deletions.withdraw(id) {
-            cx.outbox.post(ReplayMail::Kept(id).into());
-        }
-    }
-
-    fn deleter_of(&self, id: QueueId) -> Remover {
-        self.deletions.deleter_of(id)
     }
 
     /// Begins a purge, which ends with `CommandStep::Purged`.
@@ -832,14 +724,16 @@ impl QueueSet {
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Round(mail) => self.copier().on_mail(cx, mail),
 
-            QueuesMail::Create(queue) => self.create(cx, topology, queue),
-            QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
+            QueuesMail::Create(queue) => self.lifecycle().create(cx, topology, queue),
+            QueuesMail::CreateTemporary(new) => {
+                self.lifecycle().create_temporary(cx, topology, new)
+            }
             // This link did not create the destination, so it must not delete it.
             QueuesMail::DeleteTemporary(_, Some(creator))
                 if self.temporaries.take_refusal(creator) => {}
             QueuesMail::DeleteTemporary(name, _) => {
                 if let Some(id) = topology.temporary(&name) {
-                    self.delete_temporary(
+                    self.lifecycle().delete_temporary(
                         cx,
                         id,
                         "the link that created the temporary destination has closed",
@@ -909,125 +803,7 @@ impl QueueSet {
             return forward(cx, id, request);
         }
 
-        match request {
-            Request::Publish(message) => self.publish(cx, id, message),
-            Request::ExpectUncheckedId => {
-                if self.get(id).is_some() {
-                    self.unchecked_ids.add_queue(&mut cx.storage, id);
-                }
-            }
-            Request::OpenProducer { from, numbering } => self
-                .publisher()
-                .open_numbered_producer(cx, id, from, numbering),
-            Request::Capacity(claim) => {
-                self.backpressure
-                    .request_capacity(cx, &mut self.driver.slots, id, claim)
-            }
-            Request::OpenRelay { from } => {
-                if let Some(slot) = self.driver.slots.find(id) {
-                    self.backpressure.waiting.open_relay(slot, from);
-                }
-            }
-            Request::CloseProducer { from } => {
-                self.backpressure
-                    .close_producer(cx, &mut self.driver, id, from)
-            }
-            Request::WithholdCommit(answer) => self.backpressure.overflows.withhold(
-                cx,
-                &mut self.driver.slots,
-                id,
-                overflow::Withheld::Commit(answer),
-            ),
-            Request::AwaitCapacity(to) => self.backpressure.overflows.withhold(
-                cx,
-                &mut self.driver.slots,
-                id,
-                overflow::Withheld::Confirm(to.link, to.tag),
-            ),
-            Request::AwaitCredit(receipt) => {
-                self.backpressure
-                    .await_credit(cx, &mut self.driver.slots, id, receipt)
-            }
-            Request::PauseIfExhausted(link) => {
-                if let Some(slot) = self.driver.slots.find(id) {
-                    let queue = &self.driver.slots[slot];
-                    self.backpressure
-                        .overflows
-                        .pause_if_exhausted(cx, slot, queue, link);
-                }
-            }
-            Request::Subscribe {
-                from,
-                subscription,
-                options,
-            } => self
-                .consumers(cx)
-                .subscribe(id, from, subscription, *options),
-            Request::Credit {
-                consumer,
-                limit,
-                further,
-                drain,
-            } => self
-                .consumers(cx)
-                .set_credit(consumer, limit, further, drain),
-            Request::SetRole(consumer, role) => self.consumers(cx).set_role(consumer, role),
-            Request::Halt {
-                consumer,
-                answer_to,
-            } => self.consumers(cx).halt(consumer, answer_to),
-            Request::Settle {
-                key,
-                outcome,
-                receipt,
-            } => self.settle(cx, id, key, outcome, receipt),
-            Request::Input(input) => self.driver.apply_to(cx, id, input),
-            Request::Unsubscribe { consumer, reason } => {
-                self.consumers(cx).unsubscribe(consumer, reason)
-            }
-            Request::StageSettle { txn, key, outcome } => {
-                self.driver.stage_settle(cx, id, txn, key, outcome)
-            }
-            Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
-            Request::Gather {
-                txn,
-                operations,
-                purpose,
-            } => {
-                let Some(slot) = self.driver.slots.find(id) else {
-                    return staged::hand_over_deleted(cx, id, txn);
-                };
-
-                self.backpressure
-                    .waiting
-                    .remember_fillers(slot, &self.driver.slots[slot]);
-                self.driver.gather(cx, slot, txn, operations, purpose);
-            }
-            Request::Apply {
-                txn,
-                operations,
-                resolution,
-            } => {
-                if let Some(tracer) = &mut self.driver.tracer {
-                    tracer.resolve(id, txn, resolution, cx.now.wall_ms);
-                }
-
-                let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
-                self.driver.apply_to(
-                    cx,
-                    id,
-                    Input::Apply {
-                        txn,
-                        operations,
-                        resolution,
-                        buffers: &buffers,
-                    },
-                );
-            }
-            Request::DropRefused { txn, operations } => {
-                self.driver.drop_refused(cx, id, txn, operations)
-            }
-        }
+        self.requests().serve(cx, id, request);
     }
 
     /// Publishes a message to a queue of any shard.
@@ -1078,11 +854,11 @@ impl QueueSet {
 
         let ready = self.driver.slots.take_ready();
         for &slot in &ready {
-            self.dispatch_queue(cx, topology, slot);
+            self.dispatcher().dispatch_queue(cx, topology, slot);
         }
         self.driver.slots.recycle(ready);
 
-        self.resume_temporary_deletions(cx);
+        self.lifecycle().resume_temporary_deletions(cx);
         if !self.evictions.is_empty() {
             self.evictor(cx, topology).resume();
         }
@@ -1092,75 +868,6 @@ impl QueueSet {
         if let Some(paging) = &mut self.driver.paging {
             paging.resize_window(&mut self.driver.slots);
         }
-    }
-
-    /// Delivers a run of one queue's entries, serves its producers, and schedules its next
-    /// dispatch.
-    #[inline]
-    fn dispatch_queue(&mut self, cx: &mut Context, topology: &Topology, slot: usize) {
-        if cx.network.cluster.is_some() {
-            self.watches
-                .await_home(cx, &mut self.driver.slots[slot], &self.exclusive);
-        }
-        let queue = &self.driver.slots[slot];
-        if queue.on_full() == OnFull::DropOldest {
-            self.backpressure
-                .waiting
-                .check_dead_letter_queue(cx, topology, slot, queue);
-        }
-
-        self.delivery_marker.enter(queue.id());
-        let mut has_more = self.driver.dispatch(cx, slot);
-        self.delivery_marker.leave();
-
-        let belongs_to_topics = self.driver.slots[slot].id().belongs_to_topics();
-        let retry_us = if belongs_to_topics {
-            self.topics_mut().serve_topics(cx, slot)
-        } else {
-            None
-        };
-
-        // Pass any freed capacity on to the producers.
-        let queue = &self.driver.slots[slot];
-        self.backpressure.overflows.serve(cx, slot, queue);
-        self.backpressure.refusals.on_dispatched(slot, queue);
-        if self.backpressure.wants_capacity(slot) {
-            has_more |= self.publisher().serve_producers(cx, slot);
-        }
-        if belongs_to_topics {
-            // The fan-out may have copied non-persistent bodies for subscriptions that are
-            // dispatched next. Those bodies are readable only once their buffer is sealed.
-            cx.storage.seal_volatile();
-        }
-
-        if cx.network.cluster.is_some() || topology.has_generations() {
-            self.lapse_marks.update(cx, &mut self.driver.slots, slot);
-        }
-
-        let queue = &mut self.driver.slots[slot];
-        if let Some(paging) = &mut self.driver.paging {
-            has_more |= paging.page(cx, slot, queue, self.memory.is_crowded(cx));
-        }
-
-        if queue.has_discards() {
-            cx.report_discards(queue);
-        }
-        if queue.retention().has_changes() {
-            self.lists.collect(cx, queue);
-        }
-        self.meters.update(slot, queue, cx.now.mono_us);
-        self.memory.update(cx, slot, queue);
-        self.watches.on_dispatched(slot, queue.id());
-
-        let auto_delete_us = self.auto_delete.check(cx, slot, queue);
-        let deadline = queue
-            .next_deadline()
-            .into_iter()
-            .chain(self.backpressure.capacity.next_deadline(slot))
-            .chain(retry_us)
-            .chain(auto_delete_us)
-            .min();
-        self.driver.slots.dispatched(slot, has_more, deadline);
     }
 
     /// Returns whether any queue waits to be dispatched.
@@ -1197,59 +904,10 @@ impl QueueSet {
             || self.topics.has_unsent()
     }
 
-    /// Tells the waiting queues that all tickets through `up_to` are durable.
-    pub fn on_durable(&mut self, cx: &mut Context, up_to: Ticket) {
-        let awaiting = self.driver.slots.take_awaiting();
-        for &slot in &awaiting {
-            if self.driver.slots.is_durable(slot, up_to) {
-                self.driver.apply(cx, slot, Input::Durable { up_to });
-            }
-        }
-        self.driver.slots.recycle(awaiting);
-    }
-
-    /// Caches bodies that the store has loaded, and tells their queue.
-    pub fn on_loaded(&mut self, cx: &mut Context, loaded: &Loaded) {
-        let buffer = cx.storage.on_loaded(loaded);
-        if let Some(slot) = self.driver.slots.find(loaded.load.queue) {
-            self.memory.note_loaded_bytes(cx, slot, loaded);
-            self.driver
-                .apply(cx, slot, Input::Loaded { buffer, loaded });
-        }
-    }
-
-    /// Continues a move that waited for a body from the store.
-    pub fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
-        self.driver.on_loaded_for_promotion(cx, loaded);
-    }
-
     /// Returns whether a dead letter on this shard may still have to request a position in its
     /// target queue.
     pub fn has_unoffered_letters(&self) -> bool {
         self.driver.has_unoffered_letters()
-    }
-
-    /// Gives a loaded page of entries to its queue.
-    pub fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
-        cx.storage.on_entries_loaded();
-
-        let load = loaded.load;
-        if retention::is_for_list(&load) {
-            return self.lists.on_entries_loaded(cx, loaded);
-        }
-
-        let missing = self.driver.change(cx, load.queue, |queue, turn, _| {
-            queue.on_page_loaded(loaded, turn)
-        });
-
-        if let (Some(missing @ 1..), Some(queue)) = (missing, self.driver.slots.get(load.queue)) {
-            let text = format!(
-                "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
-                queue.name(),
-                load.last
-            );
-            cx.outbox.log(Level::Error, None, text);
-        }
     }
 
     /// Brings the body cache back within its budget.
@@ -1385,54 +1043,4 @@ fn forward(cx: &mut Context, queue: QueueId, request: Request) {
         cx.outbox.owner(queue),
         Body::Queues(QueuesMail::Request { queue, request }),
     );
-}
-
-/// Deletions that wait for dead letters.
-impl QueueSet {
-    /// Returns whether the deletion of a queue must wait. If so, call it again when
-    /// [`QueueSet::awaits_dead_letters`] has become false.
-    pub fn must_postpone_deletion(&mut self, id: QueueId) -> bool {
-        self.deletions.must_postpone(&self.driver.slots, id)
-    }
-
-    /// Returns whether a postponed deletion still has to wait.
-    pub fn awaits_dead_letters(&self, id: QueueId) -> bool {
-        self.deletions.is_waiting(&self.driver.slots, id)
-    }
-
-    /// Deletes a queue once its dead letters have left, and logs `why` if it has other messages.
-    pub fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
-        if self.must_postpone_deletion(id) {
-            self.deletions.add_temporary(id, why);
-        } else {
-            self.delete_explained(
-                cx,
-                id,
-                DiscardReason::TemporaryEnded,
-                why,
-                &Remover::default(),
-            );
-        }
-    }
-
-    /// Carries out the postponed deletion of a temporary destination, either because its dead
-    /// letters have left or because its name is needed again.
-    fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
-        if let Some(why) = self.deletions.take_temporary(id) {
-            self.delete_explained(
-                cx,
-                id,
-                DiscardReason::TemporaryEnded,
-                &why,
-                &Remover::default(),
-            );
-        }
-    }
-
-    #[inline]
-    fn resume_temporary_deletions(&mut self, cx: &mut Context) {
-        for id in self.deletions.finished_temporaries(&self.driver.slots) {
-            self.complete_temporary_deletion(cx, id);
-        }
-    }
 }

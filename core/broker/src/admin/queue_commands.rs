@@ -55,7 +55,7 @@ impl Executor<'_> {
     /// allows rolling back the work of in-doubt branches.
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
         let queue = self.local_queue(&name)?.id();
-        if self.queues.must_postpone_deletion(queue) {
+        if self.queues.lifecycle().must_postpone_deletion(queue) {
             self.admin
                 .deletions
                 .insert(id, (queue, Command::QueueDelete { name, force, by }));
@@ -105,6 +105,7 @@ impl Executor<'_> {
 
         let remover = self.take_intent(id, queue);
         self.queues
+            .lifecycle()
             .delete_as(self.cx, queue, deletion_reason(queue), &remover);
         if messages > 0 {
             self.cx.outbox.info(format!(
@@ -141,7 +142,7 @@ impl Executor<'_> {
 
     /// Deletes a queue or topic with its messages for a client, unless anything is using it.
     pub(super) fn delete_unused(&mut self, id: QueueId, receipt: Receipt) {
-        if self.queues.must_postpone_deletion(id) {
+        if self.queues.lifecycle().must_postpone_deletion(id) {
             return self.admin.client_deletions.push((id, receipt));
         }
 
@@ -180,7 +181,9 @@ impl Executor<'_> {
             self.cx.outbox.info(format!(
                 "{subject}: a client deletes it with {messages} messages"
             ));
-            self.queues.delete(self.cx, id, deletion_reason(id));
+            self.queues
+                .lifecycle()
+                .delete(self.cx, id, deletion_reason(id));
         }
 
         self.cx.when_defined(Due::Settled(receipt));

@@ -233,6 +233,7 @@ impl Executor<'_> {
             self.apply_intent_to_subscription(id, queue);
         }
         self.queues
+            .lifecycle()
             .delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
         self.continue_when_defined(CommandStep::Reply(reply).of(id))

@@ -123,7 +123,7 @@ impl DeletedQueues {
     ) {
         if cx.owns(id) {
             undo.is_paused = queues.get(id).is_some_and(|queue| queue.is_paused());
-            queues.announce_deletion(id, undo.remover());
+            queues.lifecycle().announce_deletion(id, undo.remover());
         } else {
             cx.outbox.send(
                 cx.outbox.owner(id),
@@ -215,7 +215,9 @@ impl DeletedQueues {
 
         // The crash may have interrupted the deletion.
         if queues.get_even_if_terminating(id).is_some() {
-            queues.announce_deletion(id, queue.undo.remover());
+            queues
+                .lifecycle()
+                .announce_deletion(id, queue.undo.remover());
         }
         self.by_id.insert(id, Arc::new(queue));
         self.schedule_cleanup(cx);

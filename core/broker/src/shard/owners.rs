@@ -149,7 +149,9 @@ impl Owners {
             Body::Producer(record) => cx.add_producer(*record),
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(QueuesMail::CreateTemporary(new)) if self.links.is_contested(cx, &new) => {
-                queues.create_contested_temporary(cx, topology, new)
+                queues
+                    .lifecycle()
+                    .create_contested_temporary(cx, topology, new)
             }
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),

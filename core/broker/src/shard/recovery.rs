@@ -60,7 +60,9 @@ impl Recovery {
                     };
                     topology.insert(cx, &queue);
                     if cx.owns(id) {
-                        queues.insert(cx, topology, queue, next, reserved);
+                        queues
+                            .lifecycle()
+                            .insert(cx, topology, queue, next, reserved);
                     }
                     owners.deliver_events(connections);
                 }

@@ -81,17 +81,19 @@ impl StoreEvents {
             Event::Durable { up_to } => {
                 cx.storage.set_durable(up_to);
                 transactions.on_durable(cx, queues, up_to);
-                queues.on_durable(cx, up_to);
+                queues.store_events().on_durable(cx, up_to);
                 cx.storage.release_waiters(&mut cx.outbox);
             }
             Event::Loaded(loaded) => match cx.storage.finish_peek(loaded.load) {
                 Some(Peeker::Command(id)) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
-                Some(Peeker::Promotion) => queues.on_loaded_for_promotion(cx, &loaded),
+                Some(Peeker::Promotion) => {
+                    queues.store_events().on_loaded_for_promotion(cx, &loaded)
+                }
                 Some(Peeker::Retention) => queues.retention(cx).on_loaded(&loaded),
                 Some(Peeker::Preservation) => preservation.on_loaded(*loaded),
-                None => queues.on_loaded(cx, &loaded),
+                None => queues.store_events().on_loaded(cx, &loaded),
             },
-            Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),
+            Event::EntriesLoaded(loaded) => queues.store_events().on_entries_loaded(cx, *loaded),
             Event::LargeWritten { id, written } => {
                 cx.storage.large().on_written(id, written, &mut cx.outbox)
             }

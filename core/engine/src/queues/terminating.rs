@@ -69,7 +69,7 @@ impl Evictor<'_> {
         let Some(slot) = self.queues.driver().slots.find_live(id) else {
             return;
         };
-        if self.queues.must_postpone_deletion(id) {
+        if self.queues.lifecycle().must_postpone_deletion(id) {
             return self
                 .queues
                 .evictions_mut()
@@ -82,7 +82,7 @@ impl Evictor<'_> {
         let queue = &slots[slot];
         let first_letter = match self.disposal_of(queue, eviction.disposal) {
             Disposal::Keep if !queue.is_unused() || self.queues.is_referenced(queue) => {
-                self.queues.withdraw_deletion(self.cx, id);
+                self.queues.lifecycle().withdraw_deletion(self.cx, id);
                 self.queues.publisher().remove_seal(self.cx, id);
                 return self
                     .cx
@@ -104,7 +104,7 @@ impl Evictor<'_> {
         if has_letters || has_work {
             self.make_terminating(slot, first_letter);
         } else {
-            self.queues.delete(self.cx, id, eviction.reason);
+            self.queues.lifecycle().delete(self.cx, id, eviction.reason);
         }
         self.queues.publisher().remove_seal(self.cx, id);
     }
@@ -201,7 +201,7 @@ impl Evictor<'_> {
         let named = &mut queues.evictions_mut().evictions.named;
         let nameless = Vec::from_iter(named.extract_if(.., |id, _| topology.is_terminating(*id)));
         for (id, first_letter) in nameless {
-            let deleter = queues.deleter_of(id);
+            let deleter = queues.lifecycle().deleter_of(id);
             queues.evictions_mut().driver.change(cx, id, |queue, _, _| {
                 queue.remove_as(&deleter).salvage(first_letter)
             });
@@ -217,7 +217,9 @@ impl Evictor<'_> {
         });
         for id in Vec::from_iter(finished) {
             queues.evictions_mut().evictions.terminating.remove(&id);
-            queues.delete(cx, id, DiscardReason::QueueDeleted);
+            queues
+                .lifecycle()
+                .delete(cx, id, DiscardReason::QueueDeleted);
             cx.storage
                 .set_meta(MetaKind::Terminating, id.encode(), None);
         }
@@ -232,7 +234,7 @@ fn close(queues: &mut QueueSet, cx: &mut Context, slot: usize, first_letter: Seq
     evictions.terminating.insert(id);
     evictions.named.insert(id, first_letter);
 
-    queues.disconnect(cx, slot);
+    queues.lifecycle().disconnect(cx, slot);
 }
 
 /// Restores a terminating queue. Every shard must do so, because it frees the name.

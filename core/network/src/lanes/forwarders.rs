@@ -189,7 +189,9 @@ impl Forwarders {
             };
             forwarder.store(host.cx, queue.id);
             self.insert(queue.id, topic, forwarder);
-            host.queues.create(host.cx, host.topology, queue);
+            host.queues
+                .lifecycle()
+                .create(host.cx, host.topology, queue);
         }
     }
 
@@ -216,7 +218,7 @@ impl Forwarders {
         }
 
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), None);
-        queues.delete(cx, id, reason);
+        queues.lifecycle().delete(cx, id, reason);
     }
 
     /// Gives a forwarder's messages to another subscriber set, which has no forwarder for the topic

@@ -90,7 +90,9 @@ impl Lanes {
                     .define_temporary(host.cx, advert.name.clone(), from.principal.user())
         {
             let proxy = queue.id;
-            host.queues.create(host.cx, host.topology, queue);
+            host.queues
+                .lifecycle()
+                .create(host.cx, host.topology, queue);
             self.at(host, proxy, |queue_lanes, _| {
                 if let Some(path) = &mut queue_lanes.reply_path {
                     path.hops = hops - 1;
@@ -139,7 +141,7 @@ impl QueueLanes {
             && path.creating_broker != env.broker()
             && let Some(why) = path.steer(env, &mut self.pairings)
         {
-            env.queues.delete_temporary(env.cx, env.id, why);
+            env.queues.lifecycle().delete_temporary(env.cx, env.id, why);
         }
 
         // Neither end of these lanes survives its queue, so no state remains to reconcile with.

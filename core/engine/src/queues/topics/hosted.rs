@@ -207,7 +207,10 @@ impl Subscriptions<'_> {
             ref settings,
         } = queue;
         if id.kind() != QueueKind::Subscription || id.is_transient() {
-            return self.queues.create(self.cx, self.topology, queue);
+            return self
+                .queues
+                .lifecycle()
+                .create(self.cx, self.topology, queue);
         }
 
         // The queue's own shard writes the creation record, so that it is stored before any other
@@ -221,6 +224,7 @@ impl Subscriptions<'_> {
             reserved: FIRST_RESERVE,
         });
         self.queues
+            .lifecycle()
             .insert(self.cx, self.topology, queue, 1, FIRST_RESERVE);
     }
 
@@ -233,7 +237,7 @@ impl Subscriptions<'_> {
             return;
         };
         if !driver.slots[slot].has_work_in_progress() {
-            return self.queues.delete(self.cx, id, reason);
+            return self.queues.lifecycle().delete(self.cx, id, reason);
         }
 
         hosted.named.remove(&id);
