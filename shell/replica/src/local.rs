@@ -16,6 +16,7 @@ use crate::{POISONED, Raft, lock};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::{EntryId, LeaderId, random};
+use packhorse_journal::Volume;
 use packhorse_os::continuous_now;
 use std::collections::BTreeSet;
 use std::io;
@@ -236,6 +237,8 @@ impl Local {
         let applied = storage.mirror.applied();
         let capacity_bytes = storage.mirror.capacity_bytes();
         let volume = storage.mirror.disk().volume();
+        let watermark_bytes = volume.map_or(0, |volume| self.watermark_bytes(volume));
+        let is_complete = storage.mirror.is_complete();
         let has_users = storage.mirror.value(Key::Users).is_some();
         Stage::Joined(self.with(|state| Standing {
             set_id: storage.identity.set_id,
@@ -245,10 +248,17 @@ impl Local {
             avoids_leading: state.suspicion.is_some() || state.resignation.is_some(),
             capacity_bytes,
             free_bytes: volume.map(|volume| volume.free_bytes),
+            watermark_bytes,
+            is_complete,
             broker_ms: state.broker_ms(),
             has_users,
             is_dissolved: state.is_dissolved,
         }))
+    }
+
+    fn watermark_bytes(&self, volume: Volume) -> u64 {
+        let options = &self.options;
+        packhorse_journal::watermark_bytes(options.segment_bytes, volume, options.min_free_bytes)
     }
 
     pub(crate) fn greeting(&self, receiver: &str) -> Box<Greeting> {

@@ -43,14 +43,10 @@ pub struct MemberReport {
     pub lag_bytes: Option<u64>,
     /// The free space of its disk.
     pub free_bytes: Option<u64>,
+    /// That is less than the leader requires.
+    pub is_low_on_space: bool,
     /// Why it is unreachable.
     pub problem: Option<String>,
-}
-
-impl MemberReport {
-    fn is_low_on_space(&self, watermark: u64) -> bool {
-        self.free_bytes.is_some_and(|free| free < watermark)
-    }
 }
 
 /// A condition that needs an operator's attention.
@@ -104,11 +100,13 @@ pub(crate) fn report(local: &Local) -> Report {
     let mut contacts = local.peers.contacts();
     contacts.push((own.name.clone(), Contact::Answered(Box::new(own.clone()))));
 
+    let watermark = watermark_of(local, &contacts, leader.as_ref().unwrap_or(&own.name));
+
     let mut members = Vec::new();
     for member in own.members.all() {
         let contact = contacts.iter().find(|(name, _)| *name == member.name);
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
-        let mut described = describe(member, standing, leader.as_deref(), &voters);
+        let mut described = describe(member, standing, leader.as_deref(), &voters, watermark);
         let is_behind = stalled.contains(&member.name) || must_copy(local, &described);
         if described.role == Role::Follower && is_behind {
             described.role = Role::CatchingUp;
@@ -117,13 +115,12 @@ pub(crate) fn report(local: &Local) -> Report {
     }
     add_lag(local, &mut members);
 
-    let watermark = watermark_bytes(local);
     let mut voting: usize = 0;
     let mut voting_with_space: usize = 0;
     for member in &members {
         if matches!(member.role, Role::Leader | Role::Follower) {
             voting += 1;
-            voting_with_space += usize::from(!member.is_low_on_space(watermark));
+            voting_with_space += usize::from(!member.is_low_on_space);
         }
     }
 
@@ -148,20 +145,13 @@ pub(crate) fn report(local: &Local) -> Report {
     report
 }
 
-/// Returns the free space that the leader requires of a majority, or 0 if unknown. Its default
-/// depends on the leader's disk, so only the leader knows it.
-fn watermark_bytes(local: &Local) -> u64 {
-    if local.with(|state| state.serves()).is_none() {
-        return 0;
+/// Returns the free space that the member `name` requires of a majority, or 0 if unknown.
+fn watermark_of(local: &Local, contacts: &[(String, Contact)], name: &str) -> u64 {
+    let contact = contacts.iter().find(|(other, _)| other == name);
+    match standing_of(local, contact.map(|(_, contact)| contact)) {
+        Ok(Some(standing)) => standing.watermark_bytes,
+        _ => 0,
     }
-
-    let storage = local.storage.get();
-    let Some(volume) = storage.and_then(|storage| storage.mirror.disk().volume()) else {
-        return 0;
-    };
-
-    let options = &local.options;
-    packhorse_journal::watermark_bytes(options.segment_bytes, volume, options.min_free_bytes)
 }
 
 /// Returns whether the log no longer has what a member lacks.
@@ -170,7 +160,7 @@ fn must_copy(local: &Local, member: &MemberReport) -> bool {
         return false;
     };
     if member.member.name == local.options.name {
-        return !storage.mirror.is_complete();
+        return false;
     }
 
     let purged = storage.log.with(|state| state.purged);
@@ -198,22 +188,27 @@ fn describe(
     standing: Result<Option<Standing>, String>,
     leader: Option<&str>,
     voters: &BTreeSet<ReplicaId>,
+    watermark: u64,
 ) -> MemberReport {
     let role = match &standing {
         Err(_) => Role::Unreachable,
         Ok(_) if leader == Some(&member.name) => Role::Leader,
-        Ok(Some(standing)) if voters.contains(&standing.replica()) => Role::Follower,
+        Ok(Some(standing)) if standing.is_complete && voters.contains(&standing.replica()) => {
+            Role::Follower
+        }
         Ok(_) => Role::CatchingUp,
     };
 
     let joined = standing.clone().ok().flatten();
+    let free_bytes = joined.and_then(|standing| standing.free_bytes);
     MemberReport {
         member: member.clone(),
         role,
         applied: joined.and_then(|standing| standing.applied),
         lag_entries: None,
         lag_bytes: None,
-        free_bytes: joined.and_then(|standing| standing.free_bytes),
+        free_bytes,
+        is_low_on_space: free_bytes.is_some_and(|free| free < watermark),
         problem: standing.err(),
     }
 }
@@ -313,7 +308,7 @@ fn space_alarm(report: &Report, watermark: u64) -> Option<Alarm> {
     let mut low = Vec::new();
     for member in &report.members {
         if let Some(free_bytes) = member.free_bytes
-            && member.is_low_on_space(watermark)
+            && member.is_low_on_space
         {
             let name = &member.member.name;
             low.push(format!("member {name} has {} MiB free", free_bytes >> 20));
@@ -326,7 +321,7 @@ fn space_alarm(report: &Report, watermark: u64) -> Option<Alarm> {
     Some(Alarm {
         code: "replica-disk-low",
         text: format!(
-            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there",
+            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there, or let a member with more space lead (`packhorse replica hand-over`)",
             low.join(", "),
             watermark.div_ceil(1 << 20)
         ),

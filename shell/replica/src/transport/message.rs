@@ -130,6 +130,10 @@ pub(crate) struct Standing {
     pub(crate) capacity_bytes: Option<u64>,
     /// The free space of its disk.
     pub(crate) free_bytes: Option<u64>,
+    /// The free space that it requires of a majority when it leads. The default depends on its disk.
+    pub(crate) watermark_bytes: u64,
+    /// See [`Mirror::is_complete`](crate::mirror::Mirror::is_complete).
+    pub(crate) is_complete: bool,
     /// The broker's time, if it has followed that since a leader served.
     pub(crate) broker_ms: Option<u64>,
     pub(crate) has_users: bool,
@@ -144,6 +148,8 @@ struct_codec!(Standing {
     avoids_leading,
     capacity_bytes,
     free_bytes,
+    watermark_bytes,
+    is_complete,
     broker_ms,
     has_users,
     is_dissolved

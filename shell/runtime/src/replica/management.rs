@@ -114,6 +114,20 @@ fn describe(report: MemberReport) -> ReplicaMember {
 
 /// Checks that the named member, or else any, can take over.
 fn check_successor(report: &Report, name: Option<&str>) -> Result<(), String> {
+    let chosen = report
+        .members
+        .iter()
+        .find(|member| Some(member.member.name.as_str()) == name);
+    if let Some(chosen) = chosen
+        && chosen.is_low_on_space
+        && chosen.role == Role::Follower
+    {
+        let name = &chosen.member.name;
+        return Err(format!(
+            "member {name} is low on disk space, so producers would stop"
+        ));
+    }
+
     let can_take_over = |other: &MemberReport| {
         other.role == Role::Follower && name.is_none_or(|name| name == other.member.name)
     };

@@ -142,6 +142,10 @@ fn a_follower_that_is_low_on_space_is_named_and_does_not_count() {
     has(&status, "tolerated failures: 0");
     has(&status, "member c has 1");
     has(&status, "a majority have 32 MiB");
+    until("the follower's alarm", || {
+        set.has_alarm("b", "replica-disk-low")
+    });
+    has(&set.done("b", "replica status"), "tolerated failures: 0");
     set.send("a", "served");
 
     set.kill("b");
