@@ -23,6 +23,7 @@ pub mod definitions;
 pub mod escape;
 pub mod filter;
 pub mod impact;
+pub mod merge;
 pub mod messages;
 pub mod network;
 pub mod nodes;

@@ -11,6 +11,25 @@ macro_rules! field {
     }};
 }
 
+/// Implements [`Merge`](crate::merge::Merge) with a [`Rule`](crate::merge::Rule) for every field.
+macro_rules! merge_rules {
+    ($type:ident { $($rule:ident $(($inner:ident))? : $($field:ident),+;)+ }) => {
+        // The pattern is exhaustive, so a field without a rule does not compile.
+        const _: fn(&$type) = |$type { $($($field: _,)+)+ }| ();
+
+        impl $crate::merge::Merge for $type {
+            const RULES: $crate::merge::Rules =
+                merge_rules!(@list $([$rule $(($inner))?]: $($field),+;)+);
+        }
+    };
+    (@list $($rule:tt: $($field:ident),+;)+) => {
+        $crate::merge::Rules(&[$($((stringify!($field), merge_rules!(@rule $rule)),)+)+])
+    };
+    (@rule [$rule:ident $(($inner:ident))?]) => {
+        $crate::merge::Rule::$rule $((<$inner as $crate::merge::Merge>::RULES))?
+    };
+}
+
 /// Declares an enum that is a string in JSON. The variant `Unknown` keeps a word of a newer broker,
 /// and is not in the schema.
 macro_rules! keywords {

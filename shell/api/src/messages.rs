@@ -80,6 +80,11 @@ pub struct MessageCount {
     pub partial: bool,
 }
 
+merge_rules!(MessageCount {
+    Sum: messages;
+    Any: partial;
+});
+
 /// The confirm of a published message.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

@@ -56,6 +56,15 @@ pub struct Queue {
     pub warnings: Vec<String>,
 }
 
+merge_rules!(Queue {
+    Own: name, id, shard, settings, impact, warnings;
+    Flattened(Counts): counts;
+    Max: oldest_age_ms, retained_since_ms;
+    Any: paused, full;
+    First: full_limit;
+    Sum: retained, retained_bytes, restorable, restorable_bytes, unretained_total;
+});
+
 /// Statistics of one queue, or their sums over all queues.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -107,6 +116,13 @@ pub struct Counts {
     /// Messages moved to another queue by an operator.
     pub moved_total: u64,
 }
+
+merge_rules!(Counts {
+    Sum: ready, scheduled, acquired, removing, moving, damaged, staged, prepared_in, prepared_out,
+        depth, bytes, consumers, credit, blocked_producers, enqueued_total, acknowledged_total,
+        redelivered_total, duplicates_total, expired_total, dead_lettered_total, purged_total,
+        moved_total;
+});
 
 /// One page of queues.
 #[derive(Deserialize, Serialize)]

@@ -37,6 +37,10 @@ pub struct RetainedSpace {
     pub deleted_queue_bytes: u64,
 }
 
+merge_rules!(RetainedSpace {
+    Sum: retained, retained_bytes, restorable, restorable_bytes, deleted_queue_bytes;
+});
+
 /// The messages with one message id or correlation id, and where they were looked for.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -53,6 +57,12 @@ pub struct Trace {
     /// Whether the search ended early, at its time limit or at the limit on copies.
     pub partial: bool,
 }
+
+merge_rules!(Trace {
+    Own: copies, unroutable, searched;
+    Sum: unlisted;
+    Any: partial;
+});
 
 impl Trace {
     /// Returns whether a message with the id is known to have found no queue.
@@ -228,6 +238,11 @@ pub struct RestorableList {
     /// A restore with this `since` undoes only the removals that follow this response.
     pub next_since_ms: i64,
 }
+
+merge_rules!(RestorableList {
+    Own: removals, next;
+    Min: next_since_ms;
+});
 
 impl RestorableList {
     /// See [`Restorable::merge`].

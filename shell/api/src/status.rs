@@ -91,6 +91,14 @@ pub struct Status {
     pub process: ProcessStatus,
 }
 
+merge_rules!(Status {
+    Own: version, name, broker_id, state, uptime_ms, shards, totals, discarded, retention, store,
+        disk, compaction, scrub, transactions, database, redundancy, replica_set, blocked, alarms,
+        warnings, process;
+    Sum: connections, sessions, links, memory_bytes;
+    Shared: queues;
+});
+
 /// Journal statistics.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

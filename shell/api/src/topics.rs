@@ -20,6 +20,12 @@ pub struct Topic {
     pub forwarding: u64,
 }
 
+merge_rules!(Topic {
+    Own: name;
+    Shared: subscriptions;
+    Sum: published_total, unrouted_total, pending, forwarding;
+});
+
 /// One page of topics.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -59,6 +65,12 @@ pub struct Subscription {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
+
+merge_rules!(Subscription {
+    Own: queue, topic, name, client_id, durable, shared, selector, no_local, configured, impact,
+        warnings;
+    Sum: consumers, messages, bytes;
+});
 
 /// One page of subscriptions.
 #[derive(Deserialize, Serialize)]

@@ -224,6 +224,11 @@ pub struct TransactionStats {
     pub remembered: u64,
 }
 
+merge_rules!(TransactionStats {
+    Sum: local, branches, in_doubt, heuristic, heuristic_decisions, remembered;
+    Max: in_doubt_age_ms;
+});
+
 responses!(TransactionPage, Shown, Decided);
 pages!(TransactionPage.transactions: Transaction);
 

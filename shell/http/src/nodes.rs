@@ -129,7 +129,7 @@ impl Scope {
 
         let target = named.or(owner);
         let needs_all = on_all == Some(true);
-        if needs_all && (target.is_some() || reach == Reach::One) {
+        if needs_all && (target.is_some() || matches!(reach, Reach::One)) {
             let rule = "omitted, because the request names something on one node";
             return Err(invalid_parameter(CLUSTER, "true", rule));
         }
@@ -159,7 +159,7 @@ struct ClusterRequest {
 
 impl ClusterRequest {
     async fn run(&self, request: Request, next: Next) -> Result<Response, Problem> {
-        if self.reach == Reach::Download {
+        if matches!(self.reach, Reach::Download) {
             return downloads::run(self, request, next).await;
         }
         if deletion::is_shared(self, request.method()).await {
@@ -169,7 +169,7 @@ impl ClusterRequest {
 
         let scope = &self.scope;
         if scope.remote.is_none() && !self.is_replay() {
-            if self.reach == Reach::Change && !scope.needs_all {
+            if matches!(self.reach, Reach::Change) && !scope.needs_all {
                 return Ok(changes::on_this_node(self.run_here(request, next).await));
             }
             if self.stays_here() {
@@ -200,9 +200,9 @@ impl ClusterRequest {
         let is_in_database = self.nodes.app.node.holder.get().is_some()
             && self.route.starts_with("/api/v1/transactions")
             && self.query.get("kind").is_none_or(|kind| kind != "local");
-        let is_limited_to_here = self.scope.is_for_one && self.reach != Reach::Change;
+        let is_limited_to_here = self.scope.is_for_one && !matches!(self.reach, Reach::Change);
 
-        is_limited_to_here || is_in_database || self.reach == Reach::One
+        is_limited_to_here || is_in_database || matches!(self.reach, Reach::One)
     }
 
     /// Reads the body, and sends the request to the node that it names, or else to all.
@@ -238,7 +238,7 @@ impl ClusterRequest {
             return Ok(self.nodes.ask(node, &call).await.labeled());
         }
 
-        if self.reach == Reach::Change {
+        if matches!(self.reach, Reach::Change) {
             changes::prepare(&self.route, &mut call)?;
             head.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
         }
@@ -267,12 +267,12 @@ impl ClusterRequest {
                 lists::merge(answers, list, statistics, self.query.limit()?)
             }
             Reach::Chained(list) => lists::chain(nodes, local, call, list, &self.query).await?,
-            Reach::Joined(fields) => lists::join(nodes.ask_all(local, call).await, fields),
+            Reach::Trace => lists::join_traces(nodes.ask_all(local, call).await),
             Reach::Restorable => lists::join_removals(nodes.ask_all(local, call).await),
             Reach::Change if self.route.ends_with("/restore") => {
                 restoration::run(self, local, call).await?
             }
-            Reach::Change => changes::combine(nodes.ask_all(local, call).await, call),
+            Reach::Change => changes::combine(nodes, nodes.ask_all(local, call).await, call).await,
             Reach::Anywhere | Reach::One | Reach::Download => {
                 let here = local.await;
                 // A message that has left this node may since have returned on another.
@@ -416,7 +416,7 @@ pub(crate) async fn queue(nodes: &Nodes, name: &str, on_all: bool) -> Option<Que
     let call = Call::get(&format!("/api/v1/queues/{}", crate::service::encode(name)));
     let answers = nodes.ask_all(local, &call).await;
 
-    let mut body = answers::sum(answers, &[]).body;
+    let mut body = answers::sum(answers, reach::Statistics::of::<Queue>(&[])).body;
     packhorse_api::nodes::widen(&mut body);
     packhorse_api::Response::from_json(&body).ok()
 }

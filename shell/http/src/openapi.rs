@@ -153,19 +153,19 @@ fn describe_cluster(document: &mut serde_json::Value) {
             "Run the request only on this node of the cluster",
         ));
 
-        let text = if reach == Reach::Change {
+        let text = if matches!(reach, Reach::Change) {
             "Act on every node"
-        } else if reach == Reach::Download {
+        } else if matches!(reach, Reach::Download) {
             "Include the messages of every node"
         } else {
             "With `false`, ask no other node"
         };
-        if reach != Reach::One && !path.ends_with("/backup") {
+        if !matches!(reach, Reach::One) && !path.ends_with("/backup") {
             parameters.push(parameter("cluster", "boolean", text));
         }
 
         operation["parameters"] = parameters.into();
-        if reach == Reach::Download {
+        if matches!(reach, Reach::Download) {
             continue;
         }
         let schema = response_schema(document, method, path);

@@ -132,6 +132,14 @@ fn mark_if_incomplete(json: &Value, sum: String) -> String {
 
 /// Returns a field for display: the sum over the cluster if there is one.
 pub(crate) fn field_text(json: &Value, field: &str) -> Option<String> {
+    // A flag of the cluster, such as `paused`, may hold on only some of its nodes.
+    let mut nodes = parts(json);
+    nodes.retain(|node| node.json[field] == true);
+    if !nodes.is_empty() {
+        let names = Vec::from_iter(nodes.iter().map(|node| node.name)).join(", ");
+        return Some(format!("true on {}", escape(&names)));
+    }
+
     if let Some(sum) = json[CLUSTER].get(field) {
         return Some(mark_if_incomplete(json, text(sum)));
     }

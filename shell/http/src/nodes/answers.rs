@@ -1,15 +1,20 @@
 //! The answer of one node, and the sums over several. In a list of answers, this node's is the
 //! first.
 
+use super::reach::Statistics;
 use crate::problem::Problem;
 use crate::values::count_messages;
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use packhorse_api::field;
+use packhorse_api::merge::{Merge, Rule, Rules};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
 use packhorse_api::operations::Operation;
+use packhorse_api::queues::Counts;
+use packhorse_api::retention::RetainedSpace;
 use packhorse_api::status::Status;
+use packhorse_api::transactions::TransactionStats;
 use serde_json::{Map, Value, json};
 
 /// The fields of the status that are listed for each node.
@@ -86,17 +91,22 @@ impl NodeAnswer {
     /// Returns whether the answer leaves open what the node has: it is neither a success nor "not
     /// found".
     pub(super) fn is_unknown(&self) -> bool {
-        !self.is_ok() && (self.status != 404 || self.body["code"] == "unknown-path")
+        !self.is_ok() && (self.status != 404 || self.code() == "unknown-path")
     }
 
     /// Returns whether the node gave no answer of its own.
     pub(super) fn is_unavailable(&self) -> bool {
-        self.body["code"] == "node-unavailable"
+        self.code() == "node-unavailable"
     }
 
     /// Returns when the explained message left its queue, if it is a retained one.
     pub(super) fn left_ms(&self) -> Option<i64> {
         self.body["message"]["retained"]["left_ms"].as_i64()
+    }
+
+    /// Returns the stable code of a refusal.
+    pub(super) fn code(&self) -> &str {
+        self.body["code"].as_str().unwrap_or_default()
     }
 
     pub(super) fn detail(&self) -> &str {
@@ -251,7 +261,7 @@ pub(super) fn locate(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
     }
 }
 
-pub(super) fn sum(answers: Vec<NodeAnswer>, statistics: &[&str]) -> NodeAnswer {
+pub(super) fn sum(answers: Vec<NodeAnswer>, statistics: Statistics) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
         return refusal;
     }
@@ -268,30 +278,24 @@ pub(super) fn sum(answers: Vec<NodeAnswer>, statistics: &[&str]) -> NodeAnswer {
 pub(super) fn sum_copies(
     answers: &[NodeAnswer],
     copies: Vec<Option<Value>>,
-    statistics: &[&str],
+    statistics: Statistics,
 ) -> Value {
     let mut sums = Map::new();
     for copy in copies.iter().flatten() {
-        add(&mut sums, copy);
+        statistics.rules.merge(&mut sums, copy);
     }
 
     let entries = answers
         .iter()
         .zip(&copies)
-        .map(|(answer, copy)| answer.entry(copy.as_ref(), statistics))
+        .map(|(answer, copy)| answer.entry(copy.as_ref(), statistics.per_node))
         .collect();
     let is_absent = copies[0].is_none();
     let mut item = copies.into_iter().flatten().next().unwrap_or_default();
     if is_absent {
         // The copy is another node's, so its statistics must not appear as this node's.
-        for (field, sum) in &sums {
-            item[field] = if field.ends_with("age_ms") || field.ends_with("since_ms") {
-                Value::Null
-            } else if sum.is_boolean() {
-                false.into()
-            } else {
-                0.into()
-            };
+        for field in sums.keys() {
+            item[field] = statistics.rules.of(field).map_or(Value::Null, Rule::absent);
         }
     }
 
@@ -304,49 +308,47 @@ pub(super) fn sum_copies(
     item
 }
 
-/// Adds the statistics of an object. Ages, and counts of what all nodes share, take the maximum.
-fn add(sums: &mut Map<String, Value>, object: &Value) {
-    for (field, value) in object.as_object().into_iter().flatten() {
-        let before = sums.get(field).unwrap_or_default();
-        let total = before.as_u64().unwrap_or(0);
-        let sum = match (field.as_str(), value.as_u64()) {
-            ("paused" | "full" | "partial", _) => (*value == true || *before == true).into(),
-            ("shard" | "shards" | "uptime_ms", _) | (_, None) => continue,
-            (
-                "queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms"
-                | "retained_since_ms",
-                Some(part),
-            ) => total.max(part).into(),
-            ("next_since_ms", Some(part)) => before.as_u64().unwrap_or(part).min(part).into(),
-            (_, Some(part)) => total.saturating_add(part).into(),
-        };
-        sums.insert(field.clone(), sum);
-    }
-}
-
 pub(super) fn status(answers: Vec<NodeAnswer>) -> NodeAnswer {
-    let groups = ["totals", "transactions", "discarded"].map(|group| {
+    let statuses = Vec::from_iter(answers.iter().filter_map(NodeAnswer::found));
+    let merge = |group: &'static str, rules: Rules| {
         let mut sums = Map::new();
-        for status in answers.iter().filter_map(NodeAnswer::found) {
-            add(&mut sums, &status[group]);
+        for status in &statuses {
+            rules.merge(&mut sums, &status[group]);
         }
         (group, sums)
-    });
+    };
+
+    let mut groups = vec![
+        merge(field!(Status.totals), Counts::RULES),
+        merge(field!(Status.transactions), TransactionStats::RULES),
+        (field!(Status.discarded), sum_discards(&statuses)),
+    ];
 
     // This group is null on a node that serves no clients.
-    let mut retention = Map::new();
-    for status in answers.iter().filter_map(NodeAnswer::found) {
-        add(&mut retention, &status[field!(Status.retention)]);
+    let (group, retention) = merge(field!(Status.retention), RetainedSpace::RULES);
+    if !retention.is_empty() {
+        groups.push((group, retention));
     }
 
-    let mut answer = sum(answers, STATUS);
+    let mut answer = sum(answers, Statistics::of::<Status>(STATUS));
     if answer.is_ok() {
         for (group, sums) in groups {
             answer.body[CLUSTER][group] = sums.into();
         }
-        if !retention.is_empty() {
-            answer.body[CLUSTER][field!(Status.retention)] = retention.into();
-        }
     }
     answer
+}
+
+/// Sums the discarded messages for each reason.
+fn sum_discards(statuses: &[&Value]) -> Map<String, Value> {
+    let mut sums = Map::new();
+    for status in statuses {
+        let counts = status[field!(Status.discarded)].as_object();
+        for (reason, count) in counts.into_iter().flatten() {
+            if let Some(sum) = Rule::Sum.combine(sums.get(reason), count) {
+                sums.insert(reason.clone(), sum);
+            }
+        }
+    }
+    sums
 }

@@ -2,12 +2,14 @@
 
 use super::answers::{NodeAnswer, cluster, failure, label, sum, sum_copies};
 use super::calls::{Call, Nodes};
-use super::reach::List;
+use super::reach::{List, Statistics};
 use super::with_parameter;
 use crate::problem::Problem;
 use crate::request::Parameters;
 use futures_util::future::BoxFuture;
+use packhorse_api::merge::Merge;
 use packhorse_api::nodes::{CLUSTER, items};
+use packhorse_api::retention::Trace;
 use packhorse_api::retention::{Restorable, RestorableList};
 use packhorse_api::{Response, field};
 use packhorse_model::{SortedMap, SortedSet};
@@ -18,7 +20,7 @@ use serde_json::{Value, json};
 pub(super) fn merge(
     mut answers: Vec<NodeAnswer>,
     list: List,
-    statistics: &[&str],
+    statistics: Statistics,
     limit: usize,
 ) -> NodeAnswer {
     if let Some(refusal) = failure(&answers) {
@@ -58,9 +60,18 @@ pub(super) fn merge(
     NodeAnswer::combined(body)
 }
 
+pub(super) fn join_traces(answers: Vec<NodeAnswer>) -> NodeAnswer {
+    let lists = [
+        field!(Trace.copies),
+        field!(Trace.searched),
+        field!(Trace.unroutable),
+    ];
+    join::<Trace>(answers, &lists)
+}
+
 /// Joins the lists of a report, and names the node in each item.
-pub(super) fn join(answers: Vec<NodeAnswer>, lists: &[&str]) -> NodeAnswer {
-    let mut combined = sum(answers.clone(), &[]);
+fn join<Report: Merge>(answers: Vec<NodeAnswer>, lists: &[&str]) -> NodeAnswer {
+    let mut combined = sum(answers.clone(), Statistics::of::<Report>(&[]));
     if !combined.is_ok() {
         return combined;
     }
@@ -86,7 +97,7 @@ pub(super) fn join_removals(answers: Vec<NodeAnswer>) -> NodeAnswer {
     let cursors = answers.iter().map(|answer| &answer.body["next"]);
     let next = cursors.filter_map(Value::as_str).min().map(str::to_owned);
 
-    let mut combined = join(answers, &[LIST]);
+    let mut combined = join::<RestorableList>(answers, &[LIST]);
     if !combined.is_ok() {
         return combined;
     }

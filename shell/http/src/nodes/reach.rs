@@ -2,9 +2,15 @@
 
 use crate::request::Parameters;
 use axum::http::Method;
+use packhorse_api::field;
+use packhorse_api::merge::{Merge, Rules};
+use packhorse_api::messages::MessageCount;
+use packhorse_api::queues::{Counts, Queue};
+use packhorse_api::retention::RetainedSpace;
+use packhorse_api::topics::{Subscription, Topic};
 
 /// How the answers of the nodes combine. Each of these routes can also be directed at one node.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 pub(crate) enum Reach {
     Status,
     Explanation,
@@ -16,8 +22,8 @@ pub(crate) enum Reach {
     Names,
     /// A list of objects that each belong to one node, listed node after node.
     Chained(List),
-    /// A report whose lists with these names are joined whole. Its statistics are summed.
-    Joined(&'static [&'static str]),
+    /// The trace of a message, whose lists are joined whole.
+    Trace,
     /// The list of removals, of which each node has its own parts.
     Restorable,
     /// An object on one node, which any node can look up by the same name.
@@ -30,10 +36,24 @@ pub(crate) enum Reach {
     Change,
 }
 
-/// The names of the fields that are shown for each node.
-type Statistics = &'static [&'static str];
+/// How the statistics of one type of response combine.
+#[derive(Clone, Copy)]
+pub(crate) struct Statistics {
+    pub(super) rules: Rules,
+    /// The fields that are also shown for each node.
+    pub(super) per_node: &'static [&'static str],
+}
 
-#[derive(Clone, Copy, PartialEq)]
+impl Statistics {
+    pub(super) const fn of<T: Merge>(per_node: &'static [&'static str]) -> Statistics {
+        Statistics {
+            rules: T::RULES,
+            per_node,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
 pub(crate) struct List {
     /// The field with the items.
     pub(super) field: &'static str,
@@ -41,25 +61,37 @@ pub(crate) struct List {
     pub(super) key: &'static str,
 }
 
-const QUEUE: Statistics = &[
-    "depth",
-    "ready",
-    "acquired",
-    "scheduled",
-    "moving",
-    "bytes",
-    "retained_bytes",
-    "consumers",
-    "paused",
-];
-const TOPIC: Statistics = &[
-    "subscriptions",
-    "published_total",
-    "unrouted_total",
-    "pending",
-    "forwarding",
-];
-const SUBSCRIPTION: Statistics = &["messages", "bytes", "consumers"];
+const QUEUE: Statistics = Statistics::of::<Queue>(&[
+    field!(Counts.depth),
+    field!(Counts.ready),
+    field!(Counts.acquired),
+    field!(Counts.scheduled),
+    field!(Counts.moving),
+    field!(Counts.bytes),
+    field!(Queue.retained_bytes),
+    field!(Counts.consumers),
+    field!(Queue.paused),
+    field!(Queue.full),
+    field!(Queue.full_limit),
+]);
+const TOPIC: Statistics = Statistics::of::<Topic>(&[
+    field!(Topic.subscriptions),
+    field!(Topic.published_total),
+    field!(Topic.unrouted_total),
+    field!(Topic.pending),
+    field!(Topic.forwarding),
+]);
+const SUBSCRIPTION: Statistics = Statistics::of::<Subscription>(&[
+    field!(Subscription.messages),
+    field!(Subscription.bytes),
+    field!(Subscription.consumers),
+]);
+const COUNT: Statistics =
+    Statistics::of::<MessageCount>(&[field!(MessageCount.messages), field!(MessageCount.partial)]);
+const RETAINED: Statistics = Statistics::of::<RetainedSpace>(&[
+    field!(RetainedSpace.retained),
+    field!(RetainedSpace.retained_bytes),
+]);
 
 impl Reach {
     pub(crate) fn of(method: &Method, route: &str) -> Option<Reach> {
@@ -71,15 +103,15 @@ impl Reach {
             ("GET", "topics") => Reach::Merged(list("topics", "name"), TOPIC),
             ("GET", "subscriptions") => Reach::Merged(list("subscriptions", "queue"), SUBSCRIPTION),
             ("GET", "queues/{name}") => Reach::Sum(QUEUE),
-            ("GET", "queues/{name}/count") => Reach::Sum(&["messages", "partial"]),
+            ("GET", "queues/{name}/count") => Reach::Sum(COUNT),
             ("GET", "topics/{name}") => Reach::Sum(TOPIC),
             ("GET", "subscriptions/{name}") => Reach::Sum(SUBSCRIPTION),
             ("GET", "queues/{name}/explain") => Reach::Explanation,
             ("GET", "dead-letters") => Reach::Names,
             ("GET", "queues/{name}/dead-letters") => Reach::Chained(list("groups", "")),
-            ("GET", "trace") => Reach::Joined(&["copies", "searched", "unroutable"]),
+            ("GET", "trace") => Reach::Trace,
             ("GET", "restorable") => Reach::Restorable,
-            ("GET", "queues/{name}/retained") => Reach::Sum(&["retained", "retained_bytes"]),
+            ("GET", "queues/{name}/retained") => Reach::Sum(RETAINED),
             ("GET", "queues/{name}/retained/messages/{sequence}") => Reach::One,
             ("GET", "queues/{name}/messages" | "queues/{name}/retained/messages") => {
                 Reach::Chained(list("messages", "sequence"))

@@ -303,6 +303,24 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
 }
 
 #[test]
+fn a_queue_that_is_full_or_paused_on_another_node_names_that_node() {
+    let (_dir, [a, b]) = cluster();
+    run(&b, "queue create short --max-messages 1");
+    run(&b, "send short x");
+    run(&b, "queue pause short");
+    await_queue(&a, "short");
+
+    let shown = run(&a, "queue show short");
+    has(&shown, "full true on b");
+    has(&shown, "full_limit messages");
+    has(&shown, "paused true on b");
+
+    let queue = a.queue("short");
+    assert_eq!(queue["full_limit"], Value::Null);
+    assert_eq!(queue["cluster"]["full_limit"], "messages");
+}
+
+#[test]
 fn a_node_that_is_paused_or_down_is_unknown() {
     let (_dir, [a, b, c]) = cluster();
     run(&a, "queue create orders");
