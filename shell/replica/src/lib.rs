@@ -19,6 +19,7 @@ mod disk;
 mod end;
 mod fuzzing;
 mod joining;
+mod lag;
 mod local;
 mod log;
 mod machine;

@@ -20,6 +20,7 @@ use packhorse_journal::Volume;
 use packhorse_os::continuous_now;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -44,6 +45,8 @@ pub(crate) struct Local {
     pub(crate) suspicion: Notify,
     /// Held while files are copied from the leader.
     pub(crate) copying: tokio::sync::Mutex<()>,
+    /// The entry that every follower should have applied by now.
+    pub(crate) expected_index: AtomicU64,
     warned_at: Mutex<Option<Instant>>,
     state: Mutex<State>,
     /// Notified after each [`Local::change`].
@@ -132,6 +135,7 @@ impl Local {
             changed: Notify::new(),
             suspicion: Notify::new(),
             copying: tokio::sync::Mutex::default(),
+            expected_index: AtomicU64::new(0),
             warned_at: Mutex::default(),
             state: Mutex::default(),
             state_changed: Condvar::new(),

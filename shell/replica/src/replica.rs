@@ -5,6 +5,7 @@ mod leadership;
 
 use crate::Raft;
 use crate::end::End;
+use crate::lag::Progress;
 use crate::local::Local;
 use crate::machine::StateMachine;
 use crate::peers::OtherMember;
@@ -19,6 +20,7 @@ use packhorse_consensus::types::{Metrics, random};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
@@ -36,6 +38,7 @@ struct Replica {
     leadership: Leadership,
     backoff: ElectionBackoff,
     stalls: Stalls,
+    progress: Progress,
     checkpoint_at: Instant,
     dissolution: Dissolution,
     /// The mirror was complete at the last update.
@@ -72,6 +75,7 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
         raft,
         backoff: ElectionBackoff::default(),
         stalls: Stalls::default(),
+        progress: Progress::default(),
         checkpoint_at: Instant::now(),
         dissolution: Dissolution::default(),
     };
@@ -121,6 +125,7 @@ impl Replica {
         self.dissolution.update(&local, &others)?;
         self.pace_elections(&metrics);
         self.find_stalled(&metrics, &others);
+        self.follow_progress(&others);
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
         self.report_completion();
@@ -159,6 +164,19 @@ impl Replica {
             );
         }
         local.change(|state| state.stalled = stalled);
+    }
+
+    fn follow_progress(&mut self, others: &[OtherMember]) {
+        let local = &self.local;
+        let positions = others.iter().map(|other| other.standing.applied);
+        let newest = positions.fold(local.storage().mirror.applied(), Option::max);
+
+        let expected = self
+            .progress
+            .update(newest, Instant::now(), local.timing.max_lag());
+        local
+            .expected_index
+            .store(expected.unwrap_or(0), Ordering::Relaxed);
     }
 
     fn report_completion(&mut self) {

@@ -9,6 +9,7 @@ use crate::transport::message::{Stage, Standing};
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::types::ReplicaId;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 /// A member that has copied this often without catching up raises an alarm.
 const MAX_COPY_ROUNDS: u32 = 5;
@@ -20,7 +21,7 @@ pub enum Role {
     Leader,
     /// It votes, and has a copy.
     Follower,
-    /// It gets a copy or has stalled, and so does not count toward the majority.
+    /// It gets a copy, has stalled or is far behind, and so does not count toward the majority.
     CatchingUp,
     /// It does not answer, or cannot be in this set.
     Unreachable,
@@ -107,7 +108,9 @@ pub(crate) fn report(local: &Local) -> Report {
         let contact = contacts.iter().find(|(name, _)| *name == member.name);
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
         let mut described = describe(member, standing, leader.as_deref(), &voters, watermark);
-        let is_behind = stalled.contains(&member.name) || must_copy(local, &described);
+        let is_behind = stalled.contains(&member.name)
+            || is_lagging(local, &described)
+            || must_copy(local, &described);
         if described.role == Role::Follower && is_behind {
             described.role = Role::CatchingUp;
         }
@@ -152,6 +155,10 @@ fn watermark_of(local: &Local, contacts: &[(String, Contact)], name: &str) -> u6
         Ok(Some(standing)) => standing.watermark_bytes,
         _ => 0,
     }
+}
+
+fn is_lagging(local: &Local, member: &MemberReport) -> bool {
+    member.applied.unwrap_or(0) < local.expected_index.load(Ordering::Relaxed)
 }
 
 /// Returns whether the log no longer has what a member lacks.

@@ -56,6 +56,11 @@ impl Timing {
         self.millis(5_000)
     }
 
+    /// How far a follower may be behind and still count as able to make up a majority.
+    pub(crate) fn max_lag(self) -> Duration {
+        self.millis(10_000)
+    }
+
     /// How long a leader waits for its successor.
     pub(crate) fn hand_over(self) -> Duration {
         self.millis(3_000)
