@@ -303,7 +303,7 @@ impl Member {
             let voting = others.filter(|other| matches!(other.role, Role::Leader | Role::Follower));
             if voting.count() < Members::MIN {
                 return Err(format!(
-                    "{} other members must be up and have caught up before member {name} is removed; add its replacement first",
+                    "{} members that are up and have caught up must remain after member {name} is removed; add its replacement first",
                     Members::MIN
                 ));
             }

@@ -160,7 +160,7 @@ impl Replica {
 
         for name in stalled.difference(&before) {
             tracing::warn!(
-                "member {name} is falling behind: it is copying files, or its disk is full or stuck"
+                "member {name} is falling behind: it is copying files, its link is too slow, or its disk is full or stuck"
             );
         }
         local.change(|state| state.stalled = stalled);

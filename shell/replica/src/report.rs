@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 /// A member that has copied this often without catching up raises an alarm.
-const MAX_COPY_ROUNDS: u32 = 5;
+const MAX_COPY_ROUNDS: u32 = 3;
 
 /// What a member does in its set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -74,7 +74,7 @@ fn update_follower(local: &Local, successor: &str) -> Result<(), End> {
 
     local.storage().mirror.checkpoint()?;
     Err(End::Data(format!(
-        "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one"
+        "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one, because `packhorse replica recover` can use it instead"
     )))
 }
 
