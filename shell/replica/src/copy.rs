@@ -88,14 +88,16 @@ pub(crate) async fn serve_chunk(local: &Local, request: ChunkRequest) -> io::Res
                 content: ChunkContent::Absent,
             });
         };
-        if !chunk.is_intact {
+        if chunk.is_damaged() {
             let name = Name::File(request.number);
             return Err(io::Error::other(format!(
                 "replica/{name} fails its checksums"
             )));
         }
 
-        let content = if request
+        let content = if !chunk.is_intact {
+            ChunkContent::Unreadable
+        } else if request
             .known
             .is_some_and(|known| known == digest(&chunk.bytes))
         {

@@ -126,6 +126,14 @@ pub(crate) struct Chunk {
     pub(crate) is_intact: bool,
     /// The file's [`FileEntry::changed`], unless an entry has changed it during the read.
     pub(crate) changed: Option<u64>,
+    /// An entry has written a part of its change, and waits for disk space to write the rest.
+    is_half_written: bool,
+}
+
+impl Chunk {
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.is_intact && !self.is_half_written
+    }
 }
 
 impl Mirror {
@@ -537,7 +545,15 @@ impl Mirror {
         let Some(before) = self.file_by_number(number) else {
             return Ok(None);
         };
-        let read = self.read(number, offset, length);
+
+        let mut read = self.files.read(number, offset, length);
+        let mut is_half_written = false;
+        if !read.as_ref().is_ok_and(|read| read.is_intact) {
+            // With this lock, an entry can be in the middle of a change only because that has failed.
+            let _writing = lock(&self.writing);
+            is_half_written = lock(&self.state).changing == Some(number);
+            read = self.files.read(number, offset, length);
+        }
 
         let state = lock(&self.state);
         let Some(after) = state.by_number.get(&number).copied() else {
@@ -558,6 +574,7 @@ impl Mirror {
             bytes,
             is_intact,
             changed,
+            is_half_written,
         }))
     }
 

@@ -66,7 +66,7 @@ fn is_suspect(local: &Local) -> bool {
 
 fn is_damaged(read: &io::Result<Option<Chunk>>) -> bool {
     match read {
-        Ok(Some(chunk)) => !chunk.is_intact,
+        Ok(Some(chunk)) => chunk.is_damaged(),
         Ok(None) => false,
         Err(_) => true,
     }
@@ -135,7 +135,7 @@ impl Pass<'_> {
                 own = self.read(file, offset, length).await;
             }
 
-            let was_damaged = is_damaged(&own);
+            let is_unchecked = !matches!(&own, Ok(Some(own)) if own.is_intact);
             let verdict = match own {
                 Ok(None) => return Ok(()),
                 Ok(Some(own)) if own.changed != Some(file.changed) => Verdict::Changing,
@@ -146,7 +146,7 @@ impl Pass<'_> {
             };
             match verdict {
                 Verdict::Intact | Verdict::Replace(_) => {}
-                Verdict::Changing => self.is_conclusive &= !was_damaged,
+                Verdict::Changing => self.is_conclusive &= !is_unchecked,
                 Verdict::InDoubt => self.is_conclusive = false,
             }
 

@@ -49,3 +49,23 @@ fn a_later_copy_ends_an_earlier_one() {
     assert!(mirror.continue_copy(earlier, |_| Ok(())).is_err());
     assert!(mirror.continue_copy(later, |_| Ok(())).is_ok());
 }
+
+#[test]
+fn a_change_that_waits_for_disk_space_is_not_taken_for_damage() {
+    let mut half_written = 0;
+    for changes in 0..20 {
+        let Ok(mirror) = Mirror::open(SimulatedDisk::failing_after(changes)) else {
+            continue;
+        };
+        if mirror.apply(&entry_with(0, create("f", 1))).is_err() {
+            continue;
+        }
+        let _ = mirror.apply(&entry_with(1, write("f", 0, b"x")));
+
+        let file = mirror.file(&Path("f".into())).unwrap();
+        let chunk = mirror.read_chunk(file.number, 0, 1).unwrap().unwrap();
+        assert!(!chunk.is_damaged(), "after {changes} changes");
+        half_written += u32::from(!chunk.is_intact);
+    }
+    assert!(half_written > 0);
+}
