@@ -137,6 +137,7 @@ impl Replica {
         let local = &self.local;
         if !metrics.state.is_leader() && local.with(|state| state.leader.is_none()) {
             self.stalls.forget();
+            self.progress = Progress::default();
         }
 
         let mut positions = BTreeMap::new();

@@ -46,6 +46,8 @@ pub struct MemberReport {
     pub free_bytes: Option<u64>,
     /// That is less than the leader requires.
     pub is_low_on_space: bool,
+    /// That is less than it would require itself as the leader.
+    pub lacks_space_to_lead: bool,
     /// Why it is unreachable.
     pub problem: Option<String>,
 }
@@ -216,6 +218,7 @@ fn describe(
         lag_bytes: None,
         free_bytes,
         is_low_on_space: free_bytes.is_some_and(|free| free < watermark),
+        lacks_space_to_lead: joined.is_some_and(|standing| standing.lacks_space_to_lead()),
         problem: standing.err(),
     }
 }
@@ -325,10 +328,17 @@ fn space_alarm(report: &Report, watermark: u64) -> Option<Alarm> {
         return None;
     }
 
+    let is_low_leader =
+        |member: &MemberReport| member.role == Role::Leader && member.is_low_on_space;
+    let advice = if report.members.iter().any(is_low_leader) {
+        ", or let a member with more space lead (`packhorse replica hand-over`)"
+    } else {
+        ""
+    };
     Some(Alarm {
         code: "replica-disk-low",
         text: format!(
-            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there, or let a member with more space lead (`packhorse replica hand-over`)",
+            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there{advice}",
             low.join(", "),
             watermark.div_ceil(1 << 20)
         ),

@@ -139,7 +139,12 @@ impl Leadership {
         }));
 
         let stored = |other: &OtherMember| stored_index(metrics, other.standing.replica());
-        successors.sort_by_key(|other| std::cmp::Reverse(stored(other)));
+        successors.sort_by_key(|other| {
+            (
+                other.standing.lacks_space_to_lead(),
+                std::cmp::Reverse(stored(other)),
+            )
+        });
         successors
     }
 

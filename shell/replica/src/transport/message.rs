@@ -155,6 +155,14 @@ struct_codec!(Standing {
     is_dissolved
 });
 
+impl Standing {
+    /// Returns whether producers would stop if this member led.
+    pub(crate) fn lacks_space_to_lead(&self) -> bool {
+        self.free_bytes
+            .is_some_and(|free| free < self.watermark_bytes)
+    }
+}
+
 impl Status {
     /// Returns the member's standing, if it belongs to this set.
     pub(crate) fn standing_in(&self, set_id: u64) -> Option<Standing> {

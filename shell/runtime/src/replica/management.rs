@@ -119,7 +119,7 @@ fn check_successor(report: &Report, name: Option<&str>) -> Result<(), String> {
         .iter()
         .find(|member| Some(member.member.name.as_str()) == name);
     if let Some(chosen) = chosen
-        && chosen.is_low_on_space
+        && chosen.lacks_space_to_lead
         && chosen.role == Role::Follower
     {
         let name = &chosen.member.name;
