@@ -1,18 +1,16 @@
 //! Requests that remove messages, or pause or resume a queue, on one node or on all.
 
 use super::answers::NodeAnswer;
-use super::calls::{Call, Nodes};
+use super::calls::Call;
 use super::{names_sequence, parameter, segment, with_parameter};
 use crate::json_size;
 use crate::problem::Problem;
-use crate::service::encode;
 use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_model::Address;
 use serde_json::{Value, json};
-
-const QUEUE_NOT_FOUND: &str = "queue-not-found";
 
 /// Returns the response for a change that only this node was asked to make.
 pub(super) fn on_this_node(mut answer: NodeAnswer) -> Response {
@@ -43,11 +41,7 @@ pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
 }
 
 /// Reports each node's result, and fails unless every node has done its part or is doing it.
-pub(super) async fn combine(
-    nodes: &Nodes,
-    mut answers: Vec<NodeAnswer>,
-    call: &Call,
-) -> NodeAnswer {
+pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     if answers
         .iter()
         .all(|answer| !answer.is_ok() && answer.body == answers[0].body)
@@ -60,7 +54,7 @@ pub(super) async fn combine(
     let mut done = Vec::new();
     let mut messages = 0_u64;
     for answer in &answers {
-        let outcome = outcome(nodes, answer, call).await;
+        let outcome = outcome(answer, call);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
         if matches!(outcome, "unknown" | "failed") {
             entry["error"] = answer.error().into();
@@ -91,7 +85,7 @@ pub(super) async fn combine(
 }
 
 /// Returns the `outcome` in a node's entry.
-async fn outcome(nodes: &Nodes, answer: &NodeAnswer, call: &Call) -> &'static str {
+fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
     if answer.is_unavailable() {
         return "unknown";
     }
@@ -100,7 +94,7 @@ async fn outcome(nodes: &Nodes, answer: &NodeAnswer, call: &Call) -> &'static st
     match answer.status {
         202 => "running",
         200 if state.is_none_or(|state| state == "done") => "ok",
-        404 if lacks_subject(nodes, answer, call).await => "absent",
+        404 if lacks_subject(answer, call) => "absent",
         _ => "failed",
     }
 }
@@ -141,22 +135,19 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String], messages
 }
 
 /// Returns whether a 404 means that the node has nothing to change. A move or a retry also gets 404
-/// if its destination is missing, and has then left messages behind.
-async fn lacks_subject(nodes: &Nodes, answer: &NodeAnswer, call: &Call) -> bool {
-    if call.method == Method::DELETE {
-        return true;
-    }
-
-    match answer.code() {
-        "message-not-found" | "nothing-retained" | super::restoration::NOTHING => true,
-        QUEUE_NOT_FOUND => lacks_queue(nodes, &answer.node, call).await,
-        _ => false,
-    }
-}
-
-/// Asks a node whether the queue in the path of `call` is missing there.
-async fn lacks_queue(nodes: &Nodes, node: &str, call: &Call) -> bool {
-    let (_, name) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
-    let lookup = Call::get(&format!("/api/v1/queues/{}", encode(&name)));
-    nodes.ask(node, &lookup).await.code() == QUEUE_NOT_FOUND
+/// if its destination is missing, and has then left messages behind. Both have one code, so only the
+/// sentence tells them apart. A second request cannot, because a replay may be of a deleted queue.
+fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
+    let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
+    let name = if let Ok(Address::Queue(name)) = Address::parse(&address) {
+        name.to_string()
+    } else {
+        address
+    };
+    call.method == Method::DELETE
+        || matches!(
+            answer.code(),
+            "message-not-found" | "nothing-retained" | super::restoration::NOTHING
+        )
+        || answer.detail() == format!("there is no queue \"{name}\"")
 }
