@@ -17,7 +17,8 @@ use std::sync::Arc;
 /// A disk that lists and reads files, and refuses every other operation.
 pub(crate) struct ReadOnlyFiles {
     source: Source,
-    /// The first file that exists and could not be opened. That is no sign of damage.
+    /// The first file that exists and could not be opened, or that a former leader could not read.
+    /// That is no sign of damage.
     open_failure: Option<(FileName, String)>,
 }
 
@@ -73,7 +74,16 @@ impl ReadOnlyFiles {
     ) -> Result<Bytes, IoError> {
         let directory = match &self.source {
             Source::Directory(directory) => directory,
-            Source::Replicated(files) => return files.read(name, offset, length),
+            Source::Replicated(files) => {
+                let read = files.read(name, offset, length);
+                if let Err(error) = &read
+                    && files.has_ended()
+                {
+                    self.open_failure
+                        .get_or_insert_with(|| (name, error.text.clone()));
+                }
+                return read;
+            }
         };
 
         let file = directory.open(&name.to_string()).map_err(|errno| {
@@ -171,6 +181,58 @@ impl BlockingDisk for ReadOnlyFiles {
                 length,
             } => self.read(name, offset, length).map(IoDone::Read),
             _ => Err(other(Errno::ROFS)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_journal::LogHead;
+
+    /// The files of a member whose reads fail.
+    #[derive(Debug)]
+    struct Unreadable {
+        has_ended: bool,
+    }
+
+    impl ReplicatedFiles for Unreadable {
+        fn list(&self, _: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
+            unreachable!()
+        }
+
+        fn read(&self, _: FileName, _: u64, _: u32) -> Result<Bytes, IoError> {
+            Err(other(Errno::IO))
+        }
+
+        fn run(&self, _: DiskOp) -> IoResult {
+            unreachable!()
+        }
+
+        fn begin_block(&self, _: DiskOp, _: LogHead) -> u64 {
+            unreachable!()
+        }
+
+        fn await_block(&self, _: u64) -> IoResult {
+            unreachable!()
+        }
+
+        fn has_ended(&self) -> bool {
+            self.has_ended
+        }
+
+        fn users(&self) -> Option<Bytes> {
+            None
+        }
+    }
+
+    #[test]
+    fn a_failed_read_is_a_sign_of_damage_only_while_the_member_leads() {
+        for has_ended in [false, true] {
+            let mut files = ReadOnlyFiles::replicated(Arc::new(Unreadable { has_ended }));
+
+            assert!(files.read(FileName::Segment(1), 0, 1).is_err());
+            assert_eq!(files.check_opened().is_err(), has_ended);
         }
     }
 }

@@ -29,6 +29,9 @@ pub trait ReplicatedFiles: Debug + Send + Sync {
     /// Waits until a block is durable.
     fn await_block(&self, number: u64) -> IoResult;
 
+    /// Returns whether this member has stopped leading. All operations fail from then on.
+    fn has_ended(&self) -> bool;
+
     /// Returns the content of the users file, if there is one.
     fn users(&self) -> Option<Bytes>;
 }

@@ -467,6 +467,10 @@ impl ReplicatedFiles for Tenure {
         self.await_applied(number)
     }
 
+    fn has_ended(&self) -> bool {
+        Tenure::has_ended(self)
+    }
+
     fn users(&self) -> Option<Bytes> {
         self.mirror.value(Key::Users)
     }
