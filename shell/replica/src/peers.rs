@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep_until, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member whose last answer is older is not chosen for anything.
@@ -35,6 +35,8 @@ struct Peer {
     contact: Contact,
     /// When the last request that it has answered was sent.
     asked_at: Option<Instant>,
+    /// When it has last answered one of Raft's requests.
+    responded_at: Option<Instant>,
     /// Cuts the pause before the next request short.
     wake: Arc<Notify>,
     task: JoinHandle<()>,
@@ -67,12 +69,24 @@ impl Peers {
                 let peer = Peer {
                     contact: Contact::None,
                     asked_at: None,
+                    responded_at: None,
                     wake,
                     task,
                 };
                 peers.insert(name.clone(), peer);
             }
         }
+    }
+
+    /// Notes a member's response to entries or to a heartbeat.
+    pub(crate) fn on_response(&self, name: &str) {
+        if let Some(peer) = lock(&self.by_name).get_mut(name) {
+            peer.responded_at = Some(Instant::now());
+        }
+    }
+
+    fn responded_at(&self, name: &str) -> Option<Instant> {
+        lock(&self.by_name).get(name)?.responded_at
     }
 
     /// Sends all others this member's status now.
@@ -221,9 +235,10 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
     loop {
         let asked_at = Instant::now();
         let mut asking = pin!(ask(&local, &name, connection.take()));
-        let answer = match timeout(local.timing.relay_silence(), &mut asking).await {
-            Ok(answer) => answer,
-            Err(_) => {
+        let answer = tokio::select! {
+            biased;
+            answer = &mut asking => answer,
+            () = await_silence(&local, &name) => {
                 local.relays.set_silent(&name, true);
                 asking.await
             }
@@ -251,6 +266,19 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
             local.changed.notify_one();
         }
         let _ = timeout(POLL_INTERVAL, wake.notified()).await;
+    }
+}
+
+/// Returns once a member has answered nothing for too long. On a busy slow link, each request can
+/// take longer than that, but the responses to earlier ones keep coming.
+async fn await_silence(local: &Local, name: &str) {
+    let mut since = Instant::now();
+    loop {
+        sleep_until((since + local.timing.relay_silence()).into()).await;
+        match local.peers.responded_at(name) {
+            Some(responded_at) if responded_at > since => since = responded_at,
+            _ => return,
+        }
     }
 }
 

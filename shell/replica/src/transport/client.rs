@@ -371,6 +371,8 @@ impl<'a> Pipeline<'a> {
     }
 
     fn on_receipt(&mut self, count: usize) {
+        self.client.local.peers.on_response(&self.client.name);
+
         for request in self.in_flight.iter_mut().take(count) {
             if !request.is_received {
                 request.is_received = true;
