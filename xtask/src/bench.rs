@@ -65,6 +65,25 @@ struct Wanted {
     arguments: Vec<String>,
 }
 
+fn is_scale_benchmark(name: &str) -> bool {
+    const NAMES: [&str; 13] = [
+        "b7",
+        "b8",
+        "b9",
+        "b10",
+        "memory",
+        "backlog",
+        "returns",
+        "slow",
+        "large",
+        "keys",
+        "retention",
+        "policies",
+        "undo",
+    ];
+    NAMES.contains(&name.to_lowercase().as_str())
+}
+
 impl Wanted {
     fn parse(arguments: &[String]) -> Result<Wanted, String> {
         let mut arguments = arguments.to_vec();
@@ -73,6 +92,7 @@ impl Wanted {
             let words: Vec<String> = arguments.drain(at..(at + 2).min(arguments.len())).collect();
             profile = Some(words.get(1).cloned().ok_or("--profile needs a name")?);
         }
+
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
             Some("quick" | "console" | "fanout" | "postgres" | "replicas") => {
@@ -85,24 +105,7 @@ impl Wanted {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")
             }
-            Some(word)
-                if [
-                    "b7",
-                    "b8",
-                    "b9",
-                    "b10",
-                    "memory",
-                    "backlog",
-                    "returns",
-                    "slow",
-                    "large",
-                    "keys",
-                    "retention",
-                    "policies",
-                    "undo",
-                ]
-                .contains(&&*word.to_lowercase()) =>
-            {
+            Some(word) if is_scale_benchmark(word) => {
                 arguments.insert(0, "scale".to_owned());
                 ("packhorse-bench", "release")
             }
@@ -111,6 +114,7 @@ impl Wanted {
                 ("packhorse-bench", "dist")
             }
         };
+
         Ok(Wanted {
             program,
             profile: profile.unwrap_or_else(|| usual.to_owned()),
@@ -181,6 +185,7 @@ mod tests {
             profile: profile.to_owned(),
             arguments: line.split_whitespace().map(str::to_owned).collect(),
         };
+
         assert_eq!(
             parse("quick --count 5"),
             Ok(wanted("packhorse-bench", "release", "quick --count 5"))
@@ -205,6 +210,7 @@ mod tests {
             parse("B7 memory"),
             Ok(wanted("packhorse-bench", "release", "scale B7 memory"))
         );
+
         assert!(parse("").is_err());
         assert!(parse("B1 --profile").is_err());
     }

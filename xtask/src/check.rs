@@ -35,6 +35,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let since = command::take(&mut names, "--since")?;
     let root = workspace::root();
     let metadata = Metadata::read(&root)?;
+
     let mut packages = if names.is_empty() {
         changed_packages(&root, &metadata, since.as_deref())?
     } else {
@@ -43,6 +44,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             .map(|name| package_named(&metadata, name))
             .collect::<Result<_, _>>()?
     };
+
     if BROKER_LAYERS.iter().any(|layer| packages.contains(*layer)) {
         packages.insert("packhorse-broker".into());
     }
@@ -52,7 +54,6 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         packages.insert("packhorse-system-tests".into());
     }
 
-    let mut steps = vec!["fmt", "clippy", "clippy-plain"];
     if packages.is_empty() {
         println!("no crate has changed; name a crate to run its tests");
     } else {
@@ -60,20 +61,32 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             "crates to test: {}",
             Vec::from_iter(packages.iter().cloned()).join(", ")
         );
+    }
+    let selected = steps_for(&packages);
+
+    let mut context = Context::new(root, metadata, Vec::new());
+    context.packages = Some(packages);
+    context.include_ignored = false;
+
+    let mut done = Vec::new();
+    for step in STEPS {
+        if selected.contains(&step.name) {
+            done.push(test::timed(step.name, step.what, || context.run(step)));
+        }
+    }
+    test::conclude(&done)
+}
+
+/// Returns the names of the steps that check these crates.
+fn steps_for(packages: &BTreeSet<String>) -> Vec<&'static str> {
+    let mut steps = vec!["fmt", "clippy", "clippy-plain"];
+    if !packages.is_empty() {
         steps.extend(["build", "unit", "processes"]);
     }
     if packages.contains("packhorse-crash") || packages.contains("packhorse") {
         steps.push("failpoints");
     }
-    let mut context = Context::new(root, metadata, Vec::new());
-    context.packages = Some(packages);
-    context.include_ignored = false;
-    let steps = STEPS.iter().filter(|step| steps.contains(&step.name));
-    test::conclude(
-        &steps
-            .map(|step| test::timed(step.name, step.what, || context.run(step)))
-            .collect::<Vec<_>>(),
-    )
+    steps
 }
 
 fn package_named(metadata: &Metadata, name: &str) -> Result<String, String> {
@@ -90,18 +103,14 @@ fn changed_packages(
     metadata: &Metadata,
     since: Option<&str>,
 ) -> Result<BTreeSet<String>, String> {
+    let base = since.unwrap_or("HEAD");
     let mut files = git(
         root,
-        &[
-            "diff",
-            "--name-only",
-            "--no-renames",
-            "-z",
-            since.unwrap_or("HEAD"),
-            "--",
-        ],
+        &["diff", "--name-only", "--no-renames", "-z", base, "--"],
     )?;
     files += &git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?;
+
+    // In a clean working tree, check the last commit.
     if files.is_empty() && since.is_none() {
         files = git(
             root,
@@ -115,6 +124,7 @@ fn changed_packages(
             ],
         )?;
     }
+
     Ok(files
         .split_terminator('\0')
         .flat_map(|file| affected(metadata, file))
@@ -146,6 +156,7 @@ mod tests {
     #[test]
     fn files_and_names_select_their_crates() {
         let metadata = Metadata::read(&workspace::root()).expect("this workspace");
+
         assert_eq!(
             affected(&metadata, "core/broker/src/lib.rs"),
             ["packhorse-broker"]
@@ -159,6 +170,7 @@ mod tests {
             affected(&metadata, "Cargo.lock").len(),
             metadata.members().count()
         );
+
         assert_eq!(
             package_named(&metadata, "core/queue/").as_deref(),
             Ok("packhorse-queue")

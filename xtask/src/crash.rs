@@ -86,88 +86,34 @@ impl Wanted {
         let profile =
             command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
         let record = command::take_flag(&mut rest, "--record");
-        let bridges = rest.iter().any(|word| word == "--bridges");
-        let store = command::take(&mut rest, "--store")?;
-        let on_postgres = store.as_deref() == Some("postgres");
-        match store.as_deref() {
-            Some("postgres")
-                if rest.iter().any(|word| {
-                    ["--balanced", "--definitions", "--upgrade"].contains(&word.as_str())
-                }) =>
-            {
-                rest.push("--store=postgres".to_owned())
-            }
-            Some("postgres") => {
-                let faults =
-                    command::take(&mut rest, "--kills")?.unwrap_or_else(|| "50".to_owned());
-                rest.extend(["--postgres".to_owned(), faults]);
-            }
-            Some("journal") | None => {}
-            Some(other) => return Err(format!("--store must be journal or postgres, got {other}")),
-        }
-        for (verb, kind) in [
-            // First, because it takes --kills as an option.
-            ("nodes", if bridges { "bridges" } else { "cluster" }),
-            (
-                "balanced",
-                if on_postgres {
-                    "PostgreSQL cluster behind a balancer"
-                } else {
-                    "cluster behind a balancer"
-                },
-            ),
-            (
-                "definitions",
-                if on_postgres {
-                    "PostgreSQL definitions under faults"
-                } else {
-                    "definitions under faults"
-                },
-            ),
-            ("replicas", "replica sets under faults"),
-            ("upgrade", "rolling upgrade"),
-            ("patroni", "take-overs with Patroni"),
-            ("postgres", "PostgreSQL take-over"),
-            (KILLS, "kills"),
-            (POWER, "power cuts"),
-            (FLUSHES, "failing flushes"),
-            (XA, "crashes at each XA step"),
-            (PIPELINE, "XA pipeline"),
-            (TRANSFORM, "consume, transform, produce"),
-            (FAILOVER, "client failover"),
-            (GIANT, "large transactions"),
-        ] {
+        let on_postgres = take_store(&mut rest)?;
+
+        for (verb, kind) in campaigns(has_flag(&rest, "--bridges"), on_postgres) {
             if let Some(count) = command::take(&mut rest, &format!("--{verb}"))? {
                 let arguments = [vec![verb.to_owned(), "--count".to_owned(), count], rest].concat();
-                let faults = if arguments.iter().any(|word| word == "--retention") {
-                    " with retention"
-                } else if arguments.iter().any(|word| word == FAULTS) {
-                    " with faults"
-                } else if arguments.iter().any(|word| word == "--slow") {
-                    " on slow links and disks"
-                } else {
-                    ""
-                };
+                let record = record.then(|| format!("{kind}{}", conditions(&arguments)));
                 return Ok(Wanted {
                     profile,
-                    record: record.then(|| format!("{kind}{faults}")),
+                    record,
                     arguments,
                 });
             }
         }
-        match rest.iter().position(|word| word == "--planted") {
-            Some(_) if record => Err(format!("--planted has a table of its own\n\n{USAGE}")),
-            Some(at) => {
-                rest[at] = PLANTED.to_owned();
-                rest[..=at].rotate_right(1);
-                Ok(Wanted {
-                    profile,
-                    record: None,
-                    arguments: rest,
-                })
-            }
-            None => Err(USAGE.to_owned()),
+
+        let Some(position) = rest.iter().position(|word| word == "--planted") else {
+            return Err(USAGE.to_owned());
+        };
+        if record {
+            return Err(format!("--planted has a table of its own\n\n{USAGE}"));
         }
+
+        rest.remove(position);
+        rest.insert(0, PLANTED.to_owned());
+        Ok(Wanted {
+            profile,
+            record: None,
+            arguments: rest,
+        })
     }
 
     fn needs_planted_faults(&self) -> bool {
@@ -175,53 +121,116 @@ impl Wanted {
     }
 }
 
+fn has_flag(arguments: &[String], flag: &str) -> bool {
+    arguments.iter().any(|word| word == flag)
+}
+
+/// Replaces `--store` with the arguments that the harness expects. Returns whether the store is PostgreSQL.
+fn take_store(arguments: &mut Vec<String>) -> Result<bool, String> {
+    match command::take(arguments, "--store")?.as_deref() {
+        Some("postgres") => {}
+        Some("journal") | None => return Ok(false),
+        Some(other) => return Err(format!("--store must be journal or postgres, got {other}")),
+    }
+
+    let runs_on_either_store = ["--balanced", "--definitions", "--upgrade"]
+        .iter()
+        .any(|flag| has_flag(arguments, flag));
+    if runs_on_either_store {
+        arguments.push("--store=postgres".to_owned());
+    } else {
+        let faults = command::take(arguments, "--kills")?.unwrap_or_else(|| "50".to_owned());
+        arguments.extend(["--postgres".to_owned(), faults]);
+    }
+    Ok(true)
+}
+
+/// Returns the verb of each campaign, with the name under which its result is recorded.
+fn campaigns(bridges: bool, on_postgres: bool) -> Vec<(&'static str, &'static str)> {
+    let nodes = if bridges { "bridges" } else { "cluster" };
+    let balanced = if on_postgres {
+        "PostgreSQL cluster behind a balancer"
+    } else {
+        "cluster behind a balancer"
+    };
+    let definitions = if on_postgres {
+        "PostgreSQL definitions under faults"
+    } else {
+        "definitions under faults"
+    };
+
+    vec![
+        // First, because it takes --kills as an option.
+        ("nodes", nodes),
+        ("balanced", balanced),
+        ("definitions", definitions),
+        ("replicas", "replica sets under faults"),
+        ("upgrade", "rolling upgrade"),
+        ("patroni", "take-overs with Patroni"),
+        ("postgres", "PostgreSQL take-over"),
+        (KILLS, "kills"),
+        (POWER, "power cuts"),
+        (FLUSHES, "failing flushes"),
+        (XA, "crashes at each XA step"),
+        (PIPELINE, "XA pipeline"),
+        (TRANSFORM, "consume, transform, produce"),
+        (FAILOVER, "client failover"),
+        (GIANT, "large transactions"),
+    ]
+}
+
+/// Returns the suffix that a campaign's options add to its recorded name.
+fn conditions(arguments: &[String]) -> &'static str {
+    if has_flag(arguments, "--retention") {
+        " with retention"
+    } else if has_flag(arguments, FAULTS) {
+        " with faults"
+    } else if has_flag(arguments, "--slow") {
+        " on slow links and disks"
+    } else {
+        ""
+    }
+}
+
 /// Builds and starts what the arguments ask for.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let wanted = Wanted::parse(arguments)?;
     let root = workspace::root();
+
     let mut build = command::cargo(&root);
     build.args(["build", "--profile", &wanted.profile]);
-    build.args([
-        "--package",
-        "packhorse",
-        "--package",
-        "packhorse-crash",
-        "--package",
-        "packhorse-interop",
-    ]);
+    for package in ["packhorse", "packhorse-crash", "packhorse-interop"] {
+        build.args(["--package", package]);
+    }
     command::watch(&mut build)?;
+
     let target = workspace::Metadata::read(&root)?.target;
     let folder = if wanted.profile == "dev" {
         "debug"
     } else {
         &wanted.profile
     };
+
     let mut broker = target.join(folder).join("packhorse");
     if wanted.needs_planted_faults() {
         let mut build = planted_cargo("build", &root, &target);
-        command::watch(build.args([
-            "--profile",
-            &wanted.profile,
-            "--package",
-            "packhorse",
-            "--features",
-            "planted",
-        ]))?;
+        build.args(["--profile", &wanted.profile]);
+        build.args(["--package", "packhorse", "--features", "planted"]);
+        command::watch(&mut build)?;
         broker = planted_target(&target).join(folder).join("packhorse");
     }
+
     let mut harness = Command::new(target.join(folder).join("packhorse-crash"));
     harness
         .args(&wanted.arguments)
         .env("PACKHORSE_BIN", broker)
         .current_dir(&root);
+
     let Some(kind) = &wanted.record else {
         return command::watch(&mut harness);
     };
-    durability::watch(
-        kind,
-        &target.join("xtask").join("crash-report.json"),
-        &mut harness,
-    )
+    let report = target.join("xtask").join("crash-report.json");
+    durability::watch(kind, &report, &mut harness)
 }
 
 /// Where programs with planted faults are, so that nobody takes them for the ordinary ones.
@@ -261,8 +270,8 @@ pub(crate) fn deaths(
     command
 }
 
-/// The counts of the harness's last line, `20 kills counted (21 made), …: 0 violations`. Where the system does not let it, it
-/// says `SKIPPED: …` alone; in CI it fails then.
+/// Reads the count from the harness's last line, `20 kills counted (21 made), …: 0 violations`. A harness that cannot
+/// run on this system prints only `SKIPPED: …`, and fails in CI.
 pub(crate) fn outcome(finished: command::Finished) -> Result<Outcome, String> {
     let line = finished
         .output
@@ -273,19 +282,19 @@ pub(crate) fn outcome(finished: command::Finished) -> Result<Outcome, String> {
         .and_then(|line| line.split(' ').next())
         .and_then(|word| word.parse().ok())
         .unwrap_or(0);
+
     if finished.ok && counted > 0 {
         return Ok(Outcome {
             passed: counted,
             ..Outcome::default()
         });
     }
-    if finished.ok
-        && line.is_none()
-        && finished
-            .output
-            .lines()
-            .any(|line| line.starts_with("SKIPPED: "))
-    {
+
+    let was_skipped = finished
+        .output
+        .lines()
+        .any(|line| line.starts_with("SKIPPED: "));
+    if finished.ok && line.is_none() && was_skipped {
         return Ok(Outcome {
             skipped: 1,
             ..Outcome::default()
@@ -314,6 +323,7 @@ mod tests {
             record: None,
             arguments: line.split_whitespace().map(str::to_owned).collect(),
         };
+
         assert_eq!(
             parse("--kills 100"),
             Ok(wanted("campaign", "kills --count 100"))
@@ -334,12 +344,15 @@ mod tests {
             parse("--seed 3 --planted --keep"),
             Ok(wanted("campaign", "planted --seed 3 --keep"))
         );
+
         let recorded = parse("--record --power 5").expect("a flag of ours");
         assert_eq!(recorded.record.as_deref(), Some("power cuts"));
         assert_eq!(recorded.arguments, ["power", "--count", "5"]);
+
         let recorded = parse("--kills 400 --faults --record").expect("flags of ours");
         assert_eq!(recorded.record.as_deref(), Some("kills with faults"));
         assert_eq!(recorded.arguments, ["kills", "--count", "400", "--faults"]);
+
         assert_eq!(
             parse("--kills 9 --nodes 3"),
             Ok(wanted("campaign", "nodes --count 3 --kills 9"))
@@ -357,9 +370,11 @@ mod tests {
             parse("--pipeline 1000"),
             Ok(wanted("campaign", "pipeline --count 1000"))
         );
+
         let hazards = parse("--replicas 3 --planted").expect("flags of ours");
         assert_eq!(hazards.arguments, ["replicas", "--count", "3", "--planted"]);
         assert!(hazards.needs_planted_faults());
+
         assert!(parse("").is_err());
         assert!(parse("--kills").is_err());
         assert!(parse("--planted --record").is_err());
@@ -373,6 +388,7 @@ mod tests {
             output: output.to_owned(),
             log: PathBuf::new(),
         };
+
         let line = "run 1: fine\n20 kills counted (21 made), 5 confirmed: 0 violations\n";
         assert_eq!(
             outcome(finished(true, line)).map(|outcome| outcome.passed),
@@ -381,6 +397,7 @@ mod tests {
         outcome(finished(false, line)).expect_err("it ended with a failure");
         outcome(finished(true, "0 kills counted (9 made)")).expect_err("nothing counted");
         outcome(finished(true, "nothing")).expect_err("nothing ran");
+
         let skipped = "SKIPPED: power cannot be cut: not as root\n";
         assert_eq!(
             outcome(finished(true, skipped)).map(|outcome| outcome.skipped),

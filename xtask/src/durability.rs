@@ -89,7 +89,7 @@ pub(crate) fn watch(kind: &str, report: &Path, program: &mut Command) -> Result<
     ended
 }
 
-/// What the program wrote, as a run to be kept.
+/// Completes `run` with the results in a harness's JSON report.
 fn filled(run: Run, report: &str) -> Result<Run, String> {
     #[derive(Deserialize)]
     struct Report {
@@ -99,21 +99,15 @@ fn filled(run: Run, report: &str) -> Result<Run, String> {
         violations: u64,
         found: Vec<String>,
     }
+
     let report: Report =
         serde_json::from_str(report).map_err(|error| format!("the report of a run: {error}"))?;
-    let Report {
-        seeds,
-        counts,
-        faults,
-        violations,
-        found,
-    } = report;
     Ok(Run {
-        seeds,
-        counts,
-        faults,
-        violations,
-        found,
+        seeds: report.seeds,
+        counts: report.counts,
+        faults: report.faults,
+        violations: report.violations,
+        found: report.found,
         ..run
     })
 }
@@ -182,25 +176,18 @@ mod tests {
     #[test]
     fn a_report_becomes_a_run() {
         let text = r#"{"seeds":"1–2","counts":[["kills counted",9]],"faults":[["pause",3]],"violations":1,"found":["x"]}"#;
-        let run = filled(
-            Run {
-                kind: "kills".to_owned(),
-                ..Run::default()
-            },
-            text,
-        )
-        .expect("all is there");
-        assert_eq!(
-            (run.kind.as_str(), run.seeds.as_str(), run.violations),
-            ("kills", "1–2", 1)
-        );
-        assert_eq!(
-            (run.counts, run.faults),
-            (
-                vec![("kills counted".to_owned(), 9)],
-                vec![("pause".to_owned(), 3)]
-            )
-        );
+        let empty = Run {
+            kind: "kills".to_owned(),
+            ..Run::default()
+        };
+
+        let run = filled(empty, text).expect("all is there");
+        assert_eq!(run.kind, "kills");
+        assert_eq!(run.seeds, "1–2");
+        assert_eq!(run.violations, 1);
+        assert_eq!(run.counts, [("kills counted".to_owned(), 9)]);
+        assert_eq!(run.faults, [("pause".to_owned(), 3)]);
+
         filled(Run::default(), "{}").expect_err("nothing is there");
     }
 

@@ -30,27 +30,26 @@ impl Record {
         if !path.exists() {
             return Ok(None);
         }
+
         let text = fs::read_to_string(&path)
             .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         let value: Value = serde_json::from_str(&text)
             .map_err(|error| format!("{} is not JSON: {error}", path.display()))?;
-        let map = |key: &str| value[key].as_object().cloned().unwrap_or_default();
-        Ok(Some(Record {
-            members: map("members")
-                .into_iter()
-                .map(|(name, tests)| (name, tests.as_u64().unwrap_or(0)))
-                .collect(),
-            started: value["started"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|name| name.as_str().map(str::to_owned))
-                .collect(),
-            clients: map("clients")
-                .into_iter()
-                .map(|(name, how)| (name, how.as_str().unwrap_or_default().to_owned()))
-                .collect(),
-        }))
+
+        let object = |key: &str| value[key].as_object().cloned().unwrap_or_default();
+        let mut record = Record::default();
+        for (name, tests) in object("members") {
+            record.members.insert(name, tests.as_u64().unwrap_or(0));
+        }
+        if let Some(started) = value["started"].as_array() {
+            let names = started.iter().filter_map(Value::as_str);
+            record.started = names.map(str::to_owned).collect();
+        }
+        for (name, status) in object("clients") {
+            let status = status.as_str().unwrap_or_default();
+            record.clients.insert(name, status.to_owned());
+        }
+        Ok(Some(record))
     }
 
     /// Replaces the file.

@@ -19,18 +19,12 @@ const PAGES: [(&str, &str); 4] = [
 pub(crate) fn write(root: &Path) -> Result<(), String> {
     // The binary embeds this document, and prints a page from it.
     write_openapi(root)?;
+
     for (subject, page) in PAGES {
         let describe = |error| format!("cannot generate {page}: {error}");
         let mut cargo = command::cargo(root);
-        cargo.args([
-            "run",
-            "--quiet",
-            "--package",
-            "packhorse",
-            "--",
-            "reference",
-            subject,
-        ]);
+        cargo.args(["run", "--quiet", "--package", "packhorse"]);
+        cargo.args(["--", "reference", subject]);
         let output = cargo.stderr(Stdio::inherit()).output().map_err(describe)?;
         if !output.status.success() {
             return Err(format!(
@@ -38,15 +32,14 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
                 output.status
             ));
         }
+
+        // Keep the written part of the page, and replace what follows the marker.
         let text = fs::read_to_string(root.join(page)).map_err(describe)?;
         let (written, _) = text
             .split_once(MARKER)
             .ok_or_else(|| format!("{page} lacks the line {MARKER}"))?;
-        fs::write(
-            root.join(page),
-            [written.as_bytes(), MARKER.as_bytes(), &output.stdout].concat(),
-        )
-        .map_err(describe)?;
+        let content = [written.as_bytes(), MARKER.as_bytes(), &output.stdout].concat();
+        fs::write(root.join(page), content).map_err(describe)?;
     }
     Ok(())
 }
@@ -55,22 +48,15 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
 fn write_openapi(root: &Path) -> Result<(), String> {
     let describe = |error| format!("cannot generate {OPENAPI}: {error}");
     let mut cargo = command::cargo(root);
-    cargo.args([
-        "test",
-        "--quiet",
-        "--package",
-        "packhorse-http",
-        "--lib",
-        "openapi::",
-        "--",
-        "--nocapture",
-    ]);
+    cargo.args(["test", "--quiet", "--package", "packhorse-http", "--lib"]);
+    cargo.args(["openapi::", "--", "--nocapture"]);
     let output = cargo.output().map_err(describe)?;
+
     let text = String::from_utf8_lossy(&output.stdout);
-    let Some((fields, _)) = text
+    let document = text
         .split_once("\n{\n")
-        .and_then(|(_, rest)| rest.split_once("\n}\n"))
-    else {
+        .and_then(|(_, rest)| rest.split_once("\n}\n"));
+    let Some((fields, _)) = document else {
         return Err(format!(
             "the test printed no OpenAPI document:\n{}",
             String::from_utf8_lossy(&output.stderr)

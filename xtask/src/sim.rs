@@ -45,59 +45,53 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if rest.is_empty() {
         rest.extend(["--network", "--seeds", "2000"].map(str::to_owned));
     }
+
     let profile = command::take(&mut rest, "--profile")?.unwrap_or_else(|| "campaign".to_owned());
     let record = command::take_flag(&mut rest, "--record");
-    let many = rest.iter().any(|word| word == "--seeds");
+    let is_campaign = rest.iter().any(|word| word == "--seeds");
     let planted = command::take_flag(&mut rest, "--planted");
-    if !planted && !many && !rest.iter().any(|word| word == "--seed") {
+    let has_flag = |flag: &str| rest.iter().any(|word| word == flag);
+    if !planted && !is_campaign && !has_flag("--seed") {
         return Err(USAGE.to_owned());
     }
+
     let root = workspace::root();
     if planted {
         return find_planted(&root, &profile, &rest, record);
     }
+
     let mut build = command::cargo(&root);
-    build.args([
-        "build",
-        "--profile",
-        &profile,
-        "--package",
-        PROGRAM,
-        "--features",
-        COUNTS,
-    ]);
+    build.args(["build", "--profile", &profile]);
+    build.args(["--package", PROGRAM, "--features", COUNTS]);
     command::watch(&mut build)?;
+
     let target = workspace::Metadata::read(&root)?.target;
     let folder = if profile == "dev" { "debug" } else { &profile };
     let program = target.join(folder).join(PROGRAM);
-    let mut sim = if many {
+    let mut sim = if is_campaign {
         campaign(&program, &root)
     } else {
         Command::new(&program)
     };
-    if many && !rest.iter().any(|word| word == "--dir") {
-        let selection = SELECTIONS
-            .iter()
-            .find(|(flag, _)| rest.iter().any(|word| word == flag));
-        sim.arg("--dir")
-            .arg(target.join(selection.map_or(FOLDER, |(_, folder)| folder)));
+    if is_campaign && !has_flag("--dir") {
+        let selection = SELECTIONS.iter().find(|(flag, _)| has_flag(flag));
+        let state_folder = selection.map_or(FOLDER, |(_, folder)| folder);
+        sim.arg("--dir").arg(target.join(state_folder));
     }
     sim.args(&rest).current_dir(&root);
-    let kind = if rest.iter().any(|word| word == "--cluster") {
+    if !(is_campaign && record) {
+        return command::watch(&mut sim);
+    }
+
+    let kind = if has_flag("--cluster") {
         "simulated cluster behind a balancer"
-    } else if rest.iter().any(|word| word == "--retention") {
+    } else if has_flag("--retention") {
         "simulation with retention"
     } else {
         "simulation"
     };
-    match many && record {
-        true => durability::watch(
-            kind,
-            &target.join("xtask").join("sim-report.json"),
-            &mut sim,
-        ),
-        false => command::watch(&mut sim),
-    }
+    let report = target.join("xtask").join("sim-report.json");
+    durability::watch(kind, &report, &mut sim)
 }
 
 /// Builds the simulator with planted faults, beside the ordinary one, and lets it look for them.
@@ -108,24 +102,21 @@ fn find_planted(root: &Path, profile: &str, names: &[String], record: bool) -> R
                 .to_owned(),
         );
     }
+
     let run = durability::Run::of("planted");
     let target = workspace::Metadata::read(root)?.target;
     let mut build = crash::planted_cargo("build", root, &target);
-    build.args([
-        "--profile",
-        profile,
-        "--package",
-        PROGRAM,
-        "--features",
-        "packhorse-sim/planted",
-    ]);
+    build.args(["--profile", profile, "--package", PROGRAM]);
+    build.args(["--features", "packhorse-sim/planted"]);
     command::watch(&mut build)?;
+
     let folder = if profile == "dev" { "debug" } else { profile };
     let mut sim = Command::new(crash::planted_target(&target).join(folder).join(PROGRAM));
     sim.arg(crash::PLANTED).args(names).current_dir(root);
     if !record {
         return command::watch(&mut sim);
     }
+
     let finished =
         command::run(&mut sim, &target.join("xtask").join("logs"), "planted-sim")?.succeeded()?;
     print!("{}", finished.output);

@@ -288,7 +288,7 @@ pub(crate) struct Context {
     passed_on: Vec<String>,
     built: OnceLock<Result<Built, String>>,
     installing: Option<JoinHandle<()>>,
-    /// The jobs that were started early, by name.
+    /// The background commands that were started early, by name.
     background: BTreeMap<&'static str, background::Running>,
     /// Whether the harnesses run a short sample. A step that was named runs at its larger size.
     pub(crate) sample: bool,
@@ -473,7 +473,7 @@ fn count_before(line: &str, word: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The counts of a program whose last line that speaks of `passed` and `failed` is its summary.
+/// Reads a program's counts from its last line of the form `N passed, N failed`.
 fn summary(finished: command::Finished) -> Result<Outcome, String> {
     let line = finished
         .output
@@ -487,6 +487,7 @@ fn summary(finished: command::Finished) -> Result<Outcome, String> {
             finished.status
         ));
     };
+
     let count = |word: &str| count_before(line, word);
     let outcome = Outcome {
         passed: count("passed"),
@@ -496,7 +497,9 @@ fn summary(finished: command::Finished) -> Result<Outcome, String> {
         failures: Vec::new(),
         panics: Vec::new(),
     };
-    if finished.ok == (outcome.failed == 0) && outcome.passed + outcome.failed > 0 {
+
+    let status_fits_counts = finished.ok == (outcome.failed == 0);
+    if status_fits_counts && outcome.passed + outcome.failed > 0 {
         Ok(outcome)
     } else {
         Err(format!(
@@ -508,8 +511,10 @@ fn summary(finished: command::Finished) -> Result<Outcome, String> {
 }
 
 fn command_lines(context: &mut Context) -> Result<Outcome, String> {
-    let binary = context.built()?.program("packhorse")?.0.to_owned();
+    let (binary, _) = context.built()?.program("packhorse")?;
+    let binary = binary.to_owned();
     let mut outcome = Outcome::default();
+
     for page in readme::PAGES {
         let text = fs::read_to_string(context.root.join(page))
             .map_err(|error| format!("cannot read {page}: {error}"))?;
@@ -517,12 +522,11 @@ fn command_lines(context: &mut Context) -> Result<Outcome, String> {
         if commands.is_empty() {
             return Err(format!("{page} shows no command line any more"));
         }
+
         for arguments in commands {
-            let finished = command::run(
-                Command::new(&binary).args(&arguments).arg("--help"),
-                &context.logs,
-                "readme",
-            )?;
+            let mut help = Command::new(&binary);
+            help.args(&arguments).arg("--help");
+            let finished = command::run(&mut help, &context.logs, "readme")?;
             if finished.ok {
                 outcome.passed += 1;
             } else {
@@ -538,9 +542,11 @@ fn command_lines(context: &mut Context) -> Result<Outcome, String> {
     Ok(outcome)
 }
 
-/// All parts of a step. One that could not be judged fails the step, and what the others came to is told as well.
+/// Adds up the parts of a step. A part without an outcome fails the step, and the error includes the other parts.
 fn joined(parts: Vec<Result<Outcome, String>>) -> Result<Outcome, String> {
-    let (mut sum, mut judged, mut texts) = (Outcome::default(), true, Vec::new());
+    let mut sum = Outcome::default();
+    let mut judged = true;
+    let mut texts = Vec::new();
     for part in parts {
         match part {
             Ok(part) => {
@@ -557,11 +563,13 @@ fn joined(parts: Vec<Result<Outcome, String>>) -> Result<Outcome, String> {
             }
         }
     }
+
     texts.retain(|text| !text.is_empty());
     sum.text = texts.join("\n");
     if judged {
         return Ok(sum);
     }
+
     let Outcome {
         passed,
         failed,
@@ -627,6 +635,7 @@ mod tests {
             text: text.to_owned(),
             ..Outcome::default()
         };
+
         let sum = joined(vec![
             Ok(part(1, 2, "the first")),
             Ok(part(30, 0, "the second")),
@@ -636,17 +645,15 @@ mod tests {
             (sum.passed, sum.failed, sum.text.as_str()),
             (31, 2, "the first\nthe second")
         );
+
         let text = joined(vec![
             Err("it does not start".to_owned()),
             Ok(part(30, 4, "the second")),
         ]);
         let text = text.expect_err("one is not judged");
-        assert!(
-            ["it does not start", "the second", "30 passed, 4 failed"]
-                .iter()
-                .all(|told| text.contains(told)),
-            "{text}"
-        );
+        for expected in ["it does not start", "the second", "30 passed, 4 failed"] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 
     #[test]

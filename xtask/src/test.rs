@@ -5,6 +5,7 @@
 use crate::command;
 use crate::steps::{self, Context, INSTRUCTIONS, ON_REQUEST, Outcome, STEPS, Step};
 use crate::workspace::{self, Metadata};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// A step that is over.
@@ -37,12 +38,7 @@ pub(crate) const STEPS_FAILED: &str = "the run failed; see the failed steps abov
 /// Runs all steps, or those that are named.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if arguments.iter().any(|argument| argument == "--list") {
-        STEPS
-            .iter()
-            .for_each(|step| println!("{:<14}{}", step.name, step.what));
-        ON_REQUEST
-            .iter()
-            .for_each(|step| println!("{:<14}{} (only when named)", step.name, step.what));
+        list_steps();
         return Ok(());
     }
 
@@ -64,15 +60,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         plan.steps.push(&INSTRUCTIONS);
     }
     if !plan.named && !runs_all {
-        for step in plan
-            .steps
-            .extract_if(.., |step| steps::has_passed(&root, step.name))
-        {
-            println!(
-                "── {}: left out, because it has passed with these files",
-                step.name
-            );
-        }
+        leave_out_passed(&mut plan, &root);
     }
 
     let metadata = Metadata::read(&root)?;
@@ -103,6 +91,41 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     conclude(&done)
 }
 
+fn list_steps() {
+    for step in STEPS {
+        println!("{:<14}{}", step.name, step.what);
+    }
+    for step in ON_REQUEST {
+        println!("{:<14}{} (only when named)", step.name, step.what);
+    }
+}
+
+/// Removes the steps that have already passed with the current files.
+fn leave_out_passed(plan: &mut Plan, root: &Path) {
+    let passed = plan
+        .steps
+        .extract_if(.., |step| steps::has_passed(root, step.name));
+    for step in passed {
+        println!(
+            "── {}: left out, because it has passed with these files",
+            step.name
+        );
+    }
+}
+
+fn step_named(name: &str) -> Result<&'static Step, String> {
+    let all = || STEPS.iter().chain(ON_REQUEST);
+    if let Some(step) = all().find(|step| step.name == name) {
+        return Ok(step);
+    }
+
+    let known: Vec<_> = all().map(|step| step.name).collect();
+    Err(format!(
+        "there is no step `{name}`; the steps are {}",
+        known.join(", ")
+    ))
+}
+
 /// Announces a step, runs it, and prints its duration and result.
 pub(crate) fn timed(
     name: &'static str,
@@ -113,18 +136,18 @@ pub(crate) fn timed(
     let start = Instant::now();
     let result = run();
     let took = start.elapsed();
+
+    let seconds = took.as_secs_f64();
     match &result {
-        Ok(outcome) if outcome.failed == 0 => {
-            println!("   {:.1} s, {}", took.as_secs_f64(), outcome.describe())
-        }
+        Ok(outcome) if outcome.failed == 0 => println!("   {seconds:.1} s, {}", outcome.describe()),
         Ok(outcome) => println!(
-            "{}\n   {:.1} s, {}: FAILED",
+            "{}\n   {seconds:.1} s, {}: FAILED",
             outcome.text,
-            took.as_secs_f64(),
             outcome.describe()
         ),
-        Err(text) => println!("{text}\n   {:.1} s: FAILED", took.as_secs_f64()),
+        Err(text) => println!("{text}\n   {seconds:.1} s: FAILED"),
     }
+
     Done {
         name: name.to_owned(),
         took,
@@ -166,34 +189,20 @@ impl Plan {
             quick: false,
             passed_on: Vec::new(),
         };
+
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             match argument.as_str() {
                 "--quick" => plan.quick = true,
                 "--" => plan.passed_on = rest.by_ref().cloned().collect(),
-                name => match STEPS
-                    .iter()
-                    .chain(ON_REQUEST)
-                    .find(|step| step.name == name)
-                {
-                    Some(step) => plan.steps.push(step),
-                    None => {
-                        let known: Vec<_> = STEPS
-                            .iter()
-                            .chain(ON_REQUEST)
-                            .map(|step| step.name)
-                            .collect();
-                        return Err(format!(
-                            "there is no step `{name}`; the steps are {}",
-                            known.join(", ")
-                        ));
-                    }
-                },
+                name => plan.steps.push(step_named(name)?),
             }
         }
+
         if !plan.passed_on.is_empty() && plan.steps.len() != 1 {
             return Err("arguments after `--` go to one step: name just one".to_owned());
         }
+
         plan.named = !plan.steps.is_empty();
         if !plan.named {
             plan.steps = STEPS
@@ -212,7 +221,10 @@ impl Plan {
 
 /// Prints steps and seconds, then the one line that a runner looks for. A step that counts nothing itself counts as one.
 fn print_table(done: &[Done], total: Duration) -> u64 {
-    let (mut passed, mut failed, mut skipped) = (0, 0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut skipped = 0;
+
     println!("\n{:<14}{:>9}  result", "step", "seconds");
     for step in done {
         let result = match &step.result {
@@ -234,16 +246,16 @@ fn print_table(done: &[Done], total: Duration) -> u64 {
         );
     }
     println!("{:<14}{:>9.1}\n", "all", total.as_secs_f64());
+
     // Once more at the end, where a reader looks first and nothing is cut off.
     for step in done {
-        for name in step.result.iter().flat_map(|outcome| &outcome.failures) {
+        let Ok(outcome) = &step.result else { continue };
+        for name in &outcome.failures {
             println!("failed: {}: {name}", step.name);
         }
-        step.result
-            .iter()
-            .flat_map(|outcome| &outcome.panics)
-            .take(30)
-            .for_each(|panic| println!("  {panic}"));
+        for panic in outcome.panics.iter().take(30) {
+            println!("  {panic}");
+        }
     }
     println!("{passed} passed, {failed} failed, {skipped} skipped");
     failed

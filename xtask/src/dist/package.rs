@@ -28,12 +28,11 @@ pub(super) struct Packages {
 impl Packages {
     pub(super) fn build(root: &Path, binary: &Path, out: &Path) -> io::Result<Packages> {
         let version = env!("CARGO_PKG_VERSION");
-        let (work, name) = (
-            tempfile::tempdir()?,
-            format!("packhorse-{version}-{ARCH}-{OS}"),
-        );
+        let name = format!("packhorse-{version}-{ARCH}-{OS}");
+        let work = tempfile::tempdir()?;
         let prefix = work.path().join(&name);
         lay_out(root, binary, &prefix)?;
+
         fs::create_dir_all(out)?;
         let tarball = out.join(format!("{name}.tar.gz"));
         output(
@@ -43,12 +42,13 @@ impl Packages {
                 .arg(&name)
                 .current_dir(&work),
         )?;
-        let debian = is_installed("dpkg-shlibdeps")
-            .then(|| debian(root, work.path(), &prefix, version, out));
-        Ok(Packages {
-            tarball,
-            debian: debian.transpose()?,
-        })
+
+        let debian = if is_installed("dpkg-shlibdeps") {
+            Some(debian(root, work.path(), &prefix, version, out)?)
+        } else {
+            None
+        };
+        Ok(Packages { tarball, debian })
     }
 }
 
@@ -60,16 +60,26 @@ fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
             .arg(prefix.join("bin/packhorse"))
             .arg(binary),
     )?;
+
     for (shell, path) in COMPLETIONS {
-        write(
-            &prefix.join(path),
-            output(Command::new(binary).args(["completions", shell]))?,
-        )?;
+        let completions = output(Command::new(binary).args(["completions", shell]))?;
+        write(&prefix.join(path), completions)?;
     }
+
     let man = prefix.join("share/man/man1");
     output(Command::new(binary).arg("manpages").arg(&man).env_clear())?;
     output(Command::new("gzip").arg("-9nr").arg(&man))?;
 
+    write_configuration(binary, prefix)?;
+    let unit = fs::read(root.join("packaging/packhorse.service"))?;
+    write(&prefix.join(UNIT), unit)?;
+
+    copy_manual(root, prefix)?;
+    normalize_modes(prefix)
+}
+
+/// Writes the configuration template, with the data directory of an installed broker.
+fn write_configuration(binary: &Path, prefix: &Path) -> io::Result<()> {
     let template = output(Command::new(binary).args(["config", "template"]))?;
     let config = template.replace(
         r#"#data.dir = "./packhorse-data""#,
@@ -79,14 +89,14 @@ fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
         config != template,
         "the configuration template has no line for data.dir",
     )?;
-    write(&prefix.join(CONFIG), config)?;
-    write(
-        &prefix.join(UNIT),
-        fs::read(root.join("packaging/packhorse.service"))?,
-    )?;
 
+    write(&prefix.join(CONFIG), config)
+}
+
+fn copy_manual(root: &Path, prefix: &Path) -> io::Result<()> {
     let doc = prefix.join("share/doc/packhorse");
     fs::create_dir_all(&doc)?;
+
     let manual = [
         "README.md",
         "CHANGELOG.md",
@@ -101,7 +111,7 @@ fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
             .arg(doc)
             .current_dir(root),
     )?;
-    normalize_modes(prefix)
+    Ok(())
 }
 
 /// Moves the files of `prefix` into a Debian package.
@@ -112,7 +122,9 @@ fn debian(
     version: &str,
     out: &Path,
 ) -> io::Result<PathBuf> {
-    let (sources, tree) = (root.join("packaging/debian"), work.join("debian/packhorse"));
+    let sources = root.join("packaging/debian");
+    let tree = work.join("debian/packhorse");
+
     write(&tree.join("DEBIAN/conffiles"), format!("/{CONFIG}\n"))?;
     fs::rename(prefix.join("etc"), tree.join("etc"))?;
     fs::rename(prefix, tree.join("usr"))?;
@@ -139,6 +151,7 @@ fn debian(
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?
         .trim()
         .to_owned();
+
     let usage = output(Command::new("du").arg("-sk").arg(&tree))?;
     let kib = usage.split_whitespace().next().unwrap_or("0");
     let email = std::env::var("DEBEMAIL").unwrap_or_else(|_| "root@localhost".to_owned());
@@ -148,6 +161,7 @@ fn debian(
         fs::read_to_string(sources.join("control"))?
     );
     write(&tree.join("DEBIAN/control"), control)?;
+
     normalize_modes(&tree)?;
     let package = out.join(format!("packhorse_{version}_{architecture}.deb"));
     output(

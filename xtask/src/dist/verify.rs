@@ -28,6 +28,7 @@ impl Report {
         self.check("tarball: send, kill -9, receive", |dir| {
             tarball(&packages.tarball, dir)
         });
+
         let (Some(package), Ok(Some(sandbox))) = (&packages.debian, Sandbox::new()) else {
             return self.skip("installing the Debian package needs dpkg-dev, root and overlayfs");
         };
@@ -35,6 +36,7 @@ impl Report {
             return self
                 .skip("a first installation cannot be tested where /var/lib/packhorse exists");
         }
+
         self.check("Debian package: send, kill -9, upgrade, receive", |_| {
             debian(&sandbox, package)
         });
@@ -52,10 +54,8 @@ impl Report {
 
     /// The builds share `target`, so that dependencies are compiled once.
     pub(super) fn sources(&mut self, root: &Path, target: &Path, profile: &str) {
-        let (path, url) = (
-            format!("{}/apps/packhorse", root.display()),
-            format!("file://{}", root.display()),
-        );
+        let path = format!("{}/apps/packhorse", root.display());
+        let url = format!("file://{}", root.display());
         let install = |dir: &Path, source: &[&str]| {
             let mut install = cargo(dir);
             install
@@ -64,12 +64,14 @@ impl Report {
             output(install.arg("--target-dir").arg(target))?;
             survives_kill(dir)
         };
+
         self.check("cargo install --path: send, kill -9, receive", |dir| {
             install(dir, &["--path", &path])
         });
         self.check("cargo install --git: send, kill -9, receive", |dir| {
             install(dir, &["--git", &url, "packhorse"])
         });
+
         self.check("client: cargo package", |dir| package_client(root, dir));
         self.check(
             "client: a new crate runs the README's example, without a broker crate",
@@ -146,17 +148,17 @@ fn tarball(archive: &Path, dir: &Path) -> io::Result<()> {
 fn debian(sandbox: &Sandbox, package: &Path) -> io::Result<()> {
     let install = || output(sandbox.command(&["dpkg", "--install"]).arg(package));
     install()?;
+
     let unit = output(&mut sandbox.command(&["cat", &format!("/usr/{UNIT}")]))?;
     let field = |key: &str| {
         unit.lines()
             .find_map(|line| line.strip_prefix(key))
             .unwrap_or_default()
     };
-    let (user, group, line) = (
-        field("User="),
-        field("Group="),
-        Vec::from_iter(field("ExecStart=").split(' ')),
-    );
+    let user = field("User=");
+    let group = field("Group=");
+    let exec_start: Vec<&str> = field("ExecStart=").split(' ').collect();
+
     let program = || {
         sandbox.command(&[
             "setpriv",
@@ -165,13 +167,15 @@ fn debian(sandbox: &Sandbox, package: &Path) -> io::Result<()> {
             "--regid",
             group,
             "--init-groups",
-            line[0],
+            exec_start[0],
         ])
     };
+
     let installed = Installed {
         program: &program,
-        serve: &line[1..],
+        serve: &exec_start[1..],
     };
+
     installed.send_and_kill()?;
     install()?;
     installed.restart_and_receive()

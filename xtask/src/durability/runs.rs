@@ -113,44 +113,50 @@ pub(super) fn replace(root: &Path, run: &Run) -> Result<(), String> {
         .map_err(|error| format!("cannot write {DATA}: {error}"))
 }
 
-/// One row per experiment, and then what they have found.
+/// Returns a table with a row for each experiment, followed by their findings.
 pub(super) fn render(runs: &[Run]) -> String {
-    /// The counts that say how large a run was. The data file has the others.
-    const SIZES: [&str; 5] = ["seeds", "messages", "confirmed", "sent", "committed"];
     let mut text = header(["Experiment", "Size", "Violations", "Run"]);
     for run in runs {
-        let sizes = run
-            .counts
-            .iter()
-            .filter(|(name, _)| SIZES.contains(&name.as_str()) || name.ends_with(" counted"));
-        let mut size = Vec::from_iter(sizes.map(|(name, count)| {
-            format!("{} {}", grouped(*count), name.trim_end_matches(" counted"))
-        }));
-        let other = if run
-            .counts
-            .iter()
-            .any(|(name, _)| name.ends_with(" counted"))
-        {
-            "other "
-        } else {
-            ""
-        };
-        size.push(format!(
-            "{} {other}faults",
-            grouped(run.faults.iter().map(|(_, count)| count).sum())
-        ));
-        let (name, provenance) = (
-            run.kind[..1].to_uppercase() + &run.kind[1..],
-            run.provenance().replace("Run on ", ""),
-        );
-        text += &row([name, size.join(", "), grouped(run.violations), provenance]);
+        let name = run.kind[..1].to_uppercase() + &run.kind[1..];
+        let provenance = run.provenance().replace("Run on ", "");
+        text += &row([
+            name,
+            describe_size(run),
+            grouped(run.violations),
+            provenance,
+        ]);
     }
-    text.extend(runs.iter().flat_map(|run| {
-        run.found
-            .iter()
-            .map(|found| format!("\n- {}: {found}", run.kind))
-    }));
+
+    for run in runs {
+        for found in &run.found {
+            text += &format!("\n- {}: {found}", run.kind);
+        }
+    }
     text
+}
+
+fn describe_size(run: &Run) -> String {
+    /// The counts that say how large a run was. The data file has the others.
+    const SIZES: [&str; 5] = ["seeds", "messages", "confirmed", "sent", "committed"];
+
+    let mut parts = Vec::new();
+    let mut counts_crashes = false;
+    for (name, count) in &run.counts {
+        let is_crash_count = name.ends_with(" counted");
+        counts_crashes |= is_crash_count;
+        if is_crash_count || SIZES.contains(&name.as_str()) {
+            parts.push(format!(
+                "{} {}",
+                grouped(*count),
+                name.trim_end_matches(" counted")
+            ));
+        }
+    }
+
+    let other = if counts_crashes { "other " } else { "" };
+    let faults = run.faults.iter().map(|(_, count)| count).sum();
+    parts.push(format!("{} {other}faults", grouped(faults)));
+    parts.join(", ")
 }
 
 /// A number with commas between thousands.
@@ -191,6 +197,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         fs::create_dir_all(folder.path().join("docs/internals")).expect("writable");
         fs::write(folder.path().join(DATA), "# Head\n").expect("writable");
+
         let other = Run {
             kind: "kills".to_owned(),
             ..sample("2026-01-01", 3)
@@ -203,12 +210,15 @@ mod tests {
                 ..sample("2026-01-02", 2)
             },
         ];
-        runs.iter()
-            .for_each(|run| replace(folder.path(), run).expect("it can be read"));
+
+        for run in &runs {
+            replace(folder.path(), run).expect("it can be read");
+        }
         assert_eq!(
             read(folder.path()),
             Ok(vec![runs[2].clone(), runs[1].clone()])
         );
+
         fs::write(folder.path().join(DATA), "[[run]]\nkind = 5\n").expect("writable");
         replace(folder.path(), &runs[0]).expect_err("what is there is no run");
     }

@@ -79,31 +79,43 @@ pub(super) fn render(root: &Path) -> Result<String, String> {
 
 /// Adds the tests of a folder.
 fn search(root: &Path, folder: &Path, tests: &mut Tests) -> Result<(), String> {
-    let wrong = |error: std::io::Error| format!("cannot read {}: {error}", folder.display());
-    for entry in fs::read_dir(root.join(folder)).map_err(wrong)? {
-        let entry = entry.map_err(wrong)?;
+    let unreadable = |error: std::io::Error| format!("cannot read {}: {error}", folder.display());
+    for entry in fs::read_dir(root.join(folder)).map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
         let path = folder.join(entry.file_name());
-        if entry.file_type().map_err(wrong)?.is_dir() {
+        if entry.file_type().map_err(unreadable)?.is_dir() {
             if entry.file_name() != "target" {
                 search(root, &path, tests)?;
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let places: Vec<_> = PLACES
-                .iter()
-                .filter(|(prefix, _)| path.starts_with(prefix))
-                .collect();
-            let text = fs::read_to_string(root.join(&path)).map_err(wrong)?;
-            for number in scenarios(&text) {
-                if places.is_empty() {
-                    return Err(format!(
-                        "{}: tests of scenarios have no place here",
-                        path.display()
-                    ));
-                }
-                for (_, place) in &places {
-                    *tests.entry(number).or_default().entry(place).or_default() += 1;
-                }
-            }
+            count_tests(
+                &path,
+                &fs::read_to_string(root.join(&path)).map_err(unreadable)?,
+                tests,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the tests in the text of one source file.
+fn count_tests(path: &Path, text: &str, tests: &mut Tests) -> Result<(), String> {
+    let places: Vec<_> = PLACES
+        .iter()
+        .filter(|(prefix, _)| path.starts_with(prefix))
+        .collect();
+
+    for number in scenarios(text) {
+        if places.is_empty() {
+            return Err(format!(
+                "{}: tests of scenarios have no place here",
+                path.display()
+            ));
+        }
+
+        for (_, place) in &places {
+            let counts = tests.entry(number).or_default();
+            *counts.entry(place).or_default() += 1;
         }
     }
     Ok(())
@@ -129,26 +141,15 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
     let mut text = String::new();
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     let mut seen = BTreeSet::new();
+
     for section in &titles.section {
         text += &format!(
             "### {}\n\n{}",
             section.name,
             header(["Scenario", "Description", "Status", "Tested in"])
         );
-        let mut scenarios = section
-            .scenarios
-            .iter()
-            .map(|(number, scenario)| {
-                Ok((
-                    number
-                        .parse()
-                        .map_err(|_| format!("{TITLES}: `{number}`"))?,
-                    scenario,
-                ))
-            })
-            .collect::<Result<Vec<(u32, &Scenario)>, String>>()?;
-        scenarios.sort_unstable_by_key(|(number, _)| *number);
-        for (number, scenario) in scenarios {
+
+        for (number, scenario) in in_order(section)? {
             let (title, with) = match scenario {
                 Scenario::Title(title) => (title, section.with.as_ref()),
                 Scenario::Waits { title, with } => (title, Some(with)),
@@ -156,28 +157,20 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
             if !seen.insert(number) {
                 return Err(format!("{TITLES}: FS-{number:02} is there twice"));
             }
+
             let places = tests.get(&number).cloned().unwrap_or_default();
             let (state, sum) = state(titles, number, with, &places);
             *sums.entry(sum).or_default() += 1;
-            let places: Vec<String> = places
-                .iter()
-                .map(|(place, count)| {
-                    if *count == 1 {
-                        (*place).to_owned()
-                    } else {
-                        format!("{place} ({count})")
-                    }
-                })
-                .collect();
             text += &row([
                 format!("FS-{number:02}"),
                 title.clone(),
                 state,
-                places.join(", "),
+                list_places(&places),
             ]);
         }
         text += "\n";
     }
+
     if !seen.iter().copied().eq(1..=LAST) {
         return Err(format!("{TITLES} must have FS-01 to FS-{LAST}"));
     }
@@ -186,6 +179,7 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
             "a test cites FS-{number:02}, and there is no such scenario"
         ));
     }
+
     let sums: Vec<String> = sums
         .iter()
         .map(|(state, count)| format!("{count} {state}"))
@@ -193,7 +187,32 @@ fn table(titles: &Titles, tests: &Tests) -> Result<String, String> {
     Ok(format!("{}.\n\n{text}", sums.join(", ")))
 }
 
-/// What is to be said of a scenario, and the word under which it is counted.
+/// Returns the scenarios of a section, sorted by number.
+fn in_order(section: &Section) -> Result<Vec<(u32, &Scenario)>, String> {
+    let mut scenarios = Vec::new();
+    for (key, scenario) in &section.scenarios {
+        let number = key.parse().map_err(|_| format!("{TITLES}: `{key}`"))?;
+        scenarios.push((number, scenario));
+    }
+
+    scenarios.sort_unstable_by_key(|(number, _)| *number);
+    Ok(scenarios)
+}
+
+/// Lists where a scenario is tested, with the number of tests if there are several.
+fn list_places(places: &BTreeMap<&str, u64>) -> String {
+    let mut names = Vec::new();
+    for (&place, &count) in places {
+        if count == 1 {
+            names.push(place.to_owned());
+        } else {
+            names.push(format!("{place} ({count})"));
+        }
+    }
+    names.join(", ")
+}
+
+/// Returns a scenario's status in the table, and the category under which the summary counts it.
 fn state(
     titles: &Titles,
     number: u32,
@@ -206,18 +225,18 @@ fn state(
             None => ("open".to_owned(), "open"),
         };
     }
-    let mut missing: Vec<&str> = titles
-        .rest
-        .get(&number.to_string())
-        .map(String::as_str)
-        .into_iter()
-        .collect();
+
+    let mut missing: Vec<&str> = Vec::new();
+    if let Some(untested) = titles.rest.get(&number.to_string()) {
+        missing.push(untested);
+    }
     if !places.contains_key(SIMULATOR) {
         missing.push("not in the simulator");
     }
     if titles.process.contains(&number) && !places.contains_key(BINARY) {
         missing.push("not on the real binary");
     }
+
     if missing.is_empty() {
         ("covered".to_owned(), "covered")
     } else {
@@ -249,19 +268,17 @@ mod tests {
     }
 
     fn titles(process: &[u32]) -> Titles {
-        let scenarios = (1..=LAST).map(|number| match number {
-            3 => (
-                number.to_string(),
-                Scenario::Waits {
+        let scenarios = (1..=LAST).map(|number| {
+            let scenario = match number {
+                3 => Scenario::Waits {
                     title: "third".to_owned(),
                     with: "lanes".to_owned(),
                 },
-            ),
-            _ => (
-                number.to_string(),
-                Scenario::Title(format!("title {number}")),
-            ),
+                _ => Scenario::Title(format!("title {number}")),
+            };
+            (number.to_string(), scenario)
         });
+
         Titles {
             process: process.iter().copied().collect(),
             rest: BTreeMap::from([("4".to_owned(), "half of it comes later".to_owned())]),
@@ -287,9 +304,13 @@ mod tests {
             (4, places(&[SIMULATOR])),
             (5, BTreeMap::from([("queue", 2)])),
         ]);
+
         let text = table(&titles(&[2]), &tests).expect("all numbers are there");
+
+        for total in ["1 covered", "3 partly covered", "95 open", "1 wait"] {
+            assert!(text.contains(total), "{total}: {text}");
+        }
         for line in [
-            "1 covered, 3 partly covered, 95 open, 1 wait",
             "| FS-01 | title 1 | covered | simulator |",
             "| FS-02 | title 2 | partly (not on the real binary) | queue, simulator |",
             "| FS-03 | third | needs lanes |  |",
@@ -297,15 +318,7 @@ mod tests {
             "| FS-05 | title 5 | partly (not in the simulator) | queue (2) |",
             "| FS-100 | title 100 | open |  |",
         ] {
-            let found = line.split(", ").all(|part| text.contains(part));
-            assert!(
-                if line.starts_with('|') {
-                    text.contains(line)
-                } else {
-                    found
-                },
-                "{line}: {text}"
-            );
+            assert!(text.contains(line), "{line}: {text}");
         }
     }
 

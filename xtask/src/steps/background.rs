@@ -1,6 +1,6 @@
 //! Runs work that only computes on the CPU time that the tests of real processes leave unused.
 //!
-//! A complete run starts such a job early, and one of its last steps collects the result.
+//! A complete run starts such work early, and one of its last steps collects the result.
 
 use super::Context;
 use crate::command::{self, Finished};
@@ -9,7 +9,7 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 
 /// Commands that run one after another, and whose results do not depend on their speed.
-pub(super) struct Job {
+pub(super) struct BackgroundCommands {
     /// Also names the logs.
     pub(super) name: &'static str,
     pub(super) commands: fn(&mut Context) -> Result<Vec<Command>, String>,
@@ -17,7 +17,7 @@ pub(super) struct Job {
 
 pub(super) type Running = JoinHandle<Result<Vec<Finished>, String>>;
 
-impl Job {
+impl BackgroundCommands {
     /// Starts the commands at the lowest priority.
     pub(super) fn start(&self, context: &mut Context) -> Result<(), String> {
         let commands = (self.commands)(context)?;
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::workspace::Metadata;
 
-    const FAILING: Job = Job {
+    const FAILING: BackgroundCommands = BackgroundCommands {
         name: "failing",
         commands: |_| {
             let mut shell = Command::new("sh");

@@ -3,7 +3,7 @@
 //! Every call selects the whole workspace with its development dependencies. Cargo then resolves the same features each
 //! time and compiles each dependency once.
 
-use super::background::Job;
+use super::background::BackgroundCommands;
 use super::{Context, Outcome};
 use crate::{command, crash, rustc_wrapper};
 use cargo_metadata::Message;
@@ -39,7 +39,7 @@ pub(super) fn clippy(context: &mut Context) -> Result<Outcome, String> {
 }
 
 /// Checks the release configuration, which has neither debug assertions nor test hooks.
-pub(super) const CLIPPY_PLAIN: Job = Job {
+pub(super) const CLIPPY_PLAIN: BackgroundCommands = BackgroundCommands {
     name: "clippy-plain",
     commands: |context| {
         let as_released = ["--release", "--locked", "--package", "packhorse"];
@@ -48,7 +48,7 @@ pub(super) const CLIPPY_PLAIN: Job = Job {
 };
 
 /// Checks the benchmark's clients, which are a workspace of their own.
-const BENCH_CLIENTS: Job = Job {
+const BENCH_CLIENTS: BackgroundCommands = BackgroundCommands {
     name: "bench-clients",
     commands: |context| {
         let manifest = "testing/bench/clients/Cargo.toml";
@@ -74,12 +74,12 @@ fn clippy_command(context: &Context, targets: &[&str]) -> Command {
     cargo
 }
 
-fn finish_clippy(job: &Job, context: &mut Context) -> Result<Outcome, String> {
+fn finish_clippy(commands: &BackgroundCommands, context: &mut Context) -> Result<Outcome, String> {
     if !rustc_wrapper::can_lint() {
         return context.missing("clippy", "rustup component add clippy");
     }
 
-    for finished in job.finish(context)? {
+    for finished in commands.finish(context)? {
         finished.succeeded()?;
     }
     Ok(Outcome::one())

@@ -41,85 +41,63 @@ pub(super) fn access(context: &mut Context) -> Result<Outcome, String> {
         );
     };
     install_packages(context)?;
-    super::joined(
-        ["logins", "listeners"]
-            .map(|name| {
-                test(
-                    context,
-                    Command::new("node").env("CHROMIUM", &chromium),
-                    name,
-                )
-            })
-            .into(),
-    )
+
+    let mut parts = Vec::new();
+    for name in ["logins", "listeners"] {
+        let mut node = Command::new("node");
+        node.env("CHROMIUM", &chromium);
+        parts.push(test(context, &mut node, name));
+    }
+    super::joined(parts)
 }
 
 pub(super) fn chart(context: &mut Context) -> Result<Outcome, String> {
     let has_postgres =
         PathBuf::from("/usr/lib/postgresql").exists() || command::is_installed("initdb");
-    if !cfg!(target_os = "linux")
-        || !has_postgres
-        || !["micromamba", "npm"].into_iter().all(command::is_installed)
-    {
+    let has_tools = || ["micromamba", "npm"].into_iter().all(command::is_installed);
+    if !cfg!(target_os = "linux") || !has_postgres || !has_tools() {
         return context.missing(
             "micromamba, npm or PostgreSQL for Linux",
             "see CONTRIBUTING.md",
         );
     }
     install_packages(context)?;
+
     let tools = context.metadata.target.join("xtask/kubernetes");
     if !tools.join("bin/kube-apiserver").exists() {
-        let create = [
-            "create",
-            "--yes",
-            "--quiet",
-            "--channel",
-            "conda-forge",
-            "--prefix",
-        ];
-        run(
-            context,
-            Command::new("micromamba")
-                .args(create)
-                .arg(&tools)
-                .args(KUBERNETES),
-            "chart-install",
-        )?;
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
+        create.arg("--prefix").arg(&tools).args(KUBERNETES);
+        run(context, &mut create, "chart-install")?;
     }
-    test(
-        context,
-        Command::new("node").env("KUBERNETES_BIN", tools.join("bin")),
-        "chart",
-    )
+
+    let mut node = Command::new("node");
+    node.env("KUBERNETES_BIN", tools.join("bin"));
+    test(context, &mut node, "chart")
 }
 
 pub(super) fn monitoring(context: &mut Context) -> Result<Outcome, String> {
-    if !["prometheus", "promtool", "npm", "python3"]
-        .into_iter()
-        .all(command::is_installed)
-    {
+    let programs = ["prometheus", "promtool", "npm", "python3"];
+    if !programs.into_iter().all(command::is_installed) {
         return context.missing(
             "Prometheus, npm or Python",
             "apt-get install prometheus npm python3-venv",
         );
     }
     install_packages(context)?;
+
     let venv = context.metadata.target.join("xtask/schemathesis");
-    run(
-        context,
-        Command::new("python3").args(["-m", "venv"]).arg(&venv),
-        "monitoring-venv",
-    )?;
-    run(
-        context,
-        Command::new(venv.join("bin/pip")).args(["install", SCHEMATHESIS]),
-        "monitoring-pip",
-    )?;
-    test(
-        context,
-        Command::new("node").env("SCHEMATHESIS", venv.join("bin/schemathesis")),
-        "monitoring",
-    )
+    let mut create = Command::new("python3");
+    create.args(["-m", "venv"]).arg(&venv);
+    run(context, &mut create, "monitoring-venv")?;
+
+    let mut install = Command::new(venv.join("bin/pip"));
+    install.args(["install", SCHEMATHESIS]);
+    run(context, &mut install, "monitoring-pip")?;
+
+    let mut node = Command::new("node");
+    node.env("SCHEMATHESIS", venv.join("bin/schemathesis"));
+    test(context, &mut node, "monitoring")
 }
 
 fn find_chromium() -> Option<PathBuf> {
@@ -159,24 +137,24 @@ fn run(context: &Context, program: &mut Command, log: &str) -> Result<String, St
 }
 
 fn test(context: &Context, node: &mut Command, name: &str) -> Result<Outcome, String> {
-    node.env("PACKHORSE_BIN", context.built()?.program("packhorse")?.0);
-    let output = run(
-        context,
-        node.arg("--test-reporter=tap")
-            .args(&context.passed_on)
-            .arg(format!("{name}.test.js")),
-        name,
-    )?;
-    let results = output.lines().take_while(|line| !line.starts_with("1.."));
-    for line in
-        results.filter(|line| line.starts_with(['o', '#']) && !line.starts_with("# Subtest"))
-    {
-        println!("   {line}");
+    let (broker, _) = context.built()?.program("packhorse")?;
+    node.env("PACKHORSE_BIN", broker)
+        .arg("--test-reporter=tap")
+        .args(&context.passed_on)
+        .arg(format!("{name}.test.js"));
+    let output = run(context, node, name)?;
+
+    // In TAP, the results and the tests' own comments precede the plan, `1..N`.
+    for line in output.lines().take_while(|line| !line.starts_with("1..")) {
+        if line.starts_with(['o', '#']) && !line.starts_with("# Subtest") {
+            println!("   {line}");
+        }
     }
-    match output
+
+    let passed = output
         .lines()
-        .find_map(|line| line.strip_prefix("# pass ")?.parse().ok())
-    {
+        .find_map(|line| line.strip_prefix("# pass ")?.parse().ok());
+    match passed {
         Some(passed @ 1..) => Ok(Outcome {
             passed,
             ..Outcome::default()

@@ -1,6 +1,6 @@
 //! The steps that start a harness: crash points, the simulator, process crashes, planted faults and foreign clients.
 
-use super::background::Job;
+use super::background::BackgroundCommands;
 use super::build::Built;
 use super::{Context, Outcome, joined, summary};
 use crate::command::{self, Finished};
@@ -50,14 +50,14 @@ pub(super) fn remove_stale(path: &Path) -> Result<(), String> {
     }
 }
 
-/// Waits for a job whose commands each print a summary, and adds those up.
-fn summaries(job: &Job, context: &mut Context) -> Result<Outcome, String> {
-    let runs = job.finish(context)?;
+/// Waits for background commands that each print a summary, and adds those up.
+fn summaries(commands: &BackgroundCommands, context: &mut Context) -> Result<Outcome, String> {
+    let runs = commands.finish(context)?;
     joined(runs.into_iter().inspect(print_table).map(summary).collect())
 }
 
 /// A sample of crash points, which needs one core for minutes.
-pub(super) const CRASH_POINTS: Job = Job {
+pub(super) const CRASH_POINTS: BackgroundCommands = BackgroundCommands {
     name: "crash-points",
     commands: |context| {
         let program = program(context, "crash_points")?;
@@ -119,10 +119,9 @@ const CRASHES: [(&str, &[&str], u32, u32); 4] = [
 
 pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
-    let (program, broker) = (
-        program(context, "packhorse-crash")?,
-        program(context, "packhorse")?,
-    );
+    let harness_program = program(context, "packhorse-crash")?;
+    let broker = program(context, "packhorse")?;
+
     let seeded = context
         .passed_on
         .iter()
@@ -134,10 +133,11 @@ pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
     };
     // Seeds that are 3 modulo 4 use foreign clients, so the first run always does.
     seed |= 3;
+
     let mut parts = Vec::new();
     for (verb, flags, sample, full) in CRASHES {
         let count = if context.sample { sample } else { full };
-        let mut harness = crash::deaths(verb, &program, &broker, &context.root, count);
+        let mut harness = crash::deaths(verb, &harness_program, &broker, &context.root, count);
         harness
             .arg("--dir")
             .arg(context.metadata.target.join("crash"))
@@ -150,14 +150,10 @@ pub(super) fn crashes(context: &mut Context) -> Result<Outcome, String> {
             harness.args(["--seed", &seed.to_string()]);
             seed += u64::from(count.div_ceil(crash::PER_RUN));
         }
-        parts.push(
-            run(
-                context,
-                &mut harness,
-                &format!("crash-{verb}{}", flags.concat()),
-            )
-            .and_then(crash::outcome),
-        );
+
+        let log = format!("crash-{verb}{}", flags.concat());
+        let finished = run(context, &mut harness, &log);
+        parts.push(finished.and_then(crash::outcome));
     }
     joined(parts)
 }
@@ -181,7 +177,7 @@ pub(super) fn planted(context: &mut Context) -> Result<Outcome, String> {
 }
 
 /// Uses a release build of its own, because the counts of a development build are meaningless.
-pub(super) const INSTRUCTIONS: Job = Job {
+pub(super) const INSTRUCTIONS: BackgroundCommands = BackgroundCommands {
     name: "instructions",
     commands: |context| {
         let mut cargo = command::cargo(&context.root);
@@ -230,24 +226,24 @@ pub(super) fn openwire(context: &mut Context) -> Result<Outcome, String> {
         .args(["--openwire", "--broker"])
         .arg(program(context, "packhorse")?)
         .args(&context.passed_on);
-    let finished = run(
-        context,
-        driver.args(context.sample.then_some("--sample")),
-        "openwire",
-    )?;
+    if context.sample {
+        driver.arg("--sample");
+    }
+    let finished = run(context, &mut driver, "openwire")?;
+
     let has_run = finished
         .output
         .lines()
         .any(|line| line.starts_with("rabbitmq-amqplib") && !line.ends_with("skipped"));
-    context.record.clients.insert(
-        "rabbitmq".into(),
-        if has_run {
-            "run"
-        } else {
-            "skipped: needs Java and npm"
-        }
-        .into(),
-    );
+    let status = if has_run {
+        "run"
+    } else {
+        "skipped: needs Java and npm"
+    };
+    context
+        .record
+        .clients
+        .insert("rabbitmq".into(), status.into());
     summary(finished)
 }
 
@@ -300,18 +296,17 @@ pub(super) fn ledger(context: &mut Context) -> Result<Outcome, String> {
 
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
-    let (driver, broker) = (
-        program(context, "packhorse-interop")?,
-        program(context, "packhorse")?,
-    );
+    let driver = program(context, "packhorse-interop")?;
+    let broker = program(context, "packhorse")?;
+
     let report = context.logs.join("interop.json");
     remove_stale(&report)?;
     let mut driver = interop::command(&driver, &broker, &report, &context.root, &context.passed_on);
-    let finished = run(
-        context,
-        driver.args(context.sample.then_some("--sample")),
-        "interop",
-    )?;
+    if context.sample {
+        driver.arg("--sample");
+    }
+    let finished = run(context, &mut driver, "interop")?;
+
     if let Ok(text) = fs::read_to_string(&report) {
         context.record.clients.extend(interop::clients(&text)?);
     }

@@ -12,32 +12,26 @@ pub(super) fn check(context: &mut Context) -> Result<Outcome, String> {
     let program = tools::SEMVER_CHECKS.install(&context.metadata.target)?;
 
     let mut outcome = Outcome::default();
-    for package in context
-        .metadata
-        .members()
-        .filter(|package| package.is_publishable)
-    {
+    for package in context.metadata.members() {
+        if !package.is_publishable {
+            continue;
+        }
+
         let mut check = Command::new(&program);
-        check.args([
-            "semver-checks",
-            "--baseline-rev",
-            RELEASE,
-            "--release-type",
-            "minor",
-            "--package",
-            &package.name,
-        ]);
-        let finished = command::run(
-            check.current_dir(&context.root),
-            &context.logs,
-            &format!("semver-{}", package.name),
-        )?;
+        check
+            .args(["semver-checks", "--baseline-rev", RELEASE])
+            .args(["--release-type", "minor", "--package", &package.name])
+            .current_dir(&context.root);
+        let log = format!("semver-{}", package.name);
+        let finished = command::run(&mut check, &context.logs, &log)?;
+
         let summary = finished
             .output
             .lines()
             .find(|line| line.contains(" checks: "))
             .unwrap_or_default();
         println!("   {}: {}", package.name, summary.trim());
+
         if finished.ok {
             outcome.passed += 1;
         } else {

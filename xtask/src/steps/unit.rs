@@ -3,7 +3,7 @@
 //! Tests of real processes mostly wait, and tests in virtual time only compute. A complete run has
 //! the second group in the background, where it cannot make the first miss a deadline.
 
-use super::background::Job;
+use super::background::BackgroundCommands;
 use super::build::{Built, FAULT_INJECTION, PROFILE, WORKSPACE};
 use super::harnesses::remove_stale;
 use super::{Context, Outcome, count_before, joined, nextest};
@@ -26,7 +26,7 @@ fn uses_real_time(package: &Package) -> bool {
 }
 
 /// The tests in virtual time, and the documentation tests.
-pub(super) const UNIT: Job = Job {
+pub(super) const UNIT: BackgroundCommands = BackgroundCommands {
     name: "unit",
     commands: |context| {
         let mut tests = nextest::command(context, "unit", uses_virtual_time)?;
