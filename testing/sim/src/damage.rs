@@ -42,50 +42,58 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 /// Returns the blocks of all segments, sorted by number.
 pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
     let mut all = Vec::new();
-    let names: Vec<FileName> = disk
-        .names()
-        .filter(|name| matches!(name, FileName::Segment(_)))
-        .collect();
-    for name in names {
-        let Some(bytes) = disk
-            .content(name)
-            .filter(|bytes| bytes.len() > UNIT && bytes.starts_with(b"phSEGMNT"))
-        else {
-            continue;
-        };
-        let (run, first) = (u32_at(bytes, 40), u64_at(bytes, 48));
-        let mut offset = UNIT;
-        let salt = u32_at(bytes, SALT);
-        let mut next: Option<u64> = None;
-        while offset + HEADER <= bytes.len() {
-            let block = &bytes[offset..];
-            let (number, length) = (u64_at(block, 8), u32_at(block, 40) as usize);
-            // Leftovers from an earlier use of the file have another run number, or a block number out of sequence.
-            let fits = block.starts_with(b"phBK")
-                && u32_at(block, 4) == run
-                && length >= HEADER
-                && length <= block.len();
-            // A header that was corrupted earlier cannot be trusted.
-            let whole =
-                crc32c::crc32c_append(salt, &block[..HEADER - 4]) == u32_at(block, HEADER - 4);
-            if !fits || !whole || number < first || next.is_some_and(|next| next != number) {
-                break;
-            }
-            let (meta, durable) = (u32_at(block, 44) as usize, u64_at(block, 16));
-            all.push(Block {
-                name,
-                offset,
-                length,
-                meta,
-                number,
-                durable,
-            });
-            next = Some(number + 1);
-            offset += length.next_multiple_of(UNIT);
+    for name in disk.names() {
+        if matches!(name, FileName::Segment(_))
+            && let Some(bytes) = disk.content(name)
+            && bytes.len() > UNIT
+            && bytes.starts_with(b"phSEGMNT")
+        {
+            all.extend(blocks_of_segment(name, bytes));
         }
     }
+
     all.sort_by_key(|block| block.number);
     all
+}
+
+/// Returns the valid blocks at the start of a segment file.
+fn blocks_of_segment(name: FileName, bytes: &[u8]) -> Vec<Block> {
+    let run = u32_at(bytes, 40);
+    let first = u64_at(bytes, 48);
+    let salt = u32_at(bytes, SALT);
+
+    let mut blocks = Vec::new();
+    let mut offset = UNIT;
+    let mut next: Option<u64> = None;
+    while offset + HEADER <= bytes.len() {
+        let block = &bytes[offset..];
+        let number = u64_at(block, 8);
+        let length = u32_at(block, 40) as usize;
+
+        // Leftovers from an earlier use of the file have another run number, or a block number out of sequence.
+        let fits = block.starts_with(b"phBK")
+            && u32_at(block, 4) == run
+            && length >= HEADER
+            && length <= block.len();
+        // A header that was corrupted earlier cannot be trusted.
+        let whole = crc32c::crc32c_append(salt, &block[..HEADER - 4]) == u32_at(block, HEADER - 4);
+        let in_sequence = number >= first && next.is_none_or(|next| next == number);
+        if !fits || !whole || !in_sequence {
+            break;
+        }
+
+        blocks.push(Block {
+            name,
+            offset,
+            length,
+            meta: u32_at(block, 44) as usize,
+            number,
+            durable: u64_at(block, 16),
+        });
+        next = Some(number + 1);
+        offset += length.next_multiple_of(UNIT);
+    }
+    blocks
 }
 
 /// Returns the highest block number that a later block records as durable.
@@ -119,29 +127,36 @@ pub(crate) fn flip_tail(
     if tail.is_empty() {
         return None;
     }
+
     let block = tail[draw.below(tail.len())];
     let at = draw.below(block.length);
     disk.write_back(block.name);
+
     let messages = messages_in(&disk.content(block.name)?[block.offset..]);
-    let hit = |count: usize| {
-        let here = messages
+    let messages_hit = |count: usize| {
+        let overlapping = messages
             .iter()
             .filter(|(range, _)| range.start < at + count && at < range.end);
-        here.map(|(_, id)| *id).collect()
+        overlapping.map(|(_, id)| *id).collect()
     };
+
     if one_bit {
         flip(disk, block.name, block.offset + at, draw.range(0, 7) as u8);
-        return Some(hit(1));
+        return Some(messages_hit(1));
     }
+
+    // The damage stays within one sector of the block.
     let count = (draw.range(4, 64) as usize)
         .min(512 - at % 512)
         .min(block.length - at)
         .max(1);
     let mask = draw.range(1, 127) as u8 | 0x80;
     disk.damage(block.name, block.offset + at, |bytes| {
-        bytes[..count].iter_mut().for_each(|byte| *byte ^= mask)
+        for byte in &mut bytes[..count] {
+            *byte ^= mask;
+        }
     });
-    Some(hit(count))
+    Some(messages_hit(count))
 }
 
 /// Returns the byte range and id of each intact message in the block at the start of `bytes`.
@@ -151,7 +166,9 @@ pub(crate) fn flip_tail(
 fn messages_in(bytes: &[u8]) -> Vec<(Range<usize>, MessageId)> {
     let content = HEADER + u32_at(bytes, 44) as usize;
     let mut records = bytes.get(HEADER..content).unwrap_or_default();
-    let (mut batch, mut messages) = (content..content, Vec::new());
+    let mut batch = content..content;
+    let mut messages = Vec::new();
+
     while records.len() >= 8
         && let Some((record, rest)) = records.split_at_checked((u32_at(records, 4) as usize).max(8))
     {
@@ -161,22 +178,34 @@ fn messages_in(bytes: &[u8]) -> Vec<(Range<usize>, MessageId)> {
                 batch = batch.end..batch.end + u32_at(record, 8) as usize
             }
             BATCH | PAGE => {}
-            _ => messages.extend(record.windows(12).filter_map(|fields| {
-                let start = batch.start + u32_at(fields, 0) as usize;
-                let range = start..start + u32_at(fields, 4) as usize;
-                let message = bytes
-                    .get(range.clone())
-                    .filter(|_| range.end <= batch.end)?;
-                (crc32c::crc32c(message) == u32_at(fields, 8))
-                    .then(|| identify(message))?
-                    .map(|id| (range, id))
-            })),
+            _ => {
+                for fields in record.windows(12) {
+                    messages.extend(message_at(bytes, &batch, fields));
+                }
+            }
         }
     }
+
     // The copies for several subscriptions may share their bytes.
     messages.sort_by_key(|(range, _)| range.start);
     messages.dedup();
     messages
+}
+
+/// Reads `fields` as the offset, length and CRC of a message in `batch`. Returns the message if the CRC matches.
+fn message_at(
+    block: &[u8],
+    batch: &Range<usize>,
+    fields: &[u8],
+) -> Option<(Range<usize>, MessageId)> {
+    let start = batch.start + u32_at(fields, 0) as usize;
+    let range = start..start + u32_at(fields, 4) as usize;
+    let message = block.get(range.clone())?;
+    if range.end > batch.end || crc32c::crc32c(message) != u32_at(fields, 8) {
+        return None;
+    }
+
+    Some((range, identify(message)?))
 }
 
 /// Returns the id of a stored message, unless it is one that no oracle judges.
@@ -237,9 +266,11 @@ pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId
     if let Some(id) = damage_large_file(disk, draw) {
         return Some(id);
     }
+
     let all = blocks(disk);
     let safe = proven(&all);
     let mut bodies: Vec<(FileName, usize, usize, MessageId)> = Vec::new();
+
     // Prefer the newest blocks, whose messages are the most likely to be still queued.
     for block in all.iter().rev().filter(|block| block.number <= safe) {
         let content = block.offset + HEADER + block.meta;
@@ -254,16 +285,14 @@ pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId
             break;
         }
     }
+
     if bodies.is_empty() {
         return None;
     }
     let (name, offset, length, id) = bodies[draw.below(bodies.len())];
-    flip(
-        disk,
-        name,
-        offset + draw.below(length),
-        draw.range(0, 7) as u8,
-    );
+    let at = offset + draw.below(length);
+    let bit = draw.range(0, 7) as u8;
+    flip(disk, name, at, bit);
     Some(id)
 }
 
@@ -308,11 +337,11 @@ pub(crate) fn flip_header(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> 
     if confirmed.is_empty() {
         return None;
     }
+
     let block = confirmed[draw.below(confirmed.len())];
-    let (offset, bit) = (
-        block.offset + draw.below(HEADER + block.meta),
-        draw.range(0, 7) as u8,
-    );
+    let offset = block.offset + draw.below(HEADER + block.meta);
+    let bit = draw.range(0, 7) as u8;
+
     let content = disk.content(block.name)?;
     let was = *content.get(offset)?;
     let flipped = Flipped {
@@ -337,6 +366,7 @@ pub(crate) fn bodies_in(
     let Some(bytes) = disk.content(name) else {
         return;
     };
+
     let from = (offset as usize).min(bytes.len());
     let to = (from + length as usize).min(bytes.len());
     // A large message's file holds one body, so damage anywhere in the file affects that message.
@@ -346,6 +376,7 @@ pub(crate) fn bodies_in(
         &bytes[from..to]
     };
     find_bodies(part, |_, _, id| out.push(id));
+
     // A topic's message has no mark to search for, so only the records of its block can locate it.
     for start in (UNIT..to).step_by(UNIT) {
         let block = &bytes[start..];
@@ -353,16 +384,12 @@ pub(crate) fn bodies_in(
             && block.starts_with(b"phBK")
             && from < start + u32_at(block, 40) as usize
         {
-            let is_inside =
-                |range: &Range<usize>| from <= start + range.start && start + range.end <= to;
-            let inside = messages_in(block)
-                .into_iter()
-                .filter(|(range, _)| is_inside(range));
-            out.extend(
-                inside
-                    .map(|(_, id)| id)
-                    .filter(|id| id.producer == PUBLISHER),
-            );
+            for (range, id) in messages_in(block) {
+                let is_inside = from <= start + range.start && start + range.end <= to;
+                if is_inside && id.producer == PUBLISHER {
+                    out.push(id);
+                }
+            }
         }
     }
 }
@@ -375,12 +402,15 @@ mod tests {
 
     /// Builds a segment with one 4 KiB block for each of `numbers`.
     fn segment(numbers: &[u64]) -> Vec<u8> {
-        let (salt, run) = (77u32, 3u32);
+        let salt = 77u32;
+        let run = 3u32;
+
         let mut bytes = vec![0; UNIT];
         bytes[..8].copy_from_slice(b"phSEGMNT");
         bytes[SALT..SALT + 4].copy_from_slice(&salt.to_le_bytes());
         bytes[40..44].copy_from_slice(&run.to_le_bytes());
         bytes[48..56].copy_from_slice(&numbers[0].to_le_bytes());
+
         for number in numbers {
             let mut block = vec![0; UNIT];
             block[..4].copy_from_slice(b"phBK");
@@ -388,6 +418,7 @@ mod tests {
             block[8..16].copy_from_slice(&number.to_le_bytes());
             block[16..24].copy_from_slice(&(number - 1).to_le_bytes());
             block[40..44].copy_from_slice(&(HEADER as u32).to_le_bytes());
+
             let sum = crc32c::crc32c_append(salt, &block[..HEADER - 4]);
             block[HEADER - 4..HEADER].copy_from_slice(&sum.to_le_bytes());
             bytes.extend(block);
@@ -399,6 +430,7 @@ mod tests {
     fn a_message_is_located_by_its_record_and_zeros_in_its_fields_are_no_other_message() {
         let stored = |number| [&[1][..], &[0; 20], &FanOut::body(number)].concat();
         let batches = [stored(32), stored(0)];
+
         let mut block = vec![0; HEADER];
         for message in &batches {
             let (length, crc) = (message.len() as u32, crc32c::crc32c(message));
@@ -411,9 +443,12 @@ mod tests {
             .concat();
             block.extend(words.into_iter().flat_map(u32::to_le_bytes));
         }
-        let (first, meta) = (block.len(), (block.len() - HEADER) as u32);
+
+        let first = block.len();
+        let meta = (first - HEADER) as u32;
         block[44..48].copy_from_slice(&meta.to_le_bytes());
         block.extend(batches.concat());
+
         let second = first + batches[0].len();
         assert_eq!(
             messages_in(&block),
@@ -433,6 +468,7 @@ mod tests {
                 .map(|block| block.number)
                 .collect::<Vec<_>>()
         };
+
         for at in 0..HEADER {
             let mut disk = SimDisk::new(1);
             disk.plant(name, Some(segment(&[130, 131])));

@@ -156,8 +156,10 @@ impl Plan {
         if settings.seed > cluster::CLUSTER_SEEDS {
             return cluster::draw(settings);
         }
+
         let mut draw = Draw::new(settings.seed, 2);
         let topology = Topology::of(settings.seed);
+
         // The topic workload uses one broker unless they are linked, and the queues only add some load.
         let is_for_topics = settings.seed > TOPIC_SEEDS;
         let (count, messages) = match topology {
@@ -172,56 +174,15 @@ impl Plan {
             1 + (settings.seed % 2) as u16
         });
         let mut hosts: Vec<Setup> = (0..count).map(|_| Setup::draw(&mut draw, shards)).collect();
-        // Some worlds have a low delivery limit, so that messages reach it and are dead-lettered.
-        if settings.seed % 4 == 2 {
-            hosts.iter_mut().for_each(|setup| setup.delivery_limit = 2);
-        }
-        // Half of the worlds exercise the poison guard; in the others it must never dead-letter a message.
-        let kills_are_crashes = !is_for_topics && Draw::new(settings.seed, 31).chance(50);
-        hosts
-            .iter_mut()
-            .for_each(|setup| setup.kills_are_crashes = kills_are_crashes);
-        let slow_mail = shards > 1 && Draw::new(settings.seed, 8).chance(50);
-        hosts
-            .iter_mut()
-            .for_each(|setup| setup.slow_mail = slow_mail);
-        // In half of the worlds all connections stay, so that most messages cross shards.
-        let moved_connections = [0, 0, 1, 12][Draw::new(settings.seed, 32).below(4)];
-        for setup in &mut hosts {
-            setup.moved_connections = moved_connections;
-        }
-        // Some worlds have a low memory limit for transactions, so that they reach it.
-        if Draw::new(settings.seed, 10).chance(25) {
-            hosts
-                .iter_mut()
-                .for_each(|setup| setup.transaction_bytes = u64::from(setup.shards) * (48 << 10));
-        }
-        if let Some(topology) = topology {
-            topology.link(settings.seed, &mut hosts);
-        }
-        if Timing::of_seed(settings.seed) == Timing::Drawn {
-            // The longest back-off stays well below what the checker takes for a stall.
-            hosts
-                .iter_mut()
-                .for_each(|setup| setup.node.addresses.push(backoff_rule(20)));
-        }
-        // Few queues of a world reach the usual window, so half of the worlds get a tiny one.
-        let window = Draw::new(settings.seed, 70)
-            .chance(50)
-            .then(|| packhorse_broker::Window::new(32, 8));
-        hosts.iter_mut().for_each(|setup| setup.window = window);
-        hosts.iter_mut().for_each(|setup| {
-            setup
-                .node
-                .addresses
-                .extend(Matching::of_seed(settings.seed).address_rule())
-        });
+        vary_hosts(settings.seed, shards, topology, &mut hosts);
+
         let work_us = draw.range(1_500_000, 4_000_000);
         let actions = if settings.operators {
             operator::actions(settings.seed, &hosts, work_us)
         } else {
             Vec::new()
         };
+
         // A queue forgets duplicate ids when it is deleted, or after a day. A message resent after a deletion or a
         // clock jump of years is stored again, so such worlds do not use duplicate ids.
         let deletes = actions.iter().any(|action| {
@@ -231,17 +192,17 @@ impl Plan {
             )
         });
         let keeps_duplicate_ids = !has_decade_jumps(settings.seed) && !deletes;
+
         let mut clients = Vec::new();
         for (host, setup) in hosts.iter().enumerate() {
-            add_clients(
-                settings.seed,
-                host,
-                setup,
-                (messages / count as u64, keeps_duplicate_ids),
+            let sending = Sending {
+                messages: messages / count as u64,
+                keeps_duplicate_ids,
                 work_us,
-                &mut clients,
-            );
+            };
+            add_clients(settings.seed, host, setup, sending, &mut clients);
         }
+
         for (host, setup) in hosts.iter().enumerate() {
             // In a linked world, some brokers have no consumer at all.
             let consumes = topology.is_none_or(|topology| {
@@ -252,6 +213,7 @@ impl Plan {
         if let Some(topology) = topology {
             topology.place_clients(settings.seed, count, &mut clients);
         }
+
         let topics = topics::draw(settings.seed, topology, &mut hosts, work_us, &mut clients);
         add_repliers(settings.seed, count, &mut clients);
         let (faults, reserve) = faults(settings, count, work_us);
@@ -267,158 +229,246 @@ impl Plan {
     }
 }
 
-/// Adds the non-transactional clients of a broker, whose producers send about `messages` in total. `keeps_duplicate_ids` says that
-/// queues remember duplicate ids for the whole run, so that producers may rely on them.
+/// Applies the settings that a seed draws once for all its brokers, and links the brokers.
+fn vary_hosts(seed: u64, shards: u16, topology: Option<Topology>, hosts: &mut [Setup]) {
+    // Some worlds have a low delivery limit, so that messages reach it and are dead-lettered.
+    let has_low_delivery_limit = seed % 4 == 2;
+    // Half of the worlds exercise the poison guard; in the others it must never dead-letter a message.
+    let kills_are_crashes = seed <= TOPIC_SEEDS && Draw::new(seed, 31).chance(50);
+    let slow_mail = shards > 1 && Draw::new(seed, 8).chance(50);
+    // In half of the worlds all connections stay, so that most messages cross shards.
+    let moved_connections = [0, 0, 1, 12][Draw::new(seed, 32).below(4)];
+    // Some worlds have a low memory limit for transactions, so that they reach it.
+    let has_low_transaction_limit = Draw::new(seed, 10).chance(25);
+
+    for setup in hosts.iter_mut() {
+        if has_low_delivery_limit {
+            setup.delivery_limit = 2;
+        }
+        setup.kills_are_crashes = kills_are_crashes;
+        setup.slow_mail = slow_mail;
+        setup.moved_connections = moved_connections;
+        if has_low_transaction_limit {
+            setup.transaction_bytes = u64::from(setup.shards) * (48 << 10);
+        }
+    }
+
+    if let Some(topology) = topology {
+        topology.link(seed, hosts);
+    }
+
+    // Few queues of a world reach the usual window, so half of the worlds get a tiny one.
+    let has_tiny_window = Draw::new(seed, 70).chance(50);
+    for setup in hosts {
+        if Timing::of_seed(seed) == Timing::Drawn {
+            // The longest back-off stays well below what the checker takes for a stall.
+            setup.node.addresses.push(backoff_rule(20));
+        }
+        setup.window = has_tiny_window.then(|| packhorse_broker::Window::new(32, 8));
+        setup
+            .node
+            .addresses
+            .extend(Matching::of_seed(seed).address_rule());
+    }
+}
+
+/// What the producers of one broker send.
+#[derive(Clone, Copy)]
+struct Sending {
+    /// Approximate number of messages, over all producers.
+    messages: u64,
+    /// Queues remember duplicate ids for the whole run, so producers may rely on them.
+    keeps_duplicate_ids: bool,
+    work_us: u64,
+}
+
+/// Adds the non-transactional clients of a broker.
 fn add_clients(
     seed: u64,
     host: usize,
     setup: &Setup,
-    (messages, keeps_duplicate_ids): (u64, bool),
-    work_us: u64,
+    sending: Sending,
     clients: &mut Vec<PlannedClient>,
 ) {
-    let mut draw = Draw::new(seed, 20 + host as u64);
-    let queue = |draw: &mut Draw| Queue::new(host, &setup.queues[draw.below(setup.queues.len())]);
-    let client_draw = |clients: &[PlannedClient]| Draw::new(seed, 1_000 + clients.len() as u64);
+    let draw = Draw::new(seed, 20 + host as u64);
+    let mut planner = ClientPlanner {
+        seed,
+        host,
+        setup,
+        draw,
+        clients,
+    };
+
     // Some brokers get tens of clients, each with a few messages.
-    let crowd = draw.chance(20);
-    let producers = if crowd {
-        draw.range(8, 20)
-    } else {
-        draw.range(2, 5).min(messages / 200).max(1)
-    };
+    let is_crowded = planner.draw.chance(20);
+    planner.add_producers(is_crowded, sending);
+    planner.add_consumers(is_crowded);
+    if planner.draw.chance(60) {
+        planner.add_dead_letter_consumer();
+    }
+    if operator::has_browsers(seed) {
+        planner.add_browsers();
+    }
+    planner.add_hostile_clients();
+}
 
-    for _ in 0..producers {
-        let links = draw.range(1, 2);
-        let burst = [1, 4, 16, 64][draw.below(4)];
-        let each = messages / producers / links + 1;
-        let beat_us = (work_us * burst / each / 2).max(300);
-        let outs = (0..links).map(|_| {
-            let at = draw.below(setup.queues.len());
+/// Draws the non-transactional clients of one broker. The order of the draws defines what a seed means.
+struct ClientPlanner<'a> {
+    seed: u64,
+    host: usize,
+    setup: &'a Setup,
+    draw: Draw,
+    clients: &'a mut Vec<PlannedClient>,
+}
 
-            let habits = Habits {
-                volatile: [0, 0, 15, 100][draw.below(4)],
-                priorities: [0, 0, 20][draw.below(3)],
-                settled: [0, 0, 0, 10][draw.below(4)],
-                huge: if draw.chance(40) {
-                    draw.range(1, 2) as u32
-                } else {
-                    0
-                },
-                huge_percent: 100,
-            };
-            let window = [1, 8, 60, 400, 2_000][draw.below(5)];
-            crate::client::Out::new(Queue::new(host, &setup.queues[at]), habits, window, each)
-        });
-        let outs: Vec<_> = outs.collect();
-        let mut known = Draw::new(seed, 5_000 + clients.len() as u64);
-        let numbered = known.chance(35);
-        let identified = !numbered && keeps_duplicate_ids && known.chance(45);
-        let name = |at: usize| {
-            let mut name = [0; 16];
-            name[..8].copy_from_slice(&(clients.len() as u64).to_be_bytes());
-            name[8..].copy_from_slice(&(at as u64).to_be_bytes());
-            name
-        };
-        let outs = outs
-            .into_iter()
-            .enumerate()
-            .map(|(at, out)| match (numbered, identified) {
-                (true, _) => out.numbered(name(at)),
-                (false, true) => out.identified(),
-                (false, false) => out,
-            });
-        let outs = outs.collect();
-        let every = draw.range(400_000, 3_000_000);
-        let role = Role::Produce(Producer::new(
-            outs,
-            client_draw(clients),
-            burst,
-            beat_us,
-            every,
-        ));
-        clients.push(PlannedClient {
-            host,
+impl ClientPlanner<'_> {
+    /// Adds a client that first connects at a random time in the given range.
+    fn add(&mut self, role: Role, earliest_us: u64, latest_us: u64) {
+        self.clients.push(PlannedClient {
+            host: self.host,
             role,
-            connects_at: draw.range(0, 40_000),
+            connects_at: self.draw.range(earliest_us, latest_us),
         });
     }
-    let consumers = if crowd {
-        draw.range(8, 20)
-    } else {
-        draw.range(2, 5)
-    };
-    for number in 0..consumers {
-        let links = draw.range(1, 2);
-        let ins = (0..links).map(|link| {
-            let manner = crate::client::Manner {
-                careful: draw.chance(60),
-                presettled: draw.chance(4),
-                credit: draw.range(2, 120) as u32,
-                hold: draw.range(2, 40) as usize,
-                hold_us: [3_000, 20_000, 90_000][draw.below(3)],
-                accepts: draw.range(70, 100),
-            };
-            // The first links cover the queues in order, so that each gets a consumer.
-            let queue = match (number * 2 + link) as usize {
-                at if at < setup.queues.len() => Queue::new(host, &setup.queues[at]),
-                _ => queue(&mut draw),
-            };
-            crate::client::In::new(queue, Use::Consume, manner)
-        });
-        let ins = ins.collect();
-        let every = draw.range(60_000, 800_000);
-        let mut consumer = Consumer::new(ins, Use::Consume, client_draw(clients), every);
-        consumer.polls = draw.chance(10);
-        clients.push(PlannedClient {
-            host,
-            role: Role::Consume(consumer),
-            connects_at: draw.range(0, 60_000),
-        });
+
+    /// Returns the generator of the client that is added next.
+    fn client_draw(&self) -> Draw {
+        Draw::new(self.seed, 1_000 + self.clients.len() as u64)
     }
-    if draw.chance(60) {
-        let manner = crate::client::Manner {
-            careful: draw.chance(50),
+
+    fn random_queue(&mut self) -> Queue {
+        let queues = &self.setup.queues;
+        Queue::new(self.host, &queues[self.draw.below(queues.len())])
+    }
+
+    fn add_producers(&mut self, is_crowded: bool, sending: Sending) {
+        let producers = if is_crowded {
+            self.draw.range(8, 20)
+        } else {
+            self.draw.range(2, 5).min(sending.messages / 200).max(1)
+        };
+
+        for _ in 0..producers {
+            let links = self.draw.range(1, 2);
+            let burst = [1, 4, 16, 64][self.draw.below(4)];
+            let per_link = sending.messages / producers / links + 1;
+            let beat_us = (sending.work_us * burst / per_link / 2).max(300);
+            let outs = self.sending_links(links, per_link, sending.keeps_duplicate_ids);
+
+            let every = self.draw.range(400_000, 3_000_000);
+            let producer = Producer::new(outs, self.client_draw(), burst, beat_us, every);
+            self.add(Role::Produce(producer), 0, 40_000);
+        }
+    }
+
+    /// Draws the links of a producer, which all use the same kind of duplicate detection.
+    fn sending_links(&mut self, links: u64, per_link: u64, keeps_duplicate_ids: bool) -> Vec<Out> {
+        let client = self.clients.len() as u64;
+        let mut detection = Draw::new(self.seed, 5_000 + client);
+        let numbered = detection.chance(35);
+        let identified = !numbered && keeps_duplicate_ids && detection.chance(45);
+
+        let mut outs = Vec::new();
+        for link in 0..links {
+            let mut out = self.sending_link(per_link);
+            if numbered {
+                let mut name = [0; 16];
+                name[..8].copy_from_slice(&client.to_be_bytes());
+                name[8..].copy_from_slice(&link.to_be_bytes());
+                out = out.numbered(name);
+            } else if identified {
+                out = out.identified();
+            }
+            outs.push(out);
+        }
+        outs
+    }
+
+    fn sending_link(&mut self, messages: u64) -> Out {
+        let queue = self.random_queue();
+
+        let draw = &mut self.draw;
+        let habits = Habits {
+            volatile: [0, 0, 15, 100][draw.below(4)],
+            priorities: [0, 0, 20][draw.below(3)],
+            settled: [0, 0, 0, 10][draw.below(4)],
+            huge: if draw.chance(40) {
+                draw.range(1, 2) as u32
+            } else {
+                0
+            },
+            huge_percent: 100,
+        };
+        let window = [1, 8, 60, 400, 2_000][draw.below(5)];
+        Out::new(queue, habits, window, messages)
+    }
+
+    fn add_consumers(&mut self, is_crowded: bool) {
+        let consumers = if is_crowded {
+            self.draw.range(8, 20)
+        } else {
+            self.draw.range(2, 5)
+        };
+
+        for number in 0..consumers {
+            let mut ins = Vec::new();
+            for link in 0..self.draw.range(1, 2) {
+                ins.push(self.receiving_link((number * 2 + link) as usize));
+            }
+
+            let every = self.draw.range(60_000, 800_000);
+            let mut consumer = Consumer::new(ins, Use::Consume, self.client_draw(), every);
+            consumer.polls = self.draw.chance(10);
+            self.add(Role::Consume(consumer), 0, 60_000);
+        }
+    }
+
+    fn receiving_link(&mut self, index: usize) -> In {
+        let draw = &mut self.draw;
+        let manner = Manner {
+            careful: draw.chance(60),
+            presettled: draw.chance(4),
+            credit: draw.range(2, 120) as u32,
+            hold: draw.range(2, 40) as usize,
+            hold_us: [3_000, 20_000, 90_000][draw.below(3)],
+            accepts: draw.range(70, 100),
+        };
+
+        // The first links cover the queues in order, so that each gets a consumer.
+        let queue = match self.setup.queues.get(index) {
+            Some(name) => Queue::new(self.host, name),
+            None => self.random_queue(),
+        };
+        In::new(queue, Use::Consume, manner)
+    }
+
+    fn add_dead_letter_consumer(&mut self) {
+        let manner = Manner {
+            careful: self.draw.chance(50),
             presettled: false,
             credit: 50,
             hold: 4,
             hold_us: 10_000,
             accepts: 100,
         };
-        let ins = vec![crate::client::In::new(
-            Queue::new(host, "DLQ"),
-            Use::DeadLetters,
-            manner,
-        )];
-        let role = Role::Consume(Consumer::new(
-            ins,
-            Use::DeadLetters,
-            client_draw(clients),
-            400_000,
-        ));
-        clients.push(PlannedClient {
-            host,
-            role,
-            connects_at: draw.range(10_000, 90_000),
-        });
+        let link = In::new(Queue::new(self.host, "DLQ"), Use::DeadLetters, manner);
+
+        let consumer = Consumer::new(vec![link], Use::DeadLetters, self.client_draw(), 400_000);
+        self.add(Role::Consume(consumer), 10_000, 90_000);
     }
-    if operator::has_browsers(seed) {
-        for _ in 0..draw.range(0, 2) {
-            let role = Role::Browse(Browser::new(queue(&mut draw), client_draw(clients)));
-            clients.push(PlannedClient {
-                host,
-                role,
-                connects_at: draw.range(20_000, 400_000),
-            });
+
+    fn add_browsers(&mut self) {
+        for _ in 0..self.draw.range(0, 2) {
+            let browser = Browser::new(self.random_queue(), self.client_draw());
+            self.add(Role::Browse(browser), 20_000, 400_000);
         }
     }
-    for _ in 0..draw.range(0, 2) {
-        let role = Role::Annoy(Hostile::new(queue(&mut draw), client_draw(clients)));
-        clients.push(PlannedClient {
-            host,
-            role,
-            connects_at: draw.range(20_000, 400_000),
-        });
+
+    fn add_hostile_clients(&mut self) {
+        for _ in 0..self.draw.range(0, 2) {
+            let hostile = Hostile::new(self.random_queue(), self.client_draw());
+            self.add(Role::Annoy(hostile), 20_000, 400_000);
+        }
     }
 }
 
@@ -454,43 +504,35 @@ fn add_transactors(
         // A transaction takes about six steps.
         let beat_us = work_us / transactions / 8;
         let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
+
+        // The first client is an XA manager. It may share its branches with a helper, through a board.
         let board = (number == 0 && draw.chance(70)).then(Board::default);
-        let role = match number {
-            0 => {
-                let mut manager = Manager::new(
-                    work,
-                    host,
-                    client_draw,
-                    transactions,
-                    beat_us,
-                    board.clone(),
-                );
-                manager.postponed = [0, 0, 3][draw.below(3)];
-                Role::Manage(Box::new(manager))
-            }
-            _ => Role::Transact(Box::new(Transactor::new(
+        let role = if number == 0 {
+            let mut manager = Manager::new(
                 work,
                 host,
                 client_draw,
                 transactions,
                 beat_us,
-            ))),
+                board.clone(),
+            );
+            manager.postponed = [0, 0, 3][draw.below(3)];
+            Role::Manage(Box::new(manager))
+        } else {
+            let transactor = Transactor::new(work, host, client_draw, transactions, beat_us);
+            Role::Transact(Box::new(transactor))
         };
         clients.push(PlannedClient {
             host,
             role,
             connects_at: draw.range(0, 60_000),
         });
+
         if let Some(board) = board {
             let work = self::work(&mut draw, host, setup, consumes);
             let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
-            let role = Role::Help(Box::new(Helper::new(
-                work,
-                host,
-                client_draw,
-                board,
-                beat_us,
-            )));
+            let helper = Helper::new(work, host, client_draw, board, beat_us);
+            let role = Role::Help(Box::new(helper));
             clients.push(PlannedClient {
                 host,
                 role,
@@ -503,7 +545,9 @@ fn add_transactors(
 /// Draws the links of a transactional client.
 fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
     let queue = |draw: &mut Draw| Queue::new(host, &setup.queues[draw.below(setup.queues.len())]);
-    let outs = (0..draw.range(1, 3)).map(|_| {
+
+    let mut outs = Vec::new();
+    for _ in 0..draw.range(1, 3) {
         let habits = Habits {
             volatile: [0, 0, 20][draw.below(3)],
             priorities: [0, 0, 20][draw.below(3)],
@@ -511,22 +555,24 @@ fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
             huge: u32::from(draw.chance(20)),
             huge_percent: 100,
         };
-        Out::new(queue(draw), habits, [8, 100][draw.below(2)], 0)
-    });
-    let outs: Vec<Out> = outs.collect();
-    let ins = (0..if consumes { draw.range(0, 2) } else { 0 }).map(|_| {
-        let (credit, hold) = (draw.range(2, 20) as u32, draw.range(1, 8) as usize);
+        outs.push(Out::new(queue(draw), habits, [8, 100][draw.below(2)], 0));
+    }
+
+    let mut ins = Vec::new();
+    let receiving_links = if consumes { draw.range(0, 2) } else { 0 };
+    for _ in 0..receiving_links {
         let manner = Manner {
             careful: false,
             presettled: false,
-            credit,
-            hold,
+            credit: draw.range(2, 20) as u32,
+            hold: draw.range(1, 8) as usize,
             hold_us: 5_000,
             accepts: 85,
         };
-        In::new(queue(draw), Use::Consume, manner)
-    });
-    Work::new(outs, ins.collect())
+        ins.push(In::new(queue(draw), Use::Consume, manner));
+    }
+
+    Work::new(outs, ins)
 }
 
 /// Returns whether the wall clock may jump by years. It does not in half of the worlds, at either shard count, so that
@@ -535,6 +581,7 @@ fn has_decade_jumps(seed: u64) -> bool {
     (seed / 2).is_multiple_of(2)
 }
 
+/// Returns the planned faults and the reserve, each with the latest fault first.
 fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<Fault>) {
     let mut draw = Draw::new(settings.seed, 3);
     // After a clock change, the checker tolerates early expiry and delivery across a restart, so some worlds keep their
@@ -546,22 +593,22 @@ fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<F
         Kind::Cut | Kind::OldAlive if Topology::of(settings.seed).is_some() => 5 * kind.weight(),
         _ => kind.weight(),
     };
+
     let count = draw.range(38, 48) as u32;
     let mut faults: Vec<Fault> = (0..count)
         .map(|number| fault(&mut draw, number, hosts, work_us, weight))
         .collect();
+
     let mut draw = Draw::new(settings.seed, 5);
     // The reserve has only kinds that hit immediately, because the others might miss again.
     let weight = |kind: Kind| if kind.waits() { 0 } else { weight(kind) };
-    let mut reserve: Vec<Fault> = (0..RESERVE)
-        .map(|at| {
-            let fault = fault(&mut draw, 1_000 + at, hosts, work_us, weight);
-            Fault {
-                at_us: u64::from(at) * RESERVE_EVERY_US,
-                ..fault
-            }
-        })
-        .collect();
+    let mut reserve = Vec::new();
+    for index in 0..RESERVE {
+        let mut extra = fault(&mut draw, 1_000 + index, hosts, work_us, weight);
+        extra.at_us = u64::from(index) * RESERVE_EVERY_US;
+        reserve.push(extra);
+    }
+
     if let Some(kept) = &settings.faults {
         faults.retain(|fault| kept.contains(&fault.number));
         reserve.retain(|fault| kept.contains(&fault.number));
@@ -578,18 +625,26 @@ fn fault(
     work_us: u64,
     weight: impl Fn(Kind) -> u64,
 ) -> Fault {
-    let total: u64 = Kind::ALL.iter().map(|kind| weight(*kind)).sum();
-    let mut at = draw.range(0, total - 1);
-    let kind = Kind::ALL.into_iter().find(|kind| {
-        let here = at < weight(*kind);
-        at = at.saturating_sub(weight(*kind));
-        here
-    });
+    let kind = weighted_kind(draw, weight);
     Fault {
         number,
         at_us: draw.range(60_000, work_us),
-        kind: kind.expect("the weights add up"),
+        kind,
         host: draw.below(hosts),
         seed: draw.number(),
     }
+}
+
+/// Draws a kind of fault with a probability proportional to its weight.
+fn weighted_kind(draw: &mut Draw, weight: impl Fn(Kind) -> u64) -> Kind {
+    let total: u64 = Kind::ALL.iter().map(|kind| weight(*kind)).sum();
+    let mut remaining = draw.range(0, total - 1);
+
+    for kind in Kind::ALL {
+        if remaining < weight(kind) {
+            return kind;
+        }
+        remaining -= weight(kind);
+    }
+    unreachable!("the weights add up")
 }

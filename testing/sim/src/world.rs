@@ -21,13 +21,13 @@ use crate::coverage::Coverage;
 use crate::digest::Digest;
 use crate::draw::Draw;
 use crate::fault::Kind;
-use crate::host::Host;
+use crate::host::{Host, Setup};
 use crate::judgment::{self, Judgment};
 use crate::matching::Matching;
 use crate::message::Press;
-use crate::net::{Net, Remote, Way};
-use crate::operator::ActionKind;
-use crate::plan::{Fault, Plan, Protocols, Settings, Topology};
+use crate::net::{Net, Remote, Stream, Way};
+use crate::operator::{Action, ActionKind};
+use crate::plan::{Fault, Plan, PlannedClient, Protocols, Settings, Topology, speaks_amqp091};
 use crate::times::Timing;
 use crate::verdict::{Breach, Occurred, Totals, Verdict};
 use cluster::Director;
@@ -158,6 +158,77 @@ fn listener(protocol: Protocol) -> Security {
     security
 }
 
+/// Returns the input that announces a new stream to its broker.
+fn connection_input(id: usize, stream: &Stream, people: &[Person]) -> Input<'static> {
+    let connection = ConnectionId(id as u64);
+    let peer = match stream.client() {
+        Some(client) => format!("client:{client}"),
+        None => format!("peer:{id}"),
+    };
+    let endpoint = Endpoint {
+        peer,
+        local: "sim:0".into(),
+        loopback: true,
+    };
+
+    match stream.remote {
+        Remote::Broker {
+            token: Some(token), ..
+        } => Input::Connected {
+            token,
+            connection,
+            endpoint,
+        },
+        Remote::Client(client) => Input::Established {
+            connection,
+            endpoint,
+            security: listener(people[client].protocol),
+        },
+        _ => Input::Accepted {
+            connection,
+            endpoint,
+        },
+    }
+}
+
+/// Returns empty histories that know what the planned brokers and operators may do to a message.
+fn books_for(hosts: &[Setup], topology: Option<Topology>, actions: &[Action]) -> Books {
+    let is_planned = |kind| actions.iter().any(|action| action.kind == kind);
+
+    let mut books = Books::default();
+    books.cluster.exists = hosts
+        .iter()
+        .any(|setup| setup.node.network.cluster.is_some());
+    books.contents.limit = hosts.first().map_or(0, |setup| setup.delivery_limit);
+    books.contents.kills_are_crashes = hosts.iter().any(|setup| setup.kills_are_crashes);
+
+    // An operator's move to another queue opens a second route.
+    let is_ordered = topology == Some(Topology::Pipeline) && !is_planned(ActionKind::Move);
+    let spread = if is_ordered {
+        Spread::OneRoute
+    } else {
+        Spread::AnyRoute
+    };
+    let shared = hosts[0]
+        .queues
+        .iter()
+        .filter(|name| name.starts_with(SHARED_PREFIX));
+    books.shared = shared.map(|name| (name.clone(), spread)).collect();
+
+    // Some moves delete their source.
+    books.contents.cluster_deletes = topology == Some(Topology::Cluster)
+        && (is_planned(ActionKind::Delete) || is_planned(ActionKind::Move));
+
+    // A message can be too large for a broker, or for the byte limit of a queue.
+    let sizes_differ = hosts
+        .iter()
+        .any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
+    books.contents.peers_refuse =
+        sizes_differ || (topology.is_some() && is_planned(ActionKind::Limit));
+
+    books
+}
+
 impl World {
     fn new(settings: &Settings) -> World {
         let mut world = World::of(settings, Plan::draw(settings));
@@ -182,42 +253,12 @@ impl World {
             reserve,
             actions,
         } = plan;
-        let mut books = Books::default();
+
+        let mut books = books_for(&hosts, topology, &actions);
         books.topics = topics;
         books.cluster.trace = settings.notes.then(Vec::new);
-        books.cluster.exists = hosts
-            .iter()
-            .any(|setup| setup.node.network.cluster.is_some());
-        books.contents.limit = hosts.first().map_or(0, |setup| setup.delivery_limit);
-        books.contents.kills_are_crashes = hosts.iter().any(|setup| setup.kills_are_crashes);
-        // An operator's move to another queue opens a second route.
-        let is_ordered = topology == Some(Topology::Pipeline)
-            && actions.iter().all(|action| action.kind != ActionKind::Move);
-        let spread = if is_ordered {
-            Spread::OneRoute
-        } else {
-            Spread::AnyRoute
-        };
-        let shared = hosts[0]
-            .queues
-            .iter()
-            .filter(|name| name.starts_with(SHARED_PREFIX));
-        books.shared = shared.map(|name| (name.clone(), spread)).collect();
-        // A message can be too large for a broker, or for the byte limit of a queue.
-        let sizes_differ = hosts
-            .iter()
-            .any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
-        // Some moves delete their source.
-        books.contents.cluster_deletes = topology == Some(Topology::Cluster)
-            && actions
-                .iter()
-                .any(|action| matches!(action.kind, ActionKind::Delete | ActionKind::Move));
-        books.contents.peers_refuse = sizes_differ
-            || (topology.is_some()
-                && actions
-                    .iter()
-                    .any(|action| action.kind == ActionKind::Limit));
         let book = books.open("world".into());
+
         let hosts: Vec<Host> = hosts
             .into_iter()
             .enumerate()
@@ -268,30 +309,36 @@ impl World {
             steps: 0,
             notes: settings.notes.then(Vec::new),
         };
+
         world.history().queue_owners();
         for host in 0..world.hosts.len() {
             world.at(0, Due::Start(host));
         }
-        let mut protocols = Protocols::of_seed(settings.seed);
-        for one in clients {
-            let mut protocol = protocols.draw(&one.role);
-            if crate::plan::speaks_amqp091(
-                settings.seed,
-                &one.role,
-                protocol,
-                world.hosts.len() > 1,
-            ) {
-                protocol = Protocol::Amqp091;
-            }
-            if let Role::Subscribe(subscriber) = &one.role {
-                world.books.topics.listeners[subscriber.index].protocol = protocol;
-            }
-            world.join(one.host, one.role, one.connects_at).protocol = protocol;
-        }
+        world.join_planned_clients(clients);
+
         world.at(CHECK_INTERVAL_US, Due::Check);
         world.arm_fault();
         world.arm_operators();
         world
+    }
+
+    /// Adds the clients of the plan, and draws a protocol for each.
+    fn join_planned_clients(&mut self, clients: Vec<PlannedClient>) {
+        let has_bridges = self.hosts.len() > 1;
+        let mut protocols = Protocols::of_seed(self.seed);
+
+        for client in clients {
+            let mut protocol = protocols.draw(&client.role);
+            if speaks_amqp091(self.seed, &client.role, protocol, has_bridges) {
+                protocol = Protocol::Amqp091;
+            }
+
+            if let Role::Subscribe(subscriber) = &client.role {
+                self.books.topics.listeners[subscriber.index].protocol = protocol;
+            }
+            let person = self.join(client.host, client.role, client.connects_at);
+            person.protocol = protocol;
+        }
     }
 
     /// Tells the checker what may cause a dead letter in this world.
@@ -302,15 +349,18 @@ impl World {
             .actions
             .iter()
             .any(|action| action.kind == ActionKind::Limit);
-        let reasons = [
-            ("overflow", has_limits),
-            ("refused", contents.peers_refuse || contents.cluster_deletes),
-            ("broker-crash", contents.kills_are_crashes),
-        ];
-        let reasons: Vec<_> = reasons
-            .into_iter()
-            .filter_map(|(reason, is_allowed)| is_allowed.then_some(reason))
-            .collect();
+
+        let mut reasons = Vec::new();
+        if has_limits {
+            reasons.push("overflow");
+        }
+        if contents.peers_refuse || contents.cluster_deletes {
+            reasons.push("refused");
+        }
+        if contents.kills_are_crashes {
+            reasons.push("broker-crash");
+        }
+
         let policy = Event::Policy {
             delivery_limit: contents.limit,
             client_limit: CLIENT_LIMIT,
@@ -345,68 +395,73 @@ impl World {
 
     /// Processes the next event. Returns false if the run is over.
     fn next_event(&mut self) -> bool {
-        if self.phase != Phase::Done
-            && let Some(Reverse((at, _, due))) = self.heap.pop()
-        {
-            self.now_us = at;
-            self.books.set_now(at);
-            self.steps += 1;
-            match due {
-                Due::Net(stream, to_client) => self.arrive(
-                    stream,
-                    if to_client {
-                        Way::ToClient
-                    } else {
-                        Way::ToBroker
-                    },
-                ),
-                Due::Turn(host) => {
-                    if self.hosts[host]
-                        .process
-                        .as_ref()
-                        .is_some_and(|process| process.turn_at == Some(at) && !process.paused)
-                    {
-                        self.turn(host);
-                    }
-                }
-                Due::Disk(host) => {
-                    if self.hosts[host]
-                        .process
-                        .as_ref()
-                        .is_some_and(|process| process.disk_at == Some(at))
-                    {
-                        self.advance(host);
-                    }
-                }
-                Due::Client(client) => {
-                    if self.people[client].alarm_at == Some(at) {
-                        self.people[client].alarm_at = None;
-                        self.step(client);
-                    }
-                }
-                Due::Fault => self.next_fault(),
-                Due::Start(host) => self.start(host),
-                Due::EndFault(active) => self.end_fault(active),
-                Due::Operator => self.next_action(),
-                Due::Lift(host) => self.lift(host),
-                Due::Replay(host) => retention::begin_replay(self, host),
-                Due::Nothing => {}
-                Due::Check => {
-                    self.periodic_check();
-                    let us = match (self.phase, &self.director) {
-                        (Phase::Script, _) | (Phase::Closing, Some(_)) => SCRIPT_CHECK_INTERVAL_US,
-                        (_, Some(_)) => cluster::STEP_US,
-                        (_, None) => CHECK_INTERVAL_US,
-                    };
-                    self.at(self.now_us + us, Due::Check);
-                }
-            }
-            return true;
+        if self.phase == Phase::Done {
+            return false;
         }
-        false
+        let Some(Reverse((at, _, due))) = self.heap.pop() else {
+            return false;
+        };
+
+        self.now_us = at;
+        self.books.set_now(at);
+        self.steps += 1;
+        self.handle(due, at);
+        true
     }
 
-    fn verdict(mut self) -> Verdict {
+    /// Handles the event that was scheduled for `at`. A timer that has since been moved does nothing.
+    fn handle(&mut self, due: Due, at: u64) {
+        match due {
+            Due::Net(stream, to_client) => {
+                let way = if to_client {
+                    Way::ToClient
+                } else {
+                    Way::ToBroker
+                };
+                self.arrive(stream, way);
+            }
+            Due::Turn(host) => {
+                if let Some(process) = &self.hosts[host].process
+                    && process.turn_at == Some(at)
+                    && !process.paused
+                {
+                    self.turn(host);
+                }
+            }
+            Due::Disk(host) => {
+                if let Some(process) = &self.hosts[host].process
+                    && process.disk_at == Some(at)
+                {
+                    self.advance(host);
+                }
+            }
+            Due::Client(client) => {
+                if self.people[client].alarm_at == Some(at) {
+                    self.people[client].alarm_at = None;
+                    self.step(client);
+                }
+            }
+            Due::Fault => self.next_fault(),
+            Due::Start(host) => self.start(host),
+            Due::EndFault(active) => self.end_fault(active),
+            Due::Operator => self.next_action(),
+            Due::Lift(host) => self.lift(host),
+            Due::Replay(host) => retention::begin_replay(self, host),
+            Due::Nothing => {}
+            Due::Check => {
+                self.periodic_check();
+                let interval_us = match (self.phase, &self.director) {
+                    (Phase::Script, _) | (Phase::Closing, Some(_)) => SCRIPT_CHECK_INTERVAL_US,
+                    (_, Some(_)) => cluster::STEP_US,
+                    (_, None) => CHECK_INTERVAL_US,
+                };
+                self.at(self.now_us + interval_us, Due::Check);
+            }
+        }
+    }
+
+    /// Records a breach for each shard that fails its own audit.
+    fn audit_shards(&mut self) {
         for host in &self.hosts {
             let Some(process) = &host.process else {
                 continue;
@@ -420,31 +475,26 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Records the breaches that the clients and the oracles have noticed during the run.
+    fn collect_breaches(&mut self) {
         for what in std::mem::take(&mut self.books.contents.wrong) {
             self.breaches.push(Breach::new("I10", what));
         }
-        self.breaches.extend(
-            self.books
-                .topics
-                .oracle
-                .violations()
-                .into_iter()
-                .map(|what| Breach::new("topic", what)),
-        );
-        self.breaches.extend(
-            self.books
-                .cluster
-                .oracle
-                .violations()
-                .into_iter()
-                .map(cluster::breach),
-        );
+        for what in self.books.topics.oracle.violations() {
+            self.breaches.push(Breach::new("topic", what));
+        }
+        for violation in self.books.cluster.oracle.violations() {
+            self.breaches.push(cluster::breach(violation));
+        }
         for what in std::mem::take(&mut self.wrong) {
             self.breaches.push(Breach::new("protocol", what));
         }
-        self.digest.number(self.now_us);
-        self.coverage.credit();
-        let totals = Totals {
+    }
+
+    fn totals(&self) -> Totals {
+        Totals {
             events: self.books.events,
             sent: self.books.sent,
             confirmed: self.books.confirmed,
@@ -457,30 +507,37 @@ impl World {
             steps: self.steps,
             virtual_us: self.now_us,
             compacted: self.hosts.iter().map(Host::compacted).sum(),
-        };
+        }
+    }
+
+    fn verdict(mut self) -> Verdict {
+        self.audit_shards();
+        self.collect_breaches();
+        self.digest.number(self.now_us);
+        self.coverage.credit();
+        let totals = self.totals();
+
         let Judgment { report, files } =
             judgment::judge(self.books, self.hosts.len(), &mut self.digest);
         match report {
             Ok(report) => {
-                let violations = report.violations().iter();
-                self.breaches.extend(
-                    violations.map(|one| Breach::new(one.invariant.code(), one.to_string())),
-                );
+                for violation in report.violations() {
+                    let breach = Breach::new(violation.invariant.code(), violation.to_string());
+                    self.breaches.push(breach);
+                }
             }
             Err(error) => self.breaches.push(Breach::new("history", error)),
         }
-        let (digest, breaches, hits, coverage) =
-            (self.digest.value(), self.breaches, self.hits, self.coverage);
-        let notes = self.notes.unwrap_or_default();
+
         Verdict {
-            digest,
+            digest: self.digest.value(),
             totals,
-            breaches,
-            hits,
-            coverage,
+            breaches: self.breaches,
+            hits: self.hits,
+            coverage: self.coverage,
             faults: self.injected,
             files,
-            notes,
+            notes: self.notes.unwrap_or_default(),
         }
     }
 
@@ -503,15 +560,20 @@ impl World {
         if let (Remote::Broker { twin, .. }, Way::ToClient) = (self.net.get(stream).remote, way) {
             return self.arrive(twin, Way::ToBroker);
         }
-        let (next, some) = self.net.arrive(self.now_us, stream, way);
-        self.arm_net(next, stream, way);
-        if !some {
+
+        let (next_arrival, has_arrived) = self.net.arrive(self.now_us, stream, way);
+        self.arm_net(next_arrival, stream, way);
+        if !has_arrived {
             return;
         }
-        let (remote, host, generation, left) = {
-            let one = self.net.get(stream);
-            (one.remote, one.host, one.generation, one.left)
-        };
+
+        let Stream {
+            remote,
+            host,
+            generation,
+            left,
+            ..
+        } = *self.net.get(stream);
         match (way, remote) {
             (Way::ToBroker, _) => {
                 if self.net.get(stream).forgotten || self.hosts[host].starts != generation {
@@ -571,9 +633,10 @@ impl World {
         self.turns += 1;
         self.hosts[host].catch_up(self.now_us);
         let now = self.hosts[host].now(self.now_us);
+
         let mut effects = std::mem::take(&mut self.effects);
-        let mut read = Vec::new();
-        let mut later = Vec::new();
+        let mut read_streams = Vec::new();
+        let mut deferred_streams = Vec::new();
         {
             let Host {
                 process, starts, ..
@@ -582,59 +645,33 @@ impl World {
             process.turn_at = None;
             let ready = std::mem::take(&mut process.ready);
             let mut inputs: Vec<(ShardId, Input<'_>)> = std::mem::take(&mut process.shell_inputs);
+
             let mut bytes = 0;
             for stream in ready {
-                let one = self.net.get(stream);
-                if one.forgotten || one.generation != *starts || read.contains(&stream) {
+                let socket = self.net.get(stream);
+                if socket.forgotten
+                    || socket.generation != *starts
+                    || read_streams.contains(&stream)
+                {
                     continue;
                 }
+
                 if bytes >= TURN_BYTES {
-                    later.push(stream);
+                    deferred_streams.push(stream);
                     continue;
                 }
-                let (shard, connection) = (ShardId(one.shard), ConnectionId(stream as u64));
-                if !one.accepted {
-                    let peer = one.client().map_or_else(
-                        || format!("peer:{stream}"),
-                        |client| format!("client:{client}"),
-                    );
-                    let endpoint = Endpoint {
-                        peer,
-                        local: "sim:0".into(),
-                        loopback: true,
-                    };
-                    inputs.push(match one.remote {
-                        Remote::Broker {
-                            token: Some(token), ..
-                        } => (
-                            shard,
-                            Input::Connected {
-                                token,
-                                connection,
-                                endpoint,
-                            },
-                        ),
-                        Remote::Client(client) => (
-                            shard,
-                            Input::Established {
-                                connection,
-                                endpoint,
-                                security: listener(self.people[client].protocol),
-                            },
-                        ),
-                        _ => (
-                            shard,
-                            Input::Accepted {
-                                connection,
-                                endpoint,
-                            },
-                        ),
-                    });
+
+                let shard = ShardId(socket.shard);
+                let connection = ConnectionId(stream as u64);
+                if !socket.accepted {
+                    inputs.push((shard, connection_input(stream, socket, &self.people)));
                 }
-                read.push(stream);
-                if one.stopped {
+
+                read_streams.push(stream);
+                if socket.stopped {
                     continue;
                 }
+
                 let inbox = self.net.inbox(stream, Way::ToBroker);
                 bytes += inbox.len();
                 if !inbox.is_empty() {
@@ -658,38 +695,49 @@ impl World {
                     ));
                 }
             }
+
             for (shard, id, command) in std::mem::take(&mut process.commands) {
                 inputs.push((shard, Input::Admin { id, command }));
                 self.operators.asking.push(id);
             }
+
             process.node.turn(inputs, now, &mut effects);
-            process.ready.extend(&later);
+            process.ready.extend(&deferred_streams);
         }
-        for stream in read {
-            let one = self.net.get_mut(stream);
-            one.accepted = true;
-            if one.stopped {
-                continue;
-            }
-            if self.net.is_ended(stream, Way::ToBroker) {
-                self.forget(stream);
-                // The shell closes a connection when it reads the end of the stream.
-                let at = self.net.end(self.now_us, stream, Way::ToClient);
-                self.arm_net(at, stream, Way::ToClient);
-            }
-            if self.net.read(stream, Way::ToBroker) {
-                self.wake_sender(stream);
-            }
+
+        for stream in read_streams {
+            self.finish_reading(stream);
         }
+
         self.apply_effects(host, &mut effects);
         self.exchange_with_log(host);
         self.operators.asking.clear();
         effects.clear();
         self.effects = effects;
-        if !later.is_empty() {
+
+        if !deferred_streams.is_empty() {
             self.want_turn(host, 1);
         }
         self.advance(host);
+    }
+
+    /// Consumes the input of a stream that a turn has passed to the broker.
+    fn finish_reading(&mut self, stream: usize) {
+        let socket = self.net.get_mut(stream);
+        socket.accepted = true;
+        if socket.stopped {
+            return;
+        }
+
+        if self.net.is_ended(stream, Way::ToBroker) {
+            self.forget(stream);
+            // The shell closes a connection when it reads the end of the stream.
+            let at = self.net.end(self.now_us, stream, Way::ToClient);
+            self.arm_net(at, stream, Way::ToClient);
+        }
+        if self.net.read(stream, Way::ToBroker) {
+            self.wake_sender(stream);
+        }
     }
 
     fn apply_effects(&mut self, host: usize, effects: &mut Vec<(ShardId, Effect)>) {
@@ -697,68 +745,72 @@ impl World {
             self.die(host, death);
             return;
         }
-        if let Some(what) = effects.iter().find_map(|(_, effect)| match effect {
-            Effect::StoreFailed { what } => Some(what.clone()),
-            _ => None,
-        }) {
-            // The process exits before any other effect of this turn is applied.
-            self.exit_failed(host, &what);
-            return;
+
+        for (_, effect) in effects.iter() {
+            if let Effect::StoreFailed { what } = effect {
+                // The process exits before any other effect of this turn is applied.
+                self.exit_failed(host, what);
+                return;
+            }
         }
+
         if let Some(process) = &mut self.hosts[host].process {
             for moved in process.node.take_moves() {
                 self.net.get_mut(moved.connection.0 as usize).shard = moved.to.0;
             }
         }
+
         for (shard, effect) in effects.drain(..) {
-            match effect {
-                Effect::Output { connection } => self.write(host, shard, connection.0 as usize),
-                Effect::Close { connection } => {
-                    let stream = connection.0 as usize;
-                    self.net.get_mut(stream).closing = true;
-                    self.write(host, shard, stream);
-                }
-                Effect::Reading { connection, paused } => {
-                    let stream = connection.0 as usize;
-                    self.net.get_mut(stream).stopped = paused;
-                    if !paused && let Some(process) = &mut self.hosts[host].process {
-                        process.ready.push(stream);
-                        self.want_turn(host, 1);
-                    }
-                }
-                Effect::AdminReply { id, reply } => {
-                    if !self.operator_answered(id, &reply) {
-                        self.replies.push((id, *reply));
-                    }
-                }
-                // Only nodes log in. Their shard has checked the proof, and waits for the throttle.
-                Effect::CheckLogin(check) => {
-                    if let Some(process) = &mut self.hosts[host].process {
-                        process.shell_inputs.push((
-                            shard,
-                            Input::Mail(check.answer(packhorse_broker::Verdict::Right)),
-                        ));
-                    }
-                    self.want_turn(host, 100);
-                }
-                Effect::ShutdownProgress => {}
-                Effect::Stopped => self.stopped(host),
-                Effect::Log {
-                    level,
-                    connection,
-                    text,
-                } => self.note(|world| {
-                    let client = connection.and_then(|id| world.net.get(id.0 as usize).client());
-                    let client = client.map_or("-".into(), |client| client.to_string());
-                    format!(
-                        "{} shard {} {level:?}, client {client}: {text}",
-                        world.hosts[host].name, shard.0
-                    )
-                }),
-                Effect::Connect { token, address, .. } => self.dial(host, shard, token, &address),
-                Effect::Forward(_) => unreachable!("simulated nodes share no database"),
-                Effect::StoreFailed { .. } | Effect::Mail { .. } => {}
+            self.apply_effect(host, shard, effect);
+        }
+    }
+
+    fn apply_effect(&mut self, host: usize, shard: ShardId, effect: Effect) {
+        match effect {
+            Effect::Output { connection } => self.write(host, shard, connection.0 as usize),
+            Effect::Close { connection } => {
+                let stream = connection.0 as usize;
+                self.net.get_mut(stream).closing = true;
+                self.write(host, shard, stream);
             }
+            Effect::Reading { connection, paused } => {
+                let stream = connection.0 as usize;
+                self.net.get_mut(stream).stopped = paused;
+                if !paused && let Some(process) = &mut self.hosts[host].process {
+                    process.ready.push(stream);
+                    self.want_turn(host, 1);
+                }
+            }
+            Effect::AdminReply { id, reply } => {
+                if !self.operator_answered(id, &reply) {
+                    self.replies.push((id, *reply));
+                }
+            }
+            // Only nodes log in. Their shard has checked the proof, and waits for the throttle.
+            Effect::CheckLogin(check) => {
+                if let Some(process) = &mut self.hosts[host].process {
+                    let answer = check.answer(packhorse_broker::Verdict::Right);
+                    process.shell_inputs.push((shard, Input::Mail(answer)));
+                }
+                self.want_turn(host, 100);
+            }
+            Effect::ShutdownProgress => {}
+            Effect::Stopped => self.stopped(host),
+            Effect::Log {
+                level,
+                connection,
+                text,
+            } => self.note(|world| {
+                let client = connection.and_then(|id| world.net.get(id.0 as usize).client());
+                let client = client.map_or("-".into(), |client| client.to_string());
+                format!(
+                    "{} shard {} {level:?}, client {client}: {text}",
+                    world.hosts[host].name, shard.0
+                )
+            }),
+            Effect::Connect { token, address, .. } => self.dial(host, shard, token, &address),
+            Effect::Forward(_) => unreachable!("simulated nodes share no database"),
+            Effect::StoreFailed { .. } | Effect::Mail { .. } => {}
         }
     }
 
@@ -769,6 +821,7 @@ impl World {
         {
             return;
         }
+
         let closing = self.net.get(stream).closing;
         // On a close, write all remaining output even if the peer is not reading. A real socket would eventually time
         // out.
@@ -777,31 +830,35 @@ impl World {
         } else {
             self.net.free_bytes(stream, Way::ToClient)
         };
+
         let mut bytes = self.net.buffer();
         let Some(process) = &mut self.hosts[host].process else {
             return;
         };
         let node = process.node.shard_mut(shard);
         let connection = ConnectionId(stream as u64);
-        let mut more = false;
+
+        let mut is_stream_full = false;
         for chunk in node.output(connection) {
-            let n = chunk.len().min(capacity.saturating_sub(bytes.len()));
-            bytes.extend_from_slice(&chunk[..n]);
-            if n < chunk.len() {
-                more = true;
+            let count = chunk.len().min(capacity.saturating_sub(bytes.len()));
+            bytes.extend_from_slice(&chunk[..count]);
+            if count < chunk.len() {
+                is_stream_full = true;
                 break;
             }
         }
         if !bytes.is_empty() {
             node.written(connection, bytes.len());
         }
+
         self.digest.number(self.now_us << 20 | stream as u64);
         self.digest.add(&bytes);
         let at = self.net.send(self.now_us, stream, Way::ToClient, bytes);
         self.arm_net(at, stream, Way::ToClient);
-        if more {
+        if is_stream_full {
             self.net.wait(stream, Way::ToClient);
         }
+
         if closing {
             let at = self.net.end(self.now_us, stream, Way::ToClient);
             self.arm_net(at, stream, Way::ToClient);
@@ -861,6 +918,7 @@ impl World {
         if !self.people[client].is_connected() {
             self.connect(client);
         }
+
         let World {
             now_us,
             net,
@@ -878,43 +936,47 @@ impl World {
             press,
             wrong,
         };
-        let (mut over, mut wake_broker) = (None, false);
+
+        // Why the connection ends, if it does.
+        let mut end_reason = None;
+        let mut wake_broker = false;
         if let Some(stream) = person.stream
             && person.asleep_until <= *now_us
         {
             let bytes = net.inbox(stream, Way::ToClient);
             if !bytes.is_empty() {
                 if let Err(why) = person.receive(bytes, &mut around) {
-                    over = Some(why);
+                    end_reason = Some(why);
                 }
                 wake_broker = net.read(stream, Way::ToClient);
             }
-            if over.is_none() && net.is_ended(stream, Way::ToClient) {
-                over = Some("the stream has ended".into());
+            if end_reason.is_none() && net.is_ended(stream, Way::ToClient) {
+                end_reason = Some("the stream has ended".into());
             }
         }
-        if over.is_none()
+        if end_reason.is_none()
             && let Err(why) = person.act(&mut around)
         {
-            over = Some(why);
+            end_reason = Some(why);
         }
-        let stream = person.stream;
-        if let Some(stream) = stream {
+
+        if let Some(stream) = person.stream {
             let mut bytes = net.buffer();
             person.take_output(&mut bytes, net.free_bytes(stream, Way::ToBroker));
             if person.has_output() {
                 net.wait(stream, Way::ToBroker);
             }
             let at = net.send(*now_us, stream, Way::ToBroker, bytes);
-            if person.wants_close() {
-                over = over.or(Some("closed".into()));
+            if end_reason.is_none() && person.wants_close() {
+                end_reason = Some("closed".into());
             }
             self.arm_net(at, stream, Way::ToBroker);
+
             cluster::note_trace(self, client);
             if wake_broker {
                 self.resume_writing(stream);
             }
-            if let Some(why) = over {
+            if let Some(why) = end_reason {
                 self.note(|_| format!("client {client} ends its connection: {why}"));
                 self.hang_up(client, stream);
             }
@@ -933,6 +995,7 @@ impl World {
     fn leave(&mut self, client: usize, stream: usize) {
         self.net.get_mut(stream).left = true;
         self.net.read(stream, Way::ToClient);
+
         let World {
             now_us,
             people,
@@ -949,6 +1012,7 @@ impl World {
             press,
             wrong,
         };
+
         person.lost(&mut around);
         self.end_stream_faults(stream);
     }
@@ -959,35 +1023,37 @@ impl World {
         if !due {
             return;
         }
+
         // The final consumers inspect particular nodes.
-        let is_balanced =
-            self.director.is_some() && !matches!(person.role, Role::Consume(_) if !person.roams());
+        let is_final_consumer = matches!(person.role, Role::Consume(_)) && !person.roams();
+        let is_balanced = self.director.is_some() && !is_final_consumer;
         if is_balanced || person.roams() {
             person.host = self.draw.below(self.hosts.len());
         }
+
         let host = person.host;
         let is_held_back = matches!(person.role, Role::Consume(_))
             && self.hosts[host]
                 .sole_consumer
                 .is_some_and(|sole| sole != client);
-        let is_refused = is_held_back || is_balanced && !Director::admits(self, host, client);
+        let is_refused = is_held_back || (is_balanced && !Director::admits(self, host, client));
+        let process = self.hosts[host].process.as_ref();
+        let is_listening = process.is_some_and(|process| process.stopping.is_none());
+
         let person = &mut self.people[client];
-        if is_refused
-            || self.hosts[host]
-                .process
-                .as_ref()
-                .is_none_or(|process| process.stopping.is_some())
-        {
+        if is_refused || !is_listening {
             // The connection is refused, so the client retries later.
             person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
             return;
         }
+
         let shard = (self.net.count() % usize::from(self.hosts[host].setup.shards)) as u16;
         let stream = self.net.open(client, host, shard, self.hosts[host].starts);
         person.connect(self.now_us, stream);
         for name in std::mem::take(&mut person.missing_queues) {
             self.create_queue(host, name, &mut Draw::new(self.seed, stream as u64));
         }
+
         if let Some(process) = &mut self.hosts[host].process {
             process.ready.push(stream);
         }

@@ -144,7 +144,8 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         has_ended: false.into(),
     };
     let clients = Clients::default();
-    let mut round = Round {
+
+    let mut injector = FaultInjector {
         scene: &scene,
         cluster,
         conditions: plan.is_slow.then(|| Conditions::of_seed(plan.seed)),
@@ -156,27 +157,30 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
 
     let outcome = thread::scope(|scope| {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            round.start();
-            clients.start(scope, &scene, &mut round.random);
+            injector.start();
+            clients.start(scope, &scene, &mut injector.random);
             if plan.is_slow {
-                round.check_slowness(dir, &mut figures);
+                injector.check_slowness(dir, &mut figures);
             }
-            for fault in round.draw_faults(plan.faults as usize) {
-                round.inject(fault, &mut figures);
+            for fault in injector.draw_faults(plan.faults as usize) {
+                injector.inject(fault, &mut figures);
             }
         }));
         scene.has_ended.store(true, Ordering::Relaxed);
         outcome
     });
-    let outcome = outcome
-        .and_then(|()| catch_unwind(AssertUnwindSafe(|| round.check_end(&clients, &mut figures))));
+    let outcome = outcome.and_then(|()| {
+        catch_unwind(AssertUnwindSafe(|| {
+            injector.check_end(&clients, &mut figures)
+        }))
+    });
     if outcome.is_err() {
         figures
             .found
             .push(format!("stuck or ended early: {}", dir.display()));
     }
 
-    drop(round);
+    drop(injector);
     let lease_ms = if plan.is_slow {
         LONGEST_LEASE_MS
     } else {
@@ -211,7 +215,8 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
     cluster
 }
 
-struct Round<'a> {
+/// A cluster that faults are injected into, with the record of what they did.
+struct FaultInjector<'a> {
     scene: &'a Scene,
     cluster: Cluster,
     /// Present in a slow round.
@@ -221,7 +226,7 @@ struct Round<'a> {
     timeline: File,
 }
 
-impl Round<'_> {
+impl FaultInjector<'_> {
     fn start(&mut self) {
         self.cluster.start();
 
@@ -384,6 +389,7 @@ impl Round<'_> {
             node: index,
             is_silent: self.random.below(2) == 0,
         };
+
         match fault {
             Fault::Kill => {
                 node.kill();

@@ -12,7 +12,7 @@ use crate::books::host_name;
 use crate::digest::Digest;
 use crate::fault::Kind;
 use crate::plan::{Fault, faults_of};
-use crate::verdict::Occurred;
+use crate::verdict::{Breach, Occurred};
 use outcome::Outcome;
 use state::{Failure, State};
 use std::fs;
@@ -75,8 +75,51 @@ impl Campaign {
     pub fn run(&self) -> io::Result<bool> {
         fs::create_dir_all(&self.dir)?;
         let path = self.dir.join("state");
+        let state = self.resume_or_begin(&path)?;
+
+        let now = Instant::now();
+        let run = Run {
+            state,
+            next: self.from,
+            begun: now,
+            saved: now,
+            done: 0,
+            broken: None,
+        };
+        let shared = Shared {
+            campaign: self,
+            path,
+            run: Mutex::new(run),
+        };
+
+        std::thread::scope(|scope| {
+            for _ in 0..self.jobs.max(1) {
+                scope.spawn(|| shared.job());
+            }
+        });
+
+        let run = shared
+            .run
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
+        run.state.save(&shared.path)?;
+        if let Some(error) = run.broken {
+            return Err(error);
+        }
+
+        let state = &run.state;
+        let gaps = table::gaps(state.seeds(), &state.hits, &state.cells, self.from);
+        if let Some(path) = &self.report {
+            fs::write(path, report(state, &gaps))?;
+        }
+        print_summary(&run, &gaps);
+        Ok(state.failures.is_empty() && gaps.is_empty())
+    }
+
+    /// Loads the saved state if this program wrote it, and otherwise returns an empty one.
+    fn resume_or_begin(&self, path: &Path) -> io::Result<State> {
         let program = program()?;
-        let state = match State::load(&path)? {
+        let state = match State::load(path)? {
             Some(state) if state.program == program => {
                 println!(
                     "{} seeds are done, {} failed, on {}",
@@ -96,40 +139,7 @@ impl Campaign {
             }
             None => State::new(program, &self.commit),
         };
-        let now = Instant::now();
-        let run = Run {
-            state,
-            next: self.from,
-            begun: now,
-            saved: now,
-            done: 0,
-            broken: None,
-        };
-        let shared = Shared {
-            campaign: self,
-            path,
-            run: Mutex::new(run),
-        };
-        std::thread::scope(|scope| {
-            for _ in 0..self.jobs.max(1) {
-                scope.spawn(|| shared.job());
-            }
-        });
-        let run = shared
-            .run
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner);
-        run.state.save(&shared.path)?;
-        if let Some(error) = run.broken {
-            return Err(error);
-        }
-        let state = &run.state;
-        let gaps = table::gaps(state.seeds(), &state.hits, &state.cells, self.from);
-        if let Some(path) = &self.report {
-            fs::write(path, report(state, &gaps))?;
-        }
-        print_summary(&run, &gaps);
-        Ok(state.failures.is_empty() && gaps.is_empty())
+        Ok(state)
     }
 }
 
@@ -138,6 +148,7 @@ fn print_summary(run: &Run, gaps: &[String]) {
     let Run {
         state, done, begun, ..
     } = run;
+
     for failure in &state.failures {
         println!("\n{}", describe(failure, &state.commit));
     }
@@ -145,12 +156,11 @@ fn print_summary(run: &Run, gaps: &[String]) {
     for gap in gaps {
         println!("{gap}");
     }
+
     let State { totals, commit, .. } = state;
-    let (seeds, cpu, took) = (
-        state.seeds(),
-        state.cpu_us.max(1) as f64 / 1e6,
-        begun.elapsed().as_secs_f64(),
-    );
+    let seeds = state.seeds();
+    let cpu = state.cpu_us.max(1) as f64 / 1e6;
+    let took = begun.elapsed().as_secs_f64();
     println!("{seeds} seeds on {commit}, {done} of them now, in {took:.1} s: {totals:?}");
     println!(
         "{} faults hit work in flight; {:.3} CPU s a seed, {:.0} events a CPU s",
@@ -178,6 +188,7 @@ fn report(state: &State, gaps: &[String]) -> String {
         ("faults in flight", state.hits.iter().sum()),
         ("CPU ms a seed", state.cpu_us / 1000 / state.seeds().max(1)),
     ];
+
     let faults: Vec<(&str, u64)> = Kind::ALL
         .iter()
         .map(|kind| (kind.name(), state.hits[*kind as usize]))
@@ -186,6 +197,7 @@ fn report(state: &State, gaps: &[String]) -> String {
         .failures
         .iter()
         .map(|failure| format!("{}: `{}`", failure.breach, failure.replay()));
+
     let report = serde_json::json!({
         "seeds": state.ranges(),
         "counts": counts,
@@ -257,18 +269,10 @@ impl Shared<'_> {
         let failure = match outcome.breaches.first().cloned() {
             None => None,
             Some(breach) => {
-                let like = |failure: &&Failure| {
-                    failure.faults.is_some() && failure.breach.code == breach.code
-                };
-                let enough =
-                    self.lock().state.failures.iter().filter(like).count() >= MAX_SHRUNK_PER_CODE;
-                // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
-                // Each repetition of a hung run would take the whole timeout.
-                let is_futile = breach.code == "dull" || breach.what.starts_with(worker::HUNG);
-                let faults = if enough || is_futile {
-                    None
-                } else {
+                let faults = if self.is_worth_shrinking(&breach) {
                     shrink_faults(worker, &outcome, &breach.code)?
+                } else {
+                    None
                 };
                 Some(Failure {
                     seed,
@@ -277,6 +281,7 @@ impl Shared<'_> {
                 })
             }
         };
+
         let mut run = self.lock();
         run.state.add(&outcome);
         run.done += 1;
@@ -286,10 +291,12 @@ impl Shared<'_> {
             log_failure(&self.campaign.dir, &text)?;
             run.state.failures.push(failure);
         }
+
         if run.saved.elapsed() >= SAVE_INTERVAL {
             run.saved = Instant::now();
             run.state.save(&self.path)?;
-            let (seeds, failed) = (run.state.seeds(), run.state.failed());
+            let seeds = run.state.seeds();
+            let failed = run.state.failed();
             let cpu = run.state.cpu_us as f64 / 1e6 / seeds as f64;
             let took = run.begun.elapsed().as_secs_f64();
             println!(
@@ -298,6 +305,23 @@ impl Shared<'_> {
             );
         }
         Ok(())
+    }
+
+    fn is_worth_shrinking(&self, breach: &Breach) -> bool {
+        let is_shrunk_alike =
+            |failure: &&Failure| failure.faults.is_some() && failure.breach.code == breach.code;
+        let shrunk = self
+            .lock()
+            .state
+            .failures
+            .iter()
+            .filter(is_shrunk_alike)
+            .count();
+
+        // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
+        // Each repetition of a hung run would take the whole timeout.
+        let is_futile = breach.code == "dull" || breach.what.starts_with(worker::HUNG);
+        shrunk < MAX_SHRUNK_PER_CODE && !is_futile
     }
 }
 
@@ -321,8 +345,9 @@ fn shrink_faults(
     let numbers: Vec<u32> = match &outcome.faults[..] {
         // The run reported no injected faults (it may have panicked), so start from all planned ones.
         [] => faults_of(seed).iter().map(|fault| fault.number).collect(),
-        some => some.iter().map(|fault| fault.number).collect(),
+        injected => injected.iter().map(|fault| fault.number).collect(),
     };
+
     let mut error = None;
     let mut fails = |faults: &[u32]| match worker.run(seed, Some(faults)) {
         Ok(outcome) => outcome.breaches.iter().any(|breach| breach.code == code),
@@ -340,30 +365,29 @@ fn shrink_faults(
         return Err(error);
     }
     let Some(found) = found else { return Ok(None) };
+
     // Run once more to learn when the remaining faults are injected.
     let times = worker.run(seed, Some(&found))?.faults;
-    // A run that panics reports no times, so fall back to the planned ones.
-    let planned = faults_of(seed)
-        .into_iter()
-        .filter(|fault| found.contains(&fault.number))
-        .map(|fault| {
-            let reported = times
-                .iter()
-                .find(|reported| reported.number == fault.number)
-                .cloned();
-            let Fault {
-                number,
-                at_us,
-                kind,
-                host,
-                ..
-            } = fault;
-            reported.unwrap_or_else(|| Occurred {
-                number,
-                at_us,
-                kind,
-                host: host_name(host),
-            })
-        });
-    Ok(Some(planned.collect()))
+    let mut occurred = Vec::new();
+    for fault in faults_of(seed) {
+        if !found.contains(&fault.number) {
+            continue;
+        }
+
+        let reported = times
+            .iter()
+            .find(|reported| reported.number == fault.number);
+        // A run that panics reports no times, so fall back to the planned ones.
+        occurred.push(reported.cloned().unwrap_or_else(|| as_planned(fault)));
+    }
+    Ok(Some(occurred))
+}
+
+fn as_planned(fault: Fault) -> Occurred {
+    Occurred {
+        number: fault.number,
+        at_us: fault.at_us,
+        kind: fault.kind,
+        host: host_name(fault.host),
+    }
 }

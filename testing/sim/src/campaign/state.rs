@@ -96,28 +96,24 @@ impl State {
 
     /// Adds a seed's outcome to the totals and marks the seed as finished.
     pub(crate) fn add(&mut self, outcome: &Outcome) {
-        let seed = outcome.seed;
         self.totals.add(&outcome.totals);
         self.cpu_us += outcome.cpu_us;
-        self.hits
-            .iter_mut()
-            .zip(outcome.hits)
-            .for_each(|(sum, hits)| *sum += hits);
-        for (sum, cells) in self
-            .cells
-            .iter_mut()
-            .flatten()
-            .zip(outcome.cells.iter().flatten())
-        {
+
+        for (sum, hits) in self.hits.iter_mut().zip(outcome.hits) {
+            *sum += hits;
+        }
+        let sums = self.cells.iter_mut().flatten();
+        for (sum, cells) in sums.zip(outcome.cells.iter().flatten()) {
             *sum += cells;
         }
-        let before = self
-            .done
-            .range(..seed)
-            .next_back()
-            .map(|(first, last)| (*first, *last));
-        let first = match before {
-            Some((first, last)) if last + 1 == seed => first,
+
+        self.mark_done(outcome.seed);
+    }
+
+    /// Adds a seed to the finished ranges, and merges it with the ranges just below and above.
+    fn mark_done(&mut self, seed: u64) {
+        let first = match self.done.range(..seed).next_back() {
+            Some((&first, &last)) if last + 1 == seed => first,
             _ => seed,
         };
         let last = self.done.remove(&(seed + 1)).unwrap_or(seed);
@@ -131,9 +127,11 @@ impl State {
         );
         outcome::write_totals(&mut text, &self.totals);
         outcome::write_counts(&mut text, &self.hits, &self.cells);
+
         for (first, last) in &self.done {
             let _written = writeln!(text, "done {first} {last}");
         }
+
         for Failure {
             seed,
             breach,
@@ -161,6 +159,7 @@ impl State {
         if lines.next() != Some(HEAD) {
             return None;
         }
+
         let mut state = State::new(0, "");
         for line in lines {
             let (key, rest) = line.split_once(' ')?;
@@ -253,6 +252,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("packhorse-sim-state-{}", std::process::id()));
         let mut state = State::new(77, "abc, changed");
         state.add(&outcome(4));
+
         let host = "n0".to_owned();
         let fault = Occurred {
             number: 3,
@@ -276,15 +276,18 @@ mod tests {
             breach,
             faults: None,
         });
+
         state.save(&path).expect("a temporary file");
         assert_eq!(
             State::load(&path).expect("it is there"),
             Some(state.clone())
         );
+
         let replays: Vec<String> = state.failures.iter().map(Failure::replay).collect();
         assert_eq!(replays[0], "cargo xtask sim --seed 4 --faults 3");
         assert_eq!(replays[1], "cargo xtask sim --seed 5 --faults -");
         assert_eq!(replays[2], "cargo xtask sim --seed 6");
+
         std::fs::write(&path, "something else").expect("a temporary file");
         assert_eq!(State::load(&path).expect("it is there"), None);
         std::fs::remove_file(&path).expect("it is there");

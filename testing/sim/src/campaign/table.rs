@@ -36,17 +36,19 @@ pub(crate) fn gaps(
     cells: &Cells,
     first_seed: u64,
 ) -> Vec<String> {
-    let is_required = |(_, event): &(State, Event)| match first_seed {
+    let is_required = |event: Event| match first_seed {
         // Topic and cluster worlds have too few messages in queues to reach every transition.
         crate::TOPIC_SEEDS.. => false,
         // `Abandon` needs a queue to be deleted during a move between two shards, which is too rare in linked worlds.
-        crate::NETWORK_SEEDS.. => *event != Event::Abandon,
+        crate::NETWORK_SEEDS.. => event != Event::Abandon,
         _ => true,
     };
+
     let mut gaps = Vec::new();
     if seeds < SEEDS {
         return gaps;
     }
+
     let is_drawn =
         |kind: &Kind| first_seed <= crate::CLUSTER_SEEDS || crate::plan::cluster::weight(*kind) > 0;
     for kind in Kind::ALL.into_iter().filter(is_drawn) {
@@ -64,20 +66,20 @@ pub(crate) fn gaps(
             ));
         }
     }
-    for (state, event) in pairs().into_iter().filter(is_required) {
+
+    for (state, event) in pairs() {
         let count: u64 = cells.iter().map(|cells| cells[cell(state, event)]).sum();
         // Abandoning a peer may duplicate messages and discarding loses them, so only scripted tests do that.
         // Only OpenWire consumers retain deliveries, and simulated clients speak AMQP.
-        if count == 0
-            && !matches!(
-                event,
-                Event::ReclaimInDoubt
-                    | Event::Discard
-                    | Event::Retain
-                    | Event::DecideRetain
-                    | Event::RetainInterrupted
-            )
-        {
+        let is_scripted_only = matches!(
+            event,
+            Event::ReclaimInDoubt
+                | Event::Discard
+                | Event::Retain
+                | Event::DecideRetain
+                | Event::RetainInterrupted
+        );
+        if count == 0 && is_required(event) && !is_scripted_only {
             gaps.push(format!(
                 "blind: no entry in state {state:?} ever took {event:?}"
             ));
@@ -104,11 +106,13 @@ pub(crate) fn table(hits: &[u64; Kind::COUNT], cells: &Cells) -> String {
     for (at, (state, event)) in pairs.iter().enumerate() {
         let _written = writeln!(text, "  {} = {state:?} × {event:?}", letter(at));
     }
+
     let _written = write!(text, "{:<22}{:>8}", "fault", "hits");
     for at in 0..pairs.len() {
         let _written = write!(text, "{:>6}", letter(at));
     }
     text.push('\n');
+
     let names = Kind::ALL.into_iter().map(Kind::name).chain(["none"]);
     for (row, name) in names.enumerate() {
         let hits = hits.get(row).map_or(String::new(), u64::to_string);
@@ -138,18 +142,21 @@ mod tests {
 
     #[test]
     fn coverage_gaps_are_reported() {
-        let (mut hits, mut cells) = ([HITS; Kind::COUNT], vec![[1; CELLS]; Kind::COUNT + 1]);
+        let mut hits = [HITS; Kind::COUNT];
+        let mut cells = vec![[1; CELLS]; Kind::COUNT + 1];
         assert_eq!(gaps(SEEDS, &hits, &cells, 1), [""; 0]);
+
         hits[Kind::Kill as usize] = HITS - 1;
         cells[Kind::Stop as usize] = [0; CELLS];
         for (state, event) in [
             (State::Acquired, Event::Postpone),
             (State::Staged, Event::Abandon),
         ] {
-            cells
-                .iter_mut()
-                .for_each(|cells| cells[cell(state, event)] = 0);
+            for row in &mut cells {
+                row[cell(state, event)] = 0;
+            }
         }
+
         assert_eq!(
             gaps(SEEDS - 1, &hits, &cells, 1),
             [""; 0],
@@ -164,6 +171,7 @@ mod tests {
             2,
             "every kind of fault must still hit"
         );
+
         let gaps = gaps(SEEDS, &hits, &cells, 1);
         assert_eq!(gaps.len(), 4, "{gaps:?}");
         for (gap, word) in gaps.iter().zip(["kill", "stop", "Abandon", "Postpone"]) {

@@ -34,6 +34,13 @@ const EXTRA_TRANSACTIONS: u64 = 4;
 /// them.
 const RESTART_EVERY_US: u64 = 130_000;
 
+/// Interval between two steps of a drifting clock.
+const SKEW_EVERY_US: u64 = 20_000;
+
+const SECOND_MS: i64 = 1_000;
+const HOUR_MS: i64 = 3_600_000;
+const DECADE_MS: i64 = 315_576_000_000;
+
 /// The action that is due when an active fault's timer fires.
 #[derive(Clone, Debug)]
 pub(super) enum Recovery {
@@ -69,6 +76,11 @@ pub(super) struct ActiveFault {
     counted: bool,
 }
 
+/// Returns 1 or -1.
+fn random_sign(draw: &mut Draw) -> i64 {
+    if draw.chance(50) { 1 } else { -1 }
+}
+
 impl World {
     pub(super) fn arm_fault(&mut self) {
         if let Some(fault) = self.faults.last() {
@@ -102,6 +114,7 @@ impl World {
         let Some(fault) = self.faults.last().copied() else {
             return;
         };
+
         // Waiting for a transfer is costly in a cluster world, which has few.
         let aims = self.topology.is_some() && (self.director.is_none() || fault.number == 0);
         let aimed = if aims {
@@ -112,9 +125,10 @@ impl World {
         let Some(fault) = aimed else {
             return self.at(self.now_us + AIM_EVERY_US, Due::Fault);
         };
+
         let ready = self.hosts[fault.host].is_running() && self.in_flight(fault.host) > 0;
-        let done = ready && self.inject(fault);
-        if done {
+        let injected = ready && self.inject(fault);
+        if injected {
             let host = self.hosts[fault.host].name.clone();
             self.injected.push(Occurred {
                 number: fault.number,
@@ -123,12 +137,15 @@ impl World {
                 host,
             });
         }
-        if done
-            || self.postponements >= MAX_POSTPONEMENTS
-            || (self.postponements >= MIN_POSTPONEMENTS && self.is_workload_done(fault.host))
-        {
+
+        let gives_up = || {
+            self.postponements >= MAX_POSTPONEMENTS
+                || (self.postponements >= MIN_POSTPONEMENTS && self.is_workload_done(fault.host))
+        };
+        if injected || gives_up() {
             self.faults.pop();
-            (self.postponements, self.aim) = (0, Aim::default());
+            self.postponements = 0;
+            self.aim = Aim::default();
             self.arm_fault();
         } else {
             self.postponements += 1;
@@ -149,13 +166,16 @@ impl World {
         if enough || self.reserve.is_empty() {
             return false;
         }
+
         let keep = self.reserve.len().saturating_sub(EXTRA_FAULTS);
-        let mut more = self.reserve.split_off(keep);
-        let first = more.last().map_or(0, |fault| fault.at_us);
-        more.iter_mut()
-            .for_each(|fault| fault.at_us = self.now_us + 1_000 + fault.at_us - first);
-        self.faults = more;
+        let mut extra = self.reserve.split_off(keep);
+        let first_at_us = extra.last().map_or(0, |fault| fault.at_us);
+        for fault in &mut extra {
+            fault.at_us = self.now_us + 1_000 + fault.at_us - first_at_us;
+        }
+        self.faults = extra;
         self.arm_fault();
+
         for client in 0..self.people.len() {
             match &mut self.people[client].role {
                 Role::Produce(producer) => producer.more(EXTRA_MESSAGES),
@@ -196,25 +216,26 @@ impl World {
     /// Returns a broker's client streams that are open at both ends. If some have work in flight, returns only those.
     fn streams(&self, host: usize) -> Vec<usize> {
         let generation = self.hosts[host].starts;
-        let open = |stream: &usize| {
-            let one = self.net.get(*stream);
-            one.client().is_some()
-                && one.host == host
-                && one.generation == generation
-                && one.accepted
-                && !one.forgotten
-                && !one.left
-                && !one.closing
+        let is_open = |stream: &usize| {
+            let socket = self.net.get(*stream);
+            socket.client().is_some()
+                && socket.host == host
+                && socket.generation == generation
+                && socket.accepted
+                && !socket.forgotten
+                && !socket.left
+                && !socket.closing
         };
-        let busy = |stream: &usize| {
+        let is_busy = |stream: &usize| {
             self.net
                 .get(*stream)
                 .client()
                 .is_some_and(|client| self.people[client].in_flight() > 0)
         };
-        let all: Vec<usize> = (0..self.net.count()).filter(open).collect();
-        let some: Vec<usize> = all.iter().copied().filter(busy).collect();
-        if some.is_empty() { all } else { some }
+
+        let open: Vec<usize> = (0..self.net.count()).filter(is_open).collect();
+        let busy: Vec<usize> = open.iter().copied().filter(is_busy).collect();
+        if busy.is_empty() { open } else { busy }
     }
 
     /// Injects a fault. Returns false if it has nothing to hit at the moment.
@@ -232,41 +253,14 @@ impl World {
             | Kind::HoleToBroker
             | Kind::HoleToClient
             | Kind::OldAlive => self.inject_network_fault(fault, &mut draw),
-            Kind::ClockSecond => {
-                self.step_clock(fault, if draw.chance(50) { 1_000 } else { -1_000 })
-            }
-            Kind::ClockHour => self.step_clock(
-                fault,
-                if draw.chance(50) {
-                    3_600_000
-                } else {
-                    -3_600_000
-                },
-            ),
-            Kind::ClockDecade => self.step_clock(
-                fault,
-                if draw.chance(50) {
-                    315_576_000_000
-                } else {
-                    -315_576_000_000
-                },
-            ),
-            Kind::ClockSkew => {
-                self.hit(kind);
-                let by_ms = draw.range(1, 40) as i64 * if draw.chance(50) { 1 } else { -1 };
-                self.activate(
-                    fault,
-                    20_000,
-                    Recovery::Skew {
-                        by_ms,
-                        left: draw.range(5, 25) as u32,
-                    },
-                );
-                true
-            }
+            Kind::ClockSecond => self.step_clock(fault, SECOND_MS * random_sign(&mut draw)),
+            Kind::ClockHour => self.step_clock(fault, HOUR_MS * random_sign(&mut draw)),
+            Kind::ClockDecade => self.step_clock(fault, DECADE_MS * random_sign(&mut draw)),
+            Kind::ClockSkew => self.skew_clock(fault, &mut draw),
             Kind::ClockBackAtRestart => {
                 let ended = self.end(host, End::Process(CrashMode::Kill), |_| {});
-                self.hosts[host].step_wall(self.now_us, -(draw.range(1_000, 7_200_000) as i64));
+                let back_ms = draw.range(1_000, 7_200_000) as i64;
+                self.hosts[host].step_wall(self.now_us, -back_ms);
                 self.instant(fault);
                 ended
             }
@@ -280,52 +274,14 @@ impl World {
                 self.hosts[host].cut_power_in_next_start(draw.number());
                 ended
             }
-            Kind::Stop => {
-                if self.hosts[host]
-                    .process
-                    .as_ref()
-                    .is_some_and(|process| process.stopping.is_some())
-                {
-                    return false;
-                }
-                self.instant(fault);
-                self.ask_to_stop(host);
-                true
-            }
-            Kind::Restarts => {
-                if self.hosts[host].sole_consumer.is_some() {
-                    return false;
-                }
-                self.hit(kind);
-                self.hosts[host].sole_consumer = Some(self.people.len());
-                self.add_slow_consumer(host, Draw::new(seed, 3));
-                self.activate(
-                    fault,
-                    1,
-                    Recovery::Restart {
-                        left: draw.range(8, 12),
-                    },
-                );
-                true
-            }
+            Kind::Stop => self.stop_gracefully(fault),
+            Kind::Restarts => self.begin_restarts(fault, &mut draw),
             Kind::SlowStart => {
                 let ended = self.end_by(fault, End::Process(CrashMode::Kill));
                 self.start_in(host, draw.range(200_000, 1_000_000));
                 ended
             }
-            Kind::Pause => {
-                self.hit(kind);
-                let us = if draw.chance(15) {
-                    draw.range(3_000_000, 5_000_000)
-                } else {
-                    draw.range(20_000, 900_000)
-                };
-                if let Some(process) = &mut self.hosts[host].process {
-                    process.paused = true;
-                }
-                self.activate(fault, us, Recovery::Continue);
-                true
-            }
+            Kind::Pause => self.pause_broker(fault, &mut draw),
             Kind::ReadError => self.plant(fault, Verb::Read, Effect::Error, 1),
             Kind::WriteError => self.plant(fault, Verb::Write, Effect::Error, 1),
             Kind::SyncError => self.plant(fault, Verb::Sync, Effect::Error, 1),
@@ -340,11 +296,8 @@ impl World {
             Kind::DiskFull => {
                 self.books.contents.disk_may_be_full = true;
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
-                self.activate(
-                    fault,
-                    draw.range(150_000, crate::host::MAX_DISK_FULL_US),
-                    Recovery::Space,
-                );
+                let us = draw.range(150_000, crate::host::MAX_DISK_FULL_US);
+                self.activate(fault, us, Recovery::Space);
                 true
             }
             Kind::DiskFullAtStart => {
@@ -365,6 +318,61 @@ impl World {
             }
             Kind::FlipTail | Kind::FlipBody | Kind::FlipHeader => self.flip(fault, &mut draw),
         }
+    }
+
+    /// Makes the wall clock drift in several small steps.
+    fn skew_clock(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+        self.hit(fault.kind);
+
+        let by_ms = draw.range(1, 40) as i64 * random_sign(draw);
+        let left = draw.range(5, 25) as u32;
+        self.activate(fault, SKEW_EVERY_US, Recovery::Skew { by_ms, left });
+        true
+    }
+
+    /// Asks a broker to shut down. Returns false if it is already doing so.
+    fn stop_gracefully(&mut self, fault: Fault) -> bool {
+        if let Some(process) = &self.hosts[fault.host].process
+            && process.stopping.is_some()
+        {
+            return false;
+        }
+
+        self.instant(fault);
+        self.ask_to_stop(fault.host);
+        true
+    }
+
+    /// Begins a series of graceful restarts while a backlog waits. Returns false if a series is under way.
+    fn begin_restarts(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+        let host = fault.host;
+        if self.hosts[host].sole_consumer.is_some() {
+            return false;
+        }
+        self.hit(fault.kind);
+
+        // Only a slow consumer is admitted, so that the backlog lasts.
+        self.hosts[host].sole_consumer = Some(self.people.len());
+        self.add_slow_consumer(host, Draw::new(fault.seed, 3));
+
+        let left = draw.range(8, 12);
+        self.activate(fault, 1, Recovery::Restart { left });
+        true
+    }
+
+    fn pause_broker(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+        self.hit(fault.kind);
+
+        let us = if draw.chance(15) {
+            draw.range(3_000_000, 5_000_000)
+        } else {
+            draw.range(20_000, 900_000)
+        };
+        if let Some(process) = &mut self.hosts[fault.host].process {
+            process.paused = true;
+        }
+        self.activate(fault, us, Recovery::Continue);
+        true
     }
 
     /// Returns a consuming link for each queue of a broker.
@@ -419,30 +427,37 @@ impl World {
         true
     }
 
-    /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
-    fn inject_network_fault(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+    /// Draws the stream for a network fault. Returns `None` if there is none, or if its client is not working on it.
+    fn draw_stream(&self, host: usize, draw: &mut Draw) -> Option<usize> {
         let streams = if self.is_linked() && draw.chance(80) {
-            self.net
-                .peer_streams(fault.host)
-                .into_iter()
-                .map(|(stream, _)| stream)
-                .collect()
+            let peers = self.net.peer_streams(host);
+            peers.into_iter().map(|(stream, _)| stream).collect()
         } else {
-            self.streams(fault.host)
+            self.streams(host)
         };
         if streams.is_empty() {
-            return false;
+            return None;
         }
+
         let stream = streams[draw.below(streams.len())];
-        let client = self.net.get(stream).client();
-        if client
-            .map(|client| &self.people[client])
-            .is_some_and(|person| person.stream != Some(stream) || person.stage != Stage::Working)
-        {
-            return false;
+        if let Some(client) = self.net.get(stream).client() {
+            let person = &self.people[client];
+            if person.stream != Some(stream) || person.stage != Stage::Working {
+                return None;
+            }
         }
+        Some(stream)
+    }
+
+    /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
+    fn inject_network_fault(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+        let Some(stream) = self.draw_stream(fault.host, draw) else {
+            return false;
+        };
+        let client = self.net.get(stream).client();
         let now = self.now_us;
         self.hit(fault.kind);
+
         match (fault.kind, client) {
             (Kind::Delay, _) => {
                 let us = draw.range(100_000, 600_000);
@@ -471,21 +486,7 @@ impl World {
                 self.net.hole(stream, way, now + us);
                 self.activate(fault, us + 50_000, Recovery::None);
             }
-            (_, None) => {
-                // This broker goes on sending for a moment, then loses the connection. Its peer learns of all that much
-                // later.
-                let late_us = if fault.kind == Kind::HalfOpenBroker {
-                    12_000_000
-                } else {
-                    draw.range(100_000, 600_000)
-                };
-                self.net.hole(stream, Way::ToClient, now + late_us);
-                self.net
-                    .hole(stream, Way::ToBroker, now + draw.range(0, 10_000));
-                let at = self.net.end(now, stream, Way::ToBroker);
-                self.arm_net(at, stream, Way::ToBroker);
-                self.activate(fault, late_us.min(600_000), Recovery::None);
-            }
+            (_, None) => self.half_open_peer_stream(fault, stream, draw),
             (Kind::HalfOpenClient, Some(client)) => {
                 self.net.vanish(stream, Way::ToClient, draw.chance(50));
                 self.activate_until_dropped(fault, stream);
@@ -502,20 +503,41 @@ impl World {
                 self.leave(client, stream);
                 self.schedule_client(client);
             }
-            _ => {
-                // `HalfOpenBroker`: the broker sees the stream end, but the client is not notified.
-                self.activate_until_dropped(fault, stream);
-                let [to_broker, _] = self.net.cut(now, stream);
-                self.arm_net(to_broker, stream, Way::ToBroker);
-                self.net.vanish(stream, Way::ToBroker, true);
-                self.net.signal_end(stream, Way::ToBroker);
-                if let Some(process) = &mut self.hosts[fault.host].process {
-                    process.ready.push(stream);
-                }
-                self.want_turn(fault.host, 1);
-            }
+            _ => self.half_open_at_broker(fault, stream),
         }
         true
+    }
+
+    /// Lets a broker go on sending to its peer for a moment, then lose the connection. The peer learns of it much later.
+    fn half_open_peer_stream(&mut self, fault: Fault, stream: usize, draw: &mut Draw) {
+        let now = self.now_us;
+        let late_us = if fault.kind == Kind::HalfOpenBroker {
+            12_000_000
+        } else {
+            draw.range(100_000, 600_000)
+        };
+        self.net.hole(stream, Way::ToClient, now + late_us);
+        self.net
+            .hole(stream, Way::ToBroker, now + draw.range(0, 10_000));
+
+        let at = self.net.end(now, stream, Way::ToBroker);
+        self.arm_net(at, stream, Way::ToBroker);
+        self.activate(fault, late_us.min(600_000), Recovery::None);
+    }
+
+    /// Lets the broker see the end of a stream, without notifying the client.
+    fn half_open_at_broker(&mut self, fault: Fault, stream: usize) {
+        self.activate_until_dropped(fault, stream);
+
+        let [to_broker, _] = self.net.cut(self.now_us, stream);
+        self.arm_net(to_broker, stream, Way::ToBroker);
+        self.net.vanish(stream, Way::ToBroker, true);
+        self.net.signal_end(stream, Way::ToBroker);
+
+        if let Some(process) = &mut self.hosts[fault.host].process {
+            process.ready.push(stream);
+        }
+        self.want_turn(fault.host, 1);
     }
 
     /// Starts a fault that stays active until both ends have dropped the stream.
@@ -551,33 +573,28 @@ impl World {
     pub(super) fn collect_disk_faults(&mut self, host: usize) {
         let mut struck = std::mem::take(&mut self.struck);
         self.hosts[host].with_disk(|disk| disk.take_fault_hits(&mut struck));
-        for one in struck.drain(..) {
+
+        for trouble in struck.drain(..) {
             let in_flight = self.in_flight(host) > 0;
-            if one.id == FaultHit::NO_SPACE {
-                // A full disk counts as one hit, however many operations fail.
-                let full = |active: &&mut ActiveFault| {
-                    active.host == host
-                        && active.kind == Kind::DiskFull
-                        && !active.over
-                        && !active.counted
-                };
-                if in_flight && let Some(active) = self.active_faults.iter_mut().find(full) {
-                    active.counted = true;
-                    self.hit(Kind::DiskFull);
+            if trouble.id == FaultHit::NO_SPACE {
+                if in_flight {
+                    self.count_full_disk_hit(host);
                 }
                 continue;
             }
-            let Some((_, kind)) = self.planted.get(&one.id).copied() else {
+
+            let Some((_, kind)) = self.planted.get(&trouble.id).copied() else {
                 continue;
             };
             // A broken disk counts as one hit, however many operations fail.
-            if in_flight && !self.hosts[host].triggered_disk_faults.contains(&one.id) {
+            if in_flight && !self.hosts[host].triggered_disk_faults.contains(&trouble.id) {
                 self.hit(kind);
             }
             if kind != Kind::DiskStalled {
-                self.hosts[host].triggered_disk_faults.push(one.id);
+                self.hosts[host].triggered_disk_faults.push(trouble.id);
             }
-            if let Some((name, offset, length)) = one.unread
+
+            if let Some((name, offset, length)) = trouble.unread
                 && !self.hosts[host].unread.insert((name, offset, length))
             {
                 let mut bodies = Vec::new();
@@ -587,6 +604,17 @@ impl World {
             }
         }
         self.struck = struck;
+    }
+
+    /// Counts a full disk as one hit, however many operations fail.
+    fn count_full_disk_hit(&mut self, host: usize) {
+        let is_uncounted = |active: &&mut ActiveFault| {
+            active.host == host && active.kind == Kind::DiskFull && !active.over && !active.counted
+        };
+        if let Some(active) = self.active_faults.iter_mut().find(is_uncounted) {
+            active.counted = true;
+            self.hit(Kind::DiskFull);
+        }
     }
 
     /// Returns whether a disk fault justifies exit code 70 or a refused start.
@@ -627,27 +655,31 @@ impl World {
                 .status()
                 .durable_block
         };
+
         // `FlipTail` needs a block that has not been reported as durable.
         let blocks = damage::blocks(&process.sim.disk());
         if fault.kind == Kind::FlipTail && blocks.last().is_none_or(|last| last.number <= durable) {
             return false;
         }
-        let mut flipped: Option<Vec<MessageId>> = None;
+
+        let mut damaged: Option<Vec<MessageId>> = None;
         let mut in_header = None;
         let ended = self.end(host, End::Process(CrashMode::Kill), |disk| {
             match fault.kind {
-                Kind::FlipTail => flipped = damage::flip_tail(disk, durable, draw.chance(30), draw),
+                Kind::FlipTail => damaged = damage::flip_tail(disk, durable, draw.chance(30), draw),
                 Kind::FlipBody => {
-                    flipped = damage::flip_body(disk, draw).map(|message| vec![message])
+                    damaged = damage::flip_body(disk, draw).map(|message| vec![message])
                 }
                 _ => in_header = damage::flip_header(disk, durable, draw),
             }
         });
+
         if let Some(flipped) = &in_header {
             self.note(|_| format!("a bit flips in a header: {flipped:?}"));
         }
-        let hit = flipped.is_some();
-        self.history().damaged(&flipped.unwrap_or_default());
+        let hit = damaged.is_some();
+        self.history().damaged(&damaged.unwrap_or_default());
+
         match fault.kind {
             // This counts as a hit only when a start is refused.
             Kind::FlipHeader => {
@@ -680,14 +712,17 @@ impl World {
         if active >= STOPPED {
             return self.all_stopped(active - STOPPED);
         }
+
         let ActiveFault {
             host,
-            ref name,
-            ref recovery,
+            name,
+            recovery,
             ..
-        } = self.active_faults[active];
-        let (name, recovery) = (name.clone(), recovery.clone());
-        match recovery {
+        } = &self.active_faults[active];
+        let host = *host;
+        let name = name.clone();
+
+        match recovery.clone() {
             Recovery::None => {}
             Recovery::Continue => self.wake(host),
             Recovery::Space => {
@@ -702,27 +737,26 @@ impl World {
                         by_ms,
                         left: left - 1,
                     };
-                    self.at(self.now_us + 20_000, Due::EndFault(active));
+                    self.at(self.now_us + SKEW_EVERY_US, Due::EndFault(active));
                     return;
                 }
             }
             Recovery::Readmit => self.hosts[host].sole_consumer = None,
             Recovery::Restart { left: 0 } => {
-                if self
+                let uses_other_protocols = self
                     .people
                     .iter()
-                    .any(|person| person.protocol != Protocol::Amqp)
-                {
+                    .any(|person| person.protocol != Protocol::Amqp);
+                if uses_other_protocols {
                     self.add_strict_consumer(host);
                 }
                 self.active_faults[active].recovery = Recovery::Readmit;
                 return self.at(self.now_us + RESTART_EVERY_US, Due::EndFault(active));
             }
             Recovery::Restart { left } => {
-                if self.hosts[host]
-                    .process
-                    .as_ref()
-                    .is_some_and(|process| !process.paused && process.stopping.is_none())
+                if let Some(process) = &self.hosts[host].process
+                    && !process.paused
+                    && process.stopping.is_none()
                 {
                     self.active_faults[active].recovery = Recovery::Restart { left: left - 1 };
                     self.ask_to_stop(host);
@@ -736,22 +770,25 @@ impl World {
                 self.hosts[host].with_disk(|disk| disk.repair());
                 // The fault justifies an exit until the next successful start, because the process may not have seen
                 // the error yet.
-                let ours = self
-                    .planted
-                    .iter()
-                    .filter(|(_, (whose, kind))| (*whose, *kind) == (host, Kind::DiskBroken));
-                self.replaced.extend(ours.map(|(id, _)| *id));
+                for (&id, &(planted_on, kind)) in &self.planted {
+                    if planted_on == host && kind == Kind::DiskBroken {
+                        self.replaced.insert(id);
+                    }
+                }
             }
             // The fault may have triggered late, behind another stall. It ends when the operation that it delays
             // completes.
             Recovery::Disarm(id) => {
                 let until = self.hosts[host].with_disk(|disk| disk.spare(id));
-                if let Some(until) = until.filter(|until| *until > self.now_us) {
+                if let Some(until) = until
+                    && until > self.now_us
+                {
                     self.at(until, Due::EndFault(active));
                     return;
                 }
             }
         }
+
         self.active_faults[active].over = true;
         self.record_fault(&name, host, false);
     }

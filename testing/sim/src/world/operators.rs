@@ -18,6 +18,8 @@ const RETRY_INTERVAL_US: u64 = 15_000;
 
 /// Delay before an action is retried when its broker is not running.
 const POSTPONE_US: u64 = 20_000;
+/// The XA error code that the history records for a refused decision.
+const XAER_PROTO: i32 = -6;
 
 /// A command that awaits its reply.
 #[derive(Clone, Debug)]
@@ -29,6 +31,18 @@ struct PendingCommand {
     limits: Option<LimitChange>,
     /// The XID of the branch that the command decides, and whether it commits.
     decides: Option<(String, bool)>,
+}
+
+impl PendingCommand {
+    /// Returns a command whose reply needs no handling.
+    fn on(host: usize) -> PendingCommand {
+        PendingCommand {
+            host,
+            recorded: None,
+            limits: None,
+            decides: None,
+        }
+    }
 }
 
 /// A pending change of a queue's limits.
@@ -53,7 +67,9 @@ struct Recorded {
 impl Recorded {
     /// Records the operation: its start if `messages` is `None`, and otherwise its result.
     fn record(&self, mut history: History<'_>, host: usize, messages: Option<u64>) {
-        let (operation, queue) = (self.operation, self.queue.as_str());
+        let operation = self.operation;
+        let queue = self.queue.as_str();
+
         match &self.what {
             Operation::Purge => history.put(&Event::Purge {
                 operation,
@@ -148,24 +164,25 @@ impl Operators {
     /// Returns a removal for each limited queue of a host that has no pending change. Two changes must not overlap,
     /// because commands sent through different shards can overtake each other.
     fn to_lift(&self, host: usize) -> Vec<LimitChange> {
-        let under_way = |queue: &Limited| {
-            self.asked.values().any(|asked| {
-                asked
-                    .limits
-                    .as_ref()
-                    .is_some_and(|change| change.queue == *queue)
-            })
+        let is_changing = |queue: &Limited| {
+            let mut changes = self
+                .asked
+                .values()
+                .filter_map(|asked| asked.limits.as_ref());
+            changes.any(|change| change.queue == *queue)
         };
-        let liftable = self
-            .limited
-            .iter()
-            .filter(|queue| queue.0 == host && !under_way(queue));
-        liftable
-            .map(|queue| LimitChange {
-                queue: queue.clone(),
-                lifts: true,
-            })
-            .collect()
+
+        let mut removals = Vec::new();
+        for queue in &self.limited {
+            let (queue_host, _) = queue;
+            if *queue_host == host && !is_changing(queue) {
+                removals.push(LimitChange {
+                    queue: queue.clone(),
+                    lifts: true,
+                });
+            }
+        }
+        removals
     }
 
     /// Records that a change of limits has succeeded.
@@ -188,6 +205,46 @@ fn by_operator() -> By {
     By {
         who: "operator".into(),
         reason: "by the dice".into(),
+    }
+}
+
+/// Draws a limit on messages, on bytes or on both. `may_drop` allows a full queue to drop its oldest messages.
+fn draw_limits(may_drop: bool, draw: &mut Draw) -> QueueLimits {
+    let on_full = match draw.range(0, 3) {
+        0 => OnFull::Block,
+        1 => OnFull::Reject,
+        _ if may_drop => OnFull::DropOldest,
+        2 => OnFull::Block,
+        _ => OnFull::Reject,
+    };
+
+    let max_messages = draw.chance(70).then(|| draw.range(1, 60));
+    let limits_bytes = max_messages.is_none() || draw.chance(30);
+    let max_bytes = limits_bytes.then(|| draw.range(1_000, 40_000));
+    QueueLimits {
+        max_messages,
+        max_bytes,
+        on_full,
+    }
+}
+
+fn draw_dead_letter_limits(draw: &mut Draw) -> QueueLimits {
+    let on_full = if draw.chance(50) {
+        OnFull::Block
+    } else {
+        OnFull::Reject
+    };
+
+    // The dead-letter queue enforces only byte limits. Choose one that admits no message, or a few.
+    let bytes = if draw.chance(50) {
+        1
+    } else {
+        draw.range(100, 1_500)
+    };
+    QueueLimits {
+        max_messages: None,
+        max_bytes: Some(bytes),
+        on_full,
     }
 }
 
@@ -219,98 +276,68 @@ impl World {
         let mut draw = Draw::new(seed, 1);
         let queues = self.hosts[host].setup.queues.clone();
         let queue = queues[draw.below(queues.len())].clone();
+
         match kind {
             ActionKind::Purge => self.operate(host, &mut draw, &queue, Operation::Purge),
             ActionKind::Delete => self.operate(host, &mut draw, &queue, Operation::Delete),
             ActionKind::DeleteDeadLetters => {
                 self.operate(host, &mut draw, "DLQ", Operation::Delete)
             }
-            ActionKind::Move if queues.len() > 1 => {
-                let to = draw.range(1, queues.len() as u64 - 1) as usize;
-                let from = draw.below(to);
-                self.operate(
-                    host,
-                    &mut draw,
-                    &queues[from].clone(),
-                    Operation::Move(queues[to].clone()),
-                );
-                if draw.chance(25) {
-                    // Delete the source while some of its messages are being offered to the target queue.
-                    let (at_us, kind) = (
-                        self.now_us + draw.range(1, 120),
-                        ActionKind::DeleteSource(from),
-                    );
-                    self.operators.actions.push(Action {
-                        at_us,
-                        kind,
-                        seed: draw.number(),
-                        ..action
-                    });
-                }
-            }
+            ActionKind::Move if queues.len() > 1 => self.move_messages(action, &queues, &mut draw),
             ActionKind::DeleteSource(queue) => {
-                self.operate(host, &mut draw, &queues[queue].clone(), Operation::Delete)
+                self.operate(host, &mut draw, &queues[queue], Operation::Delete)
             }
             ActionKind::Move => self.operate(host, &mut draw, &queue, Operation::Purge),
             ActionKind::Limit => {
-                let on_full = match draw.range(0, 3) {
-                    0 => OnFull::Block,
-                    1 => OnFull::Reject,
-                    _ if action.drops => OnFull::DropOldest,
-                    2 => OnFull::Block,
-                    _ => OnFull::Reject,
-                };
-                let messages = draw.chance(70).then(|| draw.range(1, 60));
-                let bytes =
-                    (messages.is_none() || draw.chance(30)).then(|| draw.range(1_000, 40_000));
-                self.limit(
-                    host,
-                    &mut draw,
-                    &queue,
-                    QueueLimits {
-                        max_messages: messages,
-                        max_bytes: bytes,
-                        on_full,
-                    },
-                );
+                let limits = draw_limits(action.drops, &mut draw);
+                self.limit(host, &mut draw, &queue, limits);
             }
             ActionKind::LimitDeadLetters => {
-                let on_full = if draw.chance(50) {
-                    OnFull::Block
-                } else {
-                    OnFull::Reject
-                };
-                // The dead-letter queue enforces only byte limits. Choose one that admits no message, or a few.
-                let bytes = if draw.chance(50) {
-                    1
-                } else {
-                    draw.range(100, 1_500)
-                };
-                let limits = QueueLimits {
-                    max_messages: None,
-                    max_bytes: Some(bytes),
-                    on_full,
-                };
+                let limits = draw_dead_letter_limits(&mut draw);
                 self.limit(host, &mut draw, "DLQ", limits);
             }
             ActionKind::Create => self.create_queue(host, queue.clone(), &mut draw),
             ActionKind::Decide(tries) => self.decide(action, tries, &mut draw),
-            ActionKind::Withdraw | ActionKind::Rejoin => {
-                let mut network = Box::new(self.hosts[host].setup.node.network.clone());
-                network.bridges.retain(|_| kind == ActionKind::Rejoin);
-                let command = match network.cluster {
-                    Some(_) => {
-                        // A drain spreads a subscription over several nodes, so its messages take different routes.
-                        self.books.topics.oracle.allow_any_order();
-                        NetworkCommand::ClusterDrain(kind == ActionKind::Withdraw)
-                    }
-                    // Removing a bridge stops forwarding topics, which their oracle would count as loss.
-                    None if !self.books.topics.listeners.is_empty() => return,
-                    None => NetworkCommand::Configure(network),
-                };
-                self.ask(host, 0, Command::Network(command));
-            }
+            ActionKind::Withdraw | ActionKind::Rejoin => self.withdraw_or_rejoin(host, kind),
         }
+    }
+
+    /// Moves messages from one of `queues` to a later one.
+    fn move_messages(&mut self, action: Action, queues: &[String], draw: &mut Draw) {
+        let to = draw.range(1, queues.len() as u64 - 1) as usize;
+        let from = draw.below(to);
+        let operation = Operation::Move(queues[to].clone());
+        self.operate(action.host, draw, &queues[from], operation);
+
+        if draw.chance(25) {
+            // Delete the source while some of its messages are being offered to the target queue.
+            self.operators.actions.push(Action {
+                at_us: self.now_us + draw.range(1, 120),
+                kind: ActionKind::DeleteSource(from),
+                seed: draw.number(),
+                ..action
+            });
+        }
+    }
+
+    /// Takes a broker out of its cluster or removes its bridges, or undoes that.
+    fn withdraw_or_rejoin(&mut self, host: usize, kind: ActionKind) {
+        let mut network = Box::new(self.hosts[host].setup.node.network.clone());
+        if kind == ActionKind::Withdraw {
+            network.bridges.clear();
+        }
+
+        let command = match network.cluster {
+            Some(_) => {
+                // A drain spreads a subscription over several nodes, so its messages take different routes.
+                self.books.topics.oracle.allow_any_order();
+                NetworkCommand::ClusterDrain(kind == ActionKind::Withdraw)
+            }
+            // Removing a bridge stops forwarding topics, which their oracle would count as loss.
+            None if !self.books.topics.listeners.is_empty() => return,
+            None => NetworkCommand::Configure(network),
+        };
+        self.ask(host, 0, Command::Network(command));
     }
 
     fn operate(&mut self, host: usize, draw: &mut Draw, name: &str, what: Operation) {
@@ -321,6 +348,7 @@ impl World {
             what: what.clone(),
         };
         recorded.record(self.history(), host, None);
+
         let name = name.to_owned();
         // Half of the commands override the protection of in-doubt branches.
         let by = draw.chance(50).then(by_operator);
@@ -349,43 +377,36 @@ impl World {
         } else {
             command
         };
-        self.command(
-            draw,
-            PendingCommand {
-                host,
-                recorded: Some(recorded),
-                decides: None,
-                limits: None,
-            },
-            command,
-        );
+
+        let pending = PendingCommand {
+            recorded: Some(recorded),
+            ..PendingCommand::on(host)
+        };
+        self.command(draw, pending, command);
     }
 
     /// Commits or rolls back a random in-doubt branch. If there is none, schedules a retry.
     fn decide(&mut self, action: Action, tries: u32, draw: &mut Draw) {
         let host = action.host;
-        let all = Command::TxList {
+        let list_prepared = Command::TxList {
             after: None,
             states: vec![TxState::Prepared],
             limit: 100,
         };
-        let there = match self.ask(host, 0, all) {
+        let prepared = match self.ask(host, 0, list_prepared) {
             Some(Reply::Transactions(page)) => page.transactions,
             _ => Vec::new(),
         };
-        let xids: Vec<_> = there
+        let xids: Vec<_> = prepared
             .into_iter()
             .filter_map(|branch| branch.view.xid)
             .collect();
+
         if xids.is_empty() {
             if tries > 0 {
-                let (at_us, kind) = (
-                    self.now_us + RETRY_INTERVAL_US,
-                    ActionKind::Decide(tries - 1),
-                );
                 self.operators.actions.push(Action {
-                    at_us,
-                    kind,
+                    at_us: self.now_us + RETRY_INTERVAL_US,
+                    kind: ActionKind::Decide(tries - 1),
                     ..action
                 });
                 self.operators
@@ -394,8 +415,11 @@ impl World {
             }
             return;
         }
-        let (xid, commit) = (xids[draw.below(xids.len())].clone(), draw.chance(50));
+
+        let xid = xids[draw.below(xids.len())].clone();
+        let commit = draw.chance(50);
         let name = xid.to_string();
+
         self.books.put(
             self.book,
             &Event::Decide {
@@ -404,26 +428,18 @@ impl World {
                 code: None,
             },
         );
-        let verb = if commit {
+
+        let act = if commit {
             TxAct::Commit
         } else {
             TxAct::Rollback
         };
-        let asked = PendingCommand {
-            host,
-            recorded: None,
+        let pending = PendingCommand {
             decides: Some((name, commit)),
-            limits: None,
+            ..PendingCommand::on(host)
         };
-        self.command(
-            draw,
-            asked,
-            Command::TxDecide {
-                xid,
-                act: verb,
-                by: by_operator(),
-            },
-        );
+        let by = by_operator();
+        self.command(draw, pending, Command::TxDecide { xid, act, by });
     }
 
     fn limit(&mut self, host: usize, draw: &mut Draw, name: &str, limits: QueueLimits) {
@@ -452,22 +468,19 @@ impl World {
         if process.is_none_or(|process| process.paused || process.stopping.is_some()) {
             return;
         }
+
         let mut draw = Draw::new(self.seed, 9_000 + self.asked);
         for change in self.operators.to_lift(host) {
+            let (_, name) = &change.queue;
             let command = Command::QueueChange {
-                name: change.queue.1.clone(),
+                name: name.clone(),
                 limits: QueueLimits::default(),
             };
-            self.command(
-                &mut draw,
-                PendingCommand {
-                    host,
-                    recorded: None,
-                    decides: None,
-                    limits: Some(change),
-                },
-                command,
-            );
+            let pending = PendingCommand {
+                limits: Some(change),
+                ..PendingCommand::on(host)
+            };
+            self.command(&mut draw, pending, command);
         }
     }
 
@@ -511,6 +524,7 @@ impl World {
             return false;
         };
         self.note(|_| format!("operator hears of {id}: {reply:?}"));
+
         if let Some(recorded) = &asked.recorded {
             match reply {
                 Reply::Purged { messages }
@@ -526,11 +540,14 @@ impl World {
                 _ => {}
             }
         }
+
         if let Some((xid, commit)) = &asked.decides {
             let code = match reply {
                 Reply::Decided { .. } => Some(0),
                 // `Unavailable` means that the outcome is unknown or the branch is unchanged, so it is not recorded.
-                Reply::Refused(refusal) if refusal.kind != RefusalKind::Unavailable => Some(-6),
+                Reply::Refused(refusal) if refusal.kind != RefusalKind::Unavailable => {
+                    Some(XAER_PROTO)
+                }
                 _ => None,
             };
             if code.is_some() {
@@ -544,6 +561,7 @@ impl World {
                 );
             }
         }
+
         if let Some(change) = &asked.limits {
             match reply {
                 Reply::Changed { .. } => self.operators.changed(change),
@@ -588,6 +606,8 @@ mod tests {
         let limits = operators.limits((0, DEAD_LETTERS.into()));
         ask(&mut operators, 1, limits);
         answer(&mut operators, 1);
+
+        // New limits are requested while the removal awaits its reply.
         let lift = operators.to_lift(0);
         assert_eq!(lift.len(), 1);
         ask(&mut operators, 2, lift[0].clone());
@@ -598,6 +618,7 @@ mod tests {
             !operators.are_done(),
             "the limits given last are still there"
         );
+
         answer(&mut operators, 3);
         let lift = operators.to_lift(0);
         assert_eq!(lift.len(), 1);
@@ -618,6 +639,7 @@ mod tests {
             let lift = operators.to_lift(host);
             operators.queue_not_found(&lift[0]);
         }
+
         assert!(operators.are_done());
         operators.ended(0);
         assert!(!operators.are_done(), "it may be there again");
@@ -625,9 +647,11 @@ mod tests {
             (operators.to_lift(0).len(), operators.to_lift(1).len()),
             (1, 0)
         );
+
         let lift = operators.to_lift(0);
         operators.changed(&lift[0]);
         assert!(operators.are_done());
+
         operators.ended(0);
         assert!(operators.are_done(), "it was lifted for good");
     }

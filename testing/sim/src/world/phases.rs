@@ -67,68 +67,22 @@ impl World {
         if self.phase == Phase::Script {
             return;
         }
+
         let timeout_us = TIMEOUT_US + crate::judgment::bounce_hold_us(&self.books);
         if self.now_us > self.phase_since + timeout_us {
-            let left = self.describe_state();
-            let what = format!(
-                "phase {:?} did not come to its end within {} s: {left}",
-                self.phase,
-                timeout_us / 1_000_000
-            );
-            self.breaches.push(Breach::new("liveness", what));
-            // With all clients gone for this long, nothing can be in flight, even if the broker's counters disagree.
-            if self.people.iter().all(|person| person.stage == Stage::Gone) {
-                self.count(true);
-            }
-            self.enter(Phase::Done);
+            self.fail_liveness(timeout_us);
             return;
         }
+
         let phase = self.phase;
         match phase {
             Phase::Work if Director::step(self) => {}
-            Phase::Work => {
-                retention::aim_replay(self);
-                retention::change(self);
-
-                let healed =
-                    self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
-                let up = self
-                    .hosts
-                    .iter()
-                    .all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
-                if healed && up && self.operators.actions.is_empty() && !self.operators.are_done() {
-                    (0..self.hosts.len()).for_each(|host| self.lift(host));
-                }
-                let done =
-                    self.operators.are_done() && self.people.iter().all(|person| person.is_done());
-                if healed && up && done {
-                    if self.start_extra_round() {
-                        self.enter(Phase::Work);
-                    } else {
-                        self.dismiss();
-                        retention::await_replays(self);
-                        self.enter(Phase::Leaving);
-                    }
-                }
-            }
+            Phase::Work => self.check_work(),
             Phase::Leaving if !self.may_expire() && self.comes_to_rest() => {
-                self.count(true);
-                retention::begin_audit(self);
-                self.books.put(self.book, &Event::Survey { start: true });
-                set_standalone(self, true);
-                self.add_final_consumers(Use::Survey);
-                self.enter(Phase::Survey);
+                self.begin_survey();
             }
             Phase::Survey if self.is_quiet() => {
-                self.books.put(self.book, &Event::Survey { start: false });
-                retention::complete_audit(self);
-                self.count(true);
-                self.partitions.isolated = false;
-                set_standalone(self, false);
-                self.add_final_consumers(Use::Consume);
-                self.resume_subscriptions();
-                Director::add_final_visitor(self);
-                self.enter(Phase::Draining);
+                self.begin_draining();
             }
             Phase::Draining if self.is_drained() => {
                 self.dismiss();
@@ -151,6 +105,81 @@ impl World {
         }
     }
 
+    /// Ends a run whose phase has timed out.
+    fn fail_liveness(&mut self, timeout_us: u64) {
+        let left = self.describe_state();
+        let what = format!(
+            "phase {:?} did not come to its end within {} s: {left}",
+            self.phase,
+            timeout_us / 1_000_000
+        );
+        self.breaches.push(Breach::new("liveness", what));
+
+        // With all clients gone for this long, nothing can be in flight, even if the broker's counters disagree.
+        if self.people.iter().all(|person| person.stage == Stage::Gone) {
+            self.count(true);
+        }
+        self.enter(Phase::Done);
+    }
+
+    /// Ends the work phase once all faults are over and the clients and operators are done.
+    fn check_work(&mut self) {
+        retention::aim_replay(self);
+        retention::change(self);
+
+        let healed = self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
+        let up = self
+            .hosts
+            .iter()
+            .all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
+        if !healed || !up {
+            return;
+        }
+
+        if self.operators.actions.is_empty() && !self.operators.are_done() {
+            for host in 0..self.hosts.len() {
+                self.lift(host);
+            }
+        }
+
+        let done = self.operators.are_done() && self.people.iter().all(|person| person.is_done());
+        if !done {
+            return;
+        }
+
+        if self.start_extra_round() {
+            self.enter(Phase::Work);
+        } else {
+            self.dismiss();
+            retention::await_replays(self);
+            self.enter(Phase::Leaving);
+        }
+    }
+
+    fn begin_survey(&mut self) {
+        self.count(true);
+        retention::begin_audit(self);
+
+        self.books.put(self.book, &Event::Survey { start: true });
+        set_standalone(self, true);
+        self.add_final_consumers(Use::Survey);
+        self.enter(Phase::Survey);
+    }
+
+    fn begin_draining(&mut self) {
+        self.books.put(self.book, &Event::Survey { start: false });
+        retention::complete_audit(self);
+        self.count(true);
+
+        self.partitions.isolated = false;
+        set_standalone(self, false);
+
+        self.add_final_consumers(Use::Consume);
+        self.resume_subscriptions();
+        Director::add_final_visitor(self);
+        self.enter(Phase::Draining);
+    }
+
     /// Tells all working clients to disconnect.
     pub(super) fn dismiss(&mut self) {
         for client in 0..self.people.len() {
@@ -171,6 +200,7 @@ impl World {
                 queues.clear();
             }
             queues.push("DLQ".into());
+
             let manner = Manner {
                 careful: true,
                 presettled: false,
@@ -186,6 +216,7 @@ impl World {
                 } else {
                     purpose
                 };
+
                 let ins = vec![In::new(Queue::new(host, &name), purpose, manner)];
                 let random = Draw::new(self.seed, 5_000 + self.people.len() as u64);
                 let mut consumer = Consumer::new(ins, purpose, random, u64::MAX >> 2);
@@ -227,6 +258,7 @@ impl World {
             .process
             .as_mut()
             .filter(|process| !process.paused)?;
+
         process.node.turn(
             [(ShardId(shard), Input::Admin { id, command })],
             now,
@@ -235,8 +267,13 @@ impl World {
         self.apply_effects(host, &mut effects);
         self.exchange_with_log(host);
         self.advance(host);
-        let at = self.replies.iter().position(|(of, _)| *of == id)?;
-        Some(self.replies.swap_remove(at).1)
+
+        let position = self
+            .replies
+            .iter()
+            .position(|(request, _)| *request == id)?;
+        let (_, reply) = self.replies.swap_remove(position);
+        Some(reply)
     }
 
     pub(super) fn reports(&mut self, host: usize) -> Vec<ShardReport> {
@@ -325,122 +362,136 @@ impl World {
     /// Records the counters of all queues in the history.
     fn count(&mut self, quiet: bool) {
         for (queue, _) in self.books.shared.clone() {
-            let reports =
-                (0..self.hosts.len()).filter_map(|host| self.queue_from_owner(host, &queue));
-            // A moving message may be at both ends.
-            let depth = reports
-                .map(|report| (report.counters.moving == 0).then_some(report.counters.depth as i64))
-                .sum();
-            let counters = Counters {
-                quiet,
-                depth,
-                ..Counters::default()
-            };
-            self.books.put(
-                self.book,
-                &Event::Counters {
-                    queue: &queue,
-                    counters,
-                },
-            );
+            self.count_shared_queue(&queue, quiet);
         }
+
         for host in 0..self.hosts.len() {
-            for name in self.hosts[host]
-                .queue_names()
-                .into_iter()
-                .filter(|name| !name.starts_with(SHARED_PREFIX))
-            {
-                let at = self.books.stamp();
-                let Some(report) = self.queue(host, &name) else {
-                    continue;
-                };
-                let signed = |number: u64| i64::try_from(number).ok();
-                let counters = Counters {
-                    quiet,
-                    depth: signed(report.counters.depth),
-                    ready: signed(report.counters.ready),
-                    acquired: signed(report.counters.acquired),
-                    enqueued: signed(report.counters.enqueued_total),
-                    acknowledged: signed(report.counters.acknowledged_total),
-                    // Expired messages go to the same queue here, so the checker would take them for dead letters.
-                    dead_lettered: signed(report.counters.dead_lettered_total)
-                        .filter(|_| report.counters.expired_total == 0),
-                };
-                // No client sends to the dead-letter queue, so the checker cannot predict its counters.
-                if name != "DLQ" {
-                    let queue = queue_name(host, &name);
-                    self.books.put_at(
-                        at,
-                        self.book,
-                        &Event::Counters {
-                            queue: &queue,
-                            counters,
-                        },
-                    );
+            for name in self.hosts[host].queue_names() {
+                if !name.starts_with(SHARED_PREFIX) {
+                    self.count_local_queue(host, &name, quiet);
                 }
             }
+        }
+    }
+
+    /// Records the total depth of the queues that have this name on linked brokers.
+    fn count_shared_queue(&mut self, queue: &str, quiet: bool) {
+        let reports = (0..self.hosts.len()).filter_map(|host| self.queue_from_owner(host, queue));
+        // A moving message may be at both ends, so it makes the depth unknown.
+        let depth = reports
+            .map(|report| (report.counters.moving == 0).then_some(report.counters.depth as i64))
+            .sum();
+
+        let counters = Counters {
+            quiet,
+            depth,
+            ..Counters::default()
+        };
+        self.books
+            .put(self.book, &Event::Counters { queue, counters });
+    }
+
+    fn count_local_queue(&mut self, host: usize, name: &str, quiet: bool) {
+        let at = self.books.stamp();
+        let Some(report) = self.queue(host, name) else {
+            return;
+        };
+
+        let signed = |number: u64| i64::try_from(number).ok();
+        let counters = Counters {
+            quiet,
+            depth: signed(report.counters.depth),
+            ready: signed(report.counters.ready),
+            acquired: signed(report.counters.acquired),
+            enqueued: signed(report.counters.enqueued_total),
+            acknowledged: signed(report.counters.acknowledged_total),
+            // Expired messages go to the same queue here, so the checker would take them for dead letters.
+            dead_lettered: signed(report.counters.dead_lettered_total)
+                .filter(|_| report.counters.expired_total == 0),
+        };
+
+        // No client sends to the dead-letter queue, so the checker cannot predict its counters.
+        if name != "DLQ" {
+            let queue = &queue_name(host, name);
+            self.books
+                .put_at(at, self.book, &Event::Counters { queue, counters });
         }
     }
 
     /// Records the memory, connection and output gauges, each with the bound that the settings imply.
     fn measure(&mut self) {
         for host in 0..self.hosts.len() {
-            if !self.hosts[host].is_running() {
-                continue;
+            if self.hosts[host].is_running() {
+                self.measure_memory(host);
+                self.measure_connections(host);
             }
-            let memory: u64 = self
-                .reports(host)
-                .iter()
-                .map(|report| report.memory_bytes)
-                .sum();
-            let most = self.hosts[host].max_memory_bytes();
-            self.history().gauge("memory", host, memory, most);
-            let connections = self
-                .people
-                .iter()
-                .filter(|person| person.host == host || person.roams())
-                .count() as u64
-                + if self.is_linked() {
-                    self.hosts.len() as u64
-                } else {
-                    0
-                };
-            let generation = self.hosts[host].starts;
-            let (mut open, mut longest) = (0, 0);
-            for stream in 0..self.net.count() {
-                let one = self.net.get(stream);
-                if one.host == host
-                    && one.generation == generation
-                    && one.accepted
-                    && !one.forgotten
-                {
-                    open += 1;
-                    longest = longest
-                        .max(self.hosts[host].output_bytes(ShardId(one.shard), stream as u64));
-                }
-            }
-            // A client may have three connections: its new one, an old one, and one whose loss the broker has not
-            // noticed.
-            self.history()
-                .gauge("handles", host, open, connections * 3 + 8);
-            let most = self.hosts[host].max_output_bytes();
-            self.history().gauge("output", host, longest, most);
         }
+    }
+
+    fn measure_memory(&mut self, host: usize) {
+        let memory: u64 = self
+            .reports(host)
+            .iter()
+            .map(|report| report.memory_bytes)
+            .sum();
+        let limit = self.hosts[host].max_memory_bytes();
+        self.history().gauge("memory", host, memory, limit);
+    }
+
+    fn measure_connections(&mut self, host: usize) {
+        let clients = self
+            .people
+            .iter()
+            .filter(|person| person.host == host || person.roams())
+            .count();
+        let peers = if self.is_linked() {
+            self.hosts.len()
+        } else {
+            0
+        };
+        let connections = (clients + peers) as u64;
+
+        let generation = self.hosts[host].starts;
+        let mut open = 0;
+        let mut longest = 0;
+        for stream in 0..self.net.count() {
+            let socket = self.net.get(stream);
+            if socket.host == host
+                && socket.generation == generation
+                && socket.accepted
+                && !socket.forgotten
+            {
+                open += 1;
+                let output = self.hosts[host].output_bytes(ShardId(socket.shard), stream as u64);
+                longest = longest.max(output);
+            }
+        }
+
+        // A client may have three connections: its new one, an old one, and one whose loss the broker has not
+        // noticed.
+        self.history()
+            .gauge("handles", host, open, connections * 3 + 8);
+        let limit = self.hosts[host].max_output_bytes();
+        self.history().gauge("output", host, longest, limit);
     }
 
     /// Records the resources that the brokers still hold after all clients have left and all messages are consumed.
     fn record_idle_gauges(&mut self) {
         for host in 0..self.hosts.len() {
-            let (mut links, mut memory, mut damaged) = (0, 0, 0);
+            let mut handles = 0;
+            let mut memory = 0;
+            let mut damaged = 0;
             for report in self.reports(host) {
-                links += report.connections + report.sessions + report.links;
+                handles += report.connections + report.sessions + report.links;
                 memory += report.memory_bytes;
                 damaged += report.totals.damaged;
             }
-            self.history().gauge("handles at rest", host, links, 0);
+
+            self.history().gauge("handles at rest", host, handles, 0);
             self.check_idle_tables(host);
-            let most = self.hosts[host].setup.memory_bytes;
-            self.history().gauge("memory at rest", host, memory, most);
+            let limit = self.hosts[host].setup.memory_bytes;
+            self.history().gauge("memory at rest", host, memory, limit);
+
             let large = self.hosts[host].with_disk(|disk| {
                 disk.names()
                     .filter(|name| matches!(name, packhorse_journal::FileName::Large(_)))
@@ -454,49 +505,29 @@ impl World {
 
     /// Describes the brokers, clients and faults of a stuck run in one line.
     pub(super) fn describe_state(&mut self) -> String {
-        let mut parts =
-            Vec::from_iter(self.director.iter().map(|director| format!("{director:?}")));
+        let mut parts = Vec::new();
+        if let Some(director) = &self.director {
+            parts.push(format!("{director:?}"));
+        }
+
         for host in 0..self.hosts.len() {
-            let up = self.hosts[host].is_running();
-            let totals: Vec<String> = self
-                .reports(host)
-                .iter()
-                .map(|report| {
-                    let t = &report.totals;
-                    format!(
-                        "connections {} depth {} ready {} acquired {} staged {} scheduled {} damaged {} consumers {}",
-                        report.connections, t.depth, t.ready, t.acquired, t.staged, t.scheduled, t.damaged, t.consumers
-                    )
-                })
-                .collect();
-            parts.push(format!(
-                "{} {}: {}",
-                self.hosts[host].name,
-                if up { "runs" } else { "is down" },
-                totals.join("; ")
-            ));
+            parts.push(self.describe_broker(host));
             if self.is_linked() {
-                let lanes = self.ask(
-                    host,
-                    0,
-                    Command::Network(NetworkCommand::LaneList(LaneFilter::default())),
-                );
-                parts.extend(lanes.map(|lanes| format!("{lanes:?}")));
+                let list = NetworkCommand::LaneList(LaneFilter::default());
+                if let Some(lanes) = self.ask(host, 0, Command::Network(list)) {
+                    parts.push(format!("{lanes:?}"));
+                }
             }
         }
-        let there = self
-            .people
-            .iter()
-            .filter(|person| person.stage != Stage::Gone)
-            .count();
-        for (number, person) in self
-            .people
-            .iter()
-            .enumerate()
-            .filter(|(_, person)| person.stage != Stage::Gone)
-        {
-            parts.push(format!("client {number} {}", person.state()));
+
+        let mut present = 0;
+        for (number, person) in self.people.iter().enumerate() {
+            if person.stage != Stage::Gone {
+                present += 1;
+                parts.push(format!("client {number} {}", person.state()));
+            }
         }
+
         let busy = self
             .people
             .iter()
@@ -508,9 +539,36 @@ impl World {
             .filter(|active| !active.over)
             .count();
         parts.push(format!(
-            "{there} clients are there, {busy} of them are not done, {} faults are to come, {active_faults} last",
+            "{present} clients are there, {busy} of them are not done, {} faults are to come, {active_faults} last",
             self.faults.len()
         ));
         parts.join(" | ")
+    }
+
+    fn describe_broker(&mut self, host: usize) -> String {
+        let state = if self.hosts[host].is_running() {
+            "runs"
+        } else {
+            "is down"
+        };
+
+        let mut shards = Vec::new();
+        for report in self.reports(host) {
+            let totals = &report.totals;
+            shards.push(format!(
+                "connections {} depth {} ready {} acquired {} \
+                 staged {} scheduled {} damaged {} consumers {}",
+                report.connections,
+                totals.depth,
+                totals.ready,
+                totals.acquired,
+                totals.staged,
+                totals.scheduled,
+                totals.damaged,
+                totals.consumers
+            ));
+        }
+
+        format!("{} {state}: {}", self.hosts[host].name, shards.join("; "))
     }
 }
