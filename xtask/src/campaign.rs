@@ -157,9 +157,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let list = command::take_flag(&mut names, "--list");
     let parts = select(names)?;
     if list {
-        parts
-            .iter()
-            .for_each(|(name, line)| println!("{name:<14}cargo xtask {line}"));
+        for (name, line) in parts.iter() {
+            println!("{name:<14}cargo xtask {line}");
+        }
         return Ok(());
     }
     let done = parts.iter().map(|(name, line)| {

@@ -85,7 +85,8 @@ fn binary_in(target: &Path, profile: &str) -> PathBuf {
 
 /// Packages a binary that is already built, and verifies those packages.
 pub(crate) fn check_packages(root: &Path, binary: &Path) -> io::Result<crate::steps::Outcome> {
-    let (out, mut report) = (tempfile::tempdir()?, verify::Report::default());
+    let out = tempfile::tempdir()?;
+    let mut report = verify::Report::default();
     report.packages(&Packages::build(root, binary, out.path())?);
     Ok(report.finish())
 }

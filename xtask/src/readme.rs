@@ -38,7 +38,9 @@ pub(crate) fn commands(text: &str) -> Vec<Vec<String>> {
 
 /// Splits as a shell does, as far as documents need it: spaces and quotes, up to a comment, pipe or redirection.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quoted) = (Vec::new(), None::<String>, None::<char>);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quoted = None::<char>;
     for c in line.chars() {
         match c {
             '"' | '\'' if quoted.is_none_or(|quote| quote == c) => {

@@ -54,10 +54,8 @@ pub(crate) fn can_lint() -> bool {
 fn install(folder: &Path) -> io::Result<PathBuf> {
     let name = if can_lint() { LINTING } else { PLAIN };
     // Another run may be executing the previous copy, so it is replaced and not overwritten.
-    let (copy, wrapper) = (
-        folder.join(format!("{name}.{}", std::process::id())),
-        folder.join(name),
-    );
+    let copy = folder.join(format!("{name}.{}", std::process::id()));
+    let wrapper = folder.join(name);
     fs::create_dir_all(folder)?;
     fs::copy(env::current_exe()?, &copy)?;
     fs::rename(copy, &wrapper)?;

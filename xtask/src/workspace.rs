@@ -171,7 +171,8 @@ impl Metadata {
     pub(crate) fn reach(&self, package: &Package) -> BTreeSet<&str> {
         let by_id: BTreeMap<&str, &Package> =
             self.packages.iter().map(|p| (p.id.as_str(), p)).collect();
-        let (mut names, mut open) = (BTreeSet::new(), vec![package]);
+        let mut names = BTreeSet::new();
+        let mut open = vec![package];
         while let Some(package) = open.pop() {
             for linked in package
                 .linked

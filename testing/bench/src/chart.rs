@@ -37,19 +37,15 @@ fn render(panels: &[Panel<'_>]) -> String {
             .map(|panel| panel.bars.len())
             .max()
             .unwrap_or(0));
-    let (width, height) = (
-        PANEL_WIDTH * panels.len().min(COLUMNS),
-        panel_height * panels.len().div_ceil(COLUMNS),
-    );
+    let width = PANEL_WIDTH * panels.len().min(COLUMNS);
+    let height = panel_height * panels.len().div_ceil(COLUMNS);
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
          font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
     for (index, panel) in panels.iter().enumerate() {
-        let (x, y) = (
-            index % COLUMNS * PANEL_WIDTH + 10,
-            index / COLUMNS * panel_height + ROW_HEIGHT,
-        );
+        let x = index % COLUMNS * PANEL_WIDTH + 10;
+        let y = index / COLUMNS * panel_height + ROW_HEIGHT;
         let _ = writeln!(
             svg,
             "<g transform='translate({x} {y})'>\n{}</g>",
@@ -67,10 +63,8 @@ fn render_panel(Panel { title, bars }: &Panel<'_>) -> String {
         .fold(f64::MIN_POSITIVE, f64::max);
     let mut svg = format!("<text font-weight='bold'>{}</text>\n", escape(title));
     for (row, &(name, value)) in bars.iter().enumerate() {
-        let (y, width) = (
-            (row + 1) * ROW_HEIGHT,
-            (value / largest * BAR_WIDTH).max(1.0),
-        );
+        let y = (row + 1) * ROW_HEIGHT;
+        let width = (value / largest * BAR_WIDTH).max(1.0);
         let is_ours = name.to_lowercase().starts_with(OURS);
         let color = if is_ours { "#1f6feb" } else { "#8c959f" };
         let _ = writeln!(

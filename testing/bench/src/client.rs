@@ -45,7 +45,8 @@ type Samples = [Sample; LIBRARIES.len()];
 
 /// Prints each measurement, then a table of medians. Ratios are taken within rounds.
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
-    let (program, mut rows) = (build()?, Vec::new());
+    let program = build()?;
+    let mut rows = Vec::new();
     for &size in &options.sizes {
         let rounds = (0..options.rounds).map(|round| run_round(options, &program, size, round));
         let rounds = rounds.collect::<Result<Vec<_>, _>>()?;
@@ -150,7 +151,8 @@ fn cells(rounds: impl Iterator<Item = Samples> + Clone) -> Option<String> {
             ..
         } = Range::of(pairs.clone().map(|(ours, theirs)| ours / theirs).collect())?;
         let (ours, theirs) = pairs.unzip();
-        let (ours, theirs) = (Range::of(ours)?.median, Range::of(theirs)?.median);
+        let ours = Range::of(ours)?.median;
+        let theirs = Range::of(theirs)?.median;
         Some(format!(
             "{ours:.digits$} | {theirs:.digits$} | {median:.2} ({least:.2} to {most:.2})"
         ))

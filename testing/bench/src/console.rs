@@ -71,10 +71,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 
 /// Refreshes each page as a browser would. Pages share snapshots, so only the mean includes what those cost.
 fn compare_sizes(options: &Options) -> Result<(), String> {
-    let (sizes, brokers) = (
-        [options.queues, 10 * options.queues],
-        [start(options)?, start(options)?],
-    );
+    let sizes = [options.queues, 10 * options.queues];
+    let brokers = [start(options)?, start(options)?];
     for (queues, (_, broker)) in sizes.into_iter().zip(&brokers) {
         let idle = String::from_iter(
             (queues / 10..queues).map(|n| format!("[[queue]]\nname = \"idle{n}\"\n")),
@@ -97,7 +95,8 @@ fn compare_sizes(options: &Options) -> Result<(), String> {
                 *mean += fetch_ms(broker, path)? / f64::from(REFRESHES);
             }
         }
-        let ([small, large], [few, many]) = (means, sizes);
+        let [small, large] = means;
+        let [few, many] = sizes;
         println!(
             "{path}: mean {small:.2} ms with {few} queues, {large:.2} ms with {many}: {:.2} ×",
             large / small
@@ -171,10 +170,8 @@ fn fill(options: &Options, broker: &Running, queues: usize, depth: usize) -> Res
 
 fn fetch_ms(broker: &Running, path: &str) -> Result<f64, String> {
     let agent = agent();
-    let (url, started) = (
-        format!("http://{}{path}", broker.http().unwrap_or_default()),
-        Instant::now(),
-    );
+    let url = format!("http://{}{path}", broker.http().unwrap_or_default());
+    let started = Instant::now();
     agent
         .get(url)
         .call()

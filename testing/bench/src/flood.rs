@@ -67,7 +67,9 @@ impl Flood {
         act: impl Fn(u32, &mut TcpStream, Session) -> io::Result<()>,
     ) -> io::Result<f64> {
         let name = server_name("127.0.0.1").map_err(io::Error::other)?;
-        let (started, mut open, mut count) = (Instant::now(), VecDeque::new(), 0);
+        let started = Instant::now();
+        let mut open = VecDeque::new();
+        let mut count = 0;
         while per_second > 0 && !self.stop.load(Ordering::Relaxed) {
             let connection = ClientConnection::new(Arc::clone(&self.tls), name.clone())
                 .map_err(io::Error::other)?;

@@ -75,10 +75,8 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
             let dir = tempfile::Builder::new()
                 .prefix("packhorse-bench")
                 .tempdir_in(&options.dir)?;
-            let (shape, seconds) = (
-                if case == "B2" { B2 } else { B3 },
-                options.warm_up + options.seconds + 1,
-            );
+            let shape = if case == "B2" { B2 } else { B3 };
+            let seconds = options.warm_up + options.seconds + 1;
             let flags = format!("{shape} --queue-args x-queue-type={kind} --time {seconds}");
             let output = perf_test(&system.start(dir.path(), &[])?.0, &flags)?;
             let each = output.lines().filter_map(|line| {
@@ -112,10 +110,8 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
         );
     }
     for (index, target) in [(1, 3.0), (2, 1.0)] {
-        let (kind, ratios) = (
-            systems[index].1,
-            rounds.iter().map(|rates| rates[0] / rates[index]),
-        );
+        let kind = systems[index].1;
+        let ratios = rounds.iter().map(|rates| rates[0] / rates[index]);
         print_target(
             &format!("{target} × {kind} queues"),
             report(&format!("{case}, ratio to {kind} queues"), ratios) >= target,
@@ -127,10 +123,8 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
 fn compare_bindings(options: &Options, ours: &System) -> Result<(), Box<dyn Error>> {
     let mut ratios = Vec::new();
     for round in 1..=options.rounds {
-        let (few, many) = (
-            routing_cost(options, ours, 100)?,
-            routing_cost(options, ours, 100_000)?,
-        );
+        let few = routing_cost(options, ours, 100)?;
+        let many = routing_cost(options, ours, 100_000)?;
         println!(
             "round {round}, CPU time per message: {few:.1} µs with 100 bindings, {many:.1} µs with 100,000"
         );
@@ -148,10 +142,8 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(&options.dir)?;
-    let ((broker, _), file) = (
-        ours.start(dir.path(), &[])?,
-        dir.path().join("definitions.toml"),
-    );
+    let (broker, _) = ours.start(dir.path(), &[])?;
+    let file = dir.path().join("definitions.toml");
     let keys = ["order.N.new", "order.N.*", "*.N.#", "#.N"]
         .iter()
         .cycle()
@@ -176,10 +168,9 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
             ])
             .arg(file),
     )?;
-    let (before, route) = (
-        Snapshot::take()?,
-        "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new",
-    );
+    let before = Snapshot::take()?;
+    let route =
+        "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new";
     perf_test(
         &broker,
         &format!(

@@ -24,7 +24,8 @@ pub(crate) fn measure(
     let mut arguments = scenario::cases(&[case.into()])?[0].arguments(None, monotonic_ns(), &times);
     arguments.extend_from_slice(flags);
     let start = |who| Load::start(binary, who, broker, &["bench".into()], &arguments);
-    let (mut consumer, mut producer) = (start("consumer")?, start("producer")?);
+    let mut consumer = start("consumer")?;
+    let mut producer = start("producer")?;
     let start_ns = monotonic_ns() + slot::LEAD.as_nanos() as u64;
     consumer.begin(start_ns)?;
     producer.begin(start_ns)?;

@@ -124,9 +124,12 @@ fn store_arguments(server: &Postgres) -> Vec<String> {
 }
 
 fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f64)) -> Result<()> {
-    let (case, times) = (case(name), options.times());
+    let case = case(name);
+    let times = options.times();
     println!("\n{name}: {}", case.what);
-    let (mut ours, mut raw, mut artemis) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut raw = Vec::new();
+    let mut artemis = Vec::new();
     for _ in 0..options.rounds {
         ours.push(options.throughput(&options.packhorse(&options.server()?), &case, &times)?);
         if to_raw.is_some() {
@@ -155,10 +158,8 @@ fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f6
 }
 
 fn artemis_throughput(options: &Options, case: &Case) -> Result<f64> {
-    let (server, script) = (
-        options.server()?,
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/artemis"),
-    );
+    let server = options.server()?;
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/artemis");
     let url = format!(
         "jdbc:postgresql://127.0.0.1:{}/packhorse?user=packhorse&password={PASSWORD}",
         server.port()
@@ -243,10 +244,8 @@ impl Options {
     ) -> Result<Row> {
         // The database would count as foreign load, so the noise is not judged.
         let settings = Settings::without_probes(generator, &self.dir, other_servers);
-        let (dir, mut row) = (
-            tempfile::tempdir_in(&self.dir)?,
-            Row::new(0, case.name, system.name()),
-        );
+        let dir = tempfile::tempdir_in(&self.dir)?;
+        let mut row = Row::new(0, case.name, system.name());
         match case.work {
             Work::Pipe => slot::load(&settings, system, case, None, times, dir.path(), &mut row)?,
             _ => crate::moving::load(&settings, system, case, times, dir.path(), &mut row)?,

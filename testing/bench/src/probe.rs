@@ -50,7 +50,8 @@ impl Probe {
 
     /// How far the disk's medians of two probes are apart: 0.4 = the slower one took 40 % longer.
     pub(crate) fn apart(&self, other: &Probe) -> f64 {
-        let (a, b) = (self.small.p50_us, other.small.p50_us);
+        let a = self.small.p50_us;
+        let b = other.small.p50_us;
         if a.min(b) > 0.0 {
             a.max(b) / a.min(b) - 1.0
         } else {
@@ -79,7 +80,8 @@ pub(crate) fn flushes(
     file.sync_all()?;
     let start = Instant::now();
     let mut times = std::thread::scope(|scope| {
-        let (file, block) = (&file, &block);
+        let file = &file;
+        let block = &block;
         let threads: Vec<_> = (0..in_flight)
             .map(|number| scope.spawn(move || one(file, block, number, in_flight, time)))
             .collect();

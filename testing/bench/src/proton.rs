@@ -6,10 +6,8 @@ use std::process::Command;
 
 /// Compiles the generator into `dir` and returns its path.
 pub(crate) fn build(dir: &Path) -> Result<PathBuf, String> {
-    let (source, binary) = (
-        concat!(env!("CARGO_MANIFEST_DIR"), "/proton/load.c"),
-        dir.join("proton-load"),
-    );
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/proton/load.c");
+    let binary = dir.join("proton-load");
     text(
         Command::new("cc")
             .args(["-O2", "-pthread", source, "-lqpid-proton", "-o"])

@@ -203,13 +203,16 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
     let mut producer = load("producer")?;
     let flushes = || status_number(&broker, "store", "flushes");
     let written_before = status_number(&broker, "store", "written_bytes")?;
-    let (flushed, before, start) = (flushes()?, Snapshot::take()?, monotonic_ns());
+    let flushed = flushes()?;
+    let before = Snapshot::take()?;
+    let start = monotonic_ns();
     consumer.begin(start)?;
     producer.begin(start)?;
     let produced = producer.end()?;
     let consumed = consumer.end()?;
     let seconds = (monotonic_ns() - start) as f64 / 1e9;
-    let (flushed, after) = (flushes()? - flushed, Snapshot::take()?);
+    let flushed = flushes()? - flushed;
+    let after = Snapshot::take()?;
     if produced.violated || consumed.violated {
         return Err(format!(
             "the history is wrong: {} {}",

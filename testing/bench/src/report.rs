@@ -562,9 +562,9 @@ mod tests {
         let cases = scenario::cases(&["tx".to_string()]).unwrap();
         let row = |case: &str, figures: &[(&str, f64)]| {
             let mut row = Row::new(1, case, "packhorse");
-            figures
-                .iter()
-                .for_each(|(name, value)| row.set(name, *value));
+            for (name, value) in figures.iter() {
+                row.set(name, *value);
+            }
             row
         };
         let rows = [

@@ -447,7 +447,8 @@ mod tests {
             row(PIPE_1K, "packhorse", 100.0),
             row(PIPE_1K, "artemis", 40.0),
         ];
-        let (alone, both) = ([ours.clone()], [ours, peer]);
+        let alone = [ours.clone()];
+        let both = [ours, peer];
         assert_eq!(rate(half, &[], &both, &mut None), None);
         assert_eq!(rate(half, &rows, &alone, &mut None), Some(Some(50.0)));
         let mut share = None;

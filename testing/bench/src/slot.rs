@@ -232,7 +232,8 @@ pub(crate) fn slice(
 }
 
 fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, consumed: &Ended) {
-    let (producer, consumer) = (&produced.figures["producer"], &consumed.figures["consumer"]);
+    let producer = &produced.figures["producer"];
+    let consumer = &consumed.figures["consumer"];
     let number = |side: &Value, name: &str| side[name].as_f64().unwrap_or(0.0);
     let confirmed = number(producer, "per_second");
     row.set("confirmed_per_second", confirmed);

@@ -17,7 +17,8 @@ impl Range {
     pub(crate) fn of(mut values: Vec<f64>) -> Option<Range> {
         values.retain(|value| value.is_finite());
         values.sort_by(f64::total_cmp);
-        let (least, most) = (*values.first()?, *values.last()?);
+        let least = *values.first()?;
+        let most = *values.last()?;
         let half = values.len() / 2;
         let median = if values.len() % 2 == 1 {
             values[half]

@@ -72,7 +72,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         },
     )
     .map_err(|error| error.to_string())?;
-    let (mut rounds, mut modes) = (Vec::new(), [Mode::Plain, Mode::Tls, Mode::Flood]);
+    let mut rounds = Vec::new();
+    let mut modes = [Mode::Plain, Mode::Tls, Mode::Flood];
     for round in 1..=options.rounds {
         let mut samples = [Sample::default(); 3];
         for mode in modes {
@@ -176,7 +177,8 @@ fn during_flood(
 }
 
 fn load(options: &Options, broker: &Running, ca: &Path) -> Result<Sample, String> {
-    let (flags, mut peak_rss_mib) = ([format!("--ca-file={}", ca.display())], 0.0);
+    let flags = [format!("--ca-file={}", ca.display())];
+    let mut peak_rss_mib = 0.0;
     let per_second = pipe::measure(
         &options.broker,
         broker,

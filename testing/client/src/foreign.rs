@@ -96,7 +96,8 @@ impl Target {
 
 /// Runs all cases against the named brokers, or against both.
 pub(crate) async fn run(names: &[String]) -> ExitCode {
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for (name, specific) in [("artemis", ARTEMIS), ("rabbitmq", RABBITMQ)] {
         if !names.is_empty() && !names.iter().any(|wanted| wanted == name) {
             continue;

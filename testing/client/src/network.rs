@@ -124,8 +124,8 @@ impl Network {
     }
 
     pub(crate) async fn relay(&self, client: DuplexStream, broker: impl AsyncRead + AsyncWrite) {
-        let ((from_client, to_client), (mut from_broker, mut to_broker)) =
-            (split(client), split(broker));
+        let (from_client, to_client) = split(client);
+        let (mut from_broker, mut to_broker) = split(broker);
         let mut cuts = self.cuts.subscribe();
         let is_cut = tokio::select! {
             biased;

@@ -49,14 +49,15 @@ impl Simulated {
     }
 
     pub(crate) fn connect(&self) -> DuplexStream {
-        let (number, (ours, theirs)) =
-            (self.with(Standalone::accept), tokio::io::duplex(PIPE_BYTES));
+        let number = self.with(Standalone::accept);
+        let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
         self.0.borrow_mut().streams.push((number, ours));
         theirs
     }
 
     async fn serve(self) {
-        let (mut timer, mut buffer) = (pin!(sleep(Duration::ZERO)), vec![0; PIPE_BYTES]);
+        let mut timer = pin!(sleep(Duration::ZERO));
+        let mut buffer = vec![0; PIPE_BYTES];
         let serve = poll_fn(|cx| {
             let mut server = self.0.borrow_mut();
             server.task = cx.waker().clone();
@@ -97,10 +98,8 @@ impl Server {
 
     fn read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Option<(u64, usize)> {
         self.streams.iter_mut().find_map(|(number, stream)| {
-            let (is_wanted, mut input) = (
-                self.broker.interest(*number) == Interest::Reading,
-                ReadBuf::new(buffer),
-            );
+            let is_wanted = self.broker.interest(*number) == Interest::Reading;
+            let mut input = ReadBuf::new(buffer);
             (is_wanted && Pin::new(stream).poll_read(cx, &mut input).is_ready())
                 .then(|| (*number, input.filled().len()))
         })

@@ -87,9 +87,9 @@ impl Setup {
                 .await?;
                 // The scenario has dropped its handles, which must free everything at the broker.
                 sleep(Duration::from_secs(15)).await;
-                brokers
-                    .iter()
-                    .for_each(|broker| broker.with(|broker, _| broker.assert_idle()));
+                for broker in brokers.iter() {
+                    broker.with(|broker, _| broker.assert_idle());
+                }
                 Ok(())
             });
         }
@@ -209,16 +209,15 @@ impl World {
     }
 
     fn options_via(&self, url: &str, network: Rc<Network>) -> ConnectOptions {
-        let ((dial, mut dialed), hosts) = (
-            mpsc::unbounded_channel::<(String, DuplexStream)>(),
-            self.hosts.clone(),
-        );
+        let (dial, mut dialed) = mpsc::unbounded_channel::<(String, DuplexStream)>();
+        let hosts = self.hosts.clone();
         spawn_local(async move {
             while let Some((host, stream)) = dialed.recv().await {
                 let Some(index) = ["first", "second"].iter().position(|name| *name == host) else {
                     continue;
                 };
-                let (hosts, network) = (hosts.clone(), network.clone());
+                let hosts = hosts.clone();
+                let network = network.clone();
                 spawn_local(async move { hosts[index].serve(&network, stream).await });
             }
         });
@@ -265,15 +264,14 @@ impl World {
 
     /// Returns the messages of a queue, also those that consumers hold, without removing them.
     pub async fn browse(&self, host: &str, queue: &str) -> Result<Vec<Delivery>> {
-        let (browser, mut found) = (
-            self.bystander(host)
-                .await?
-                .session()
-                .await?
-                .browser(queue)
-                .await?,
-            Vec::new(),
-        );
+        let browser = self
+            .bystander(host)
+            .await?
+            .session()
+            .await?
+            .browser(queue)
+            .await?;
+        let mut found = Vec::new();
         while let Some(message) = browser.next().await? {
             found.push(message);
         }
@@ -284,10 +282,8 @@ impl World {
     pub async fn ready(&self, queue: &str) -> Result<Vec<u32>> {
         // A count that changes during the browse may not describe what it has shown.
         loop {
-            let (held, messages) = (
-                self.hosts[0].acquired(queue).await,
-                self.browse("first", queue).await?,
-            );
+            let held = self.hosts[0].acquired(queue).await;
+            let messages = self.browse("first", queue).await?;
             if self.hosts[0].acquired(queue).await == held {
                 return Ok(messages
                     .iter()

@@ -12,10 +12,8 @@ async fn interrupted_commit(
 ) -> Result<(Result<()>, u32)> {
     world.fill(0..2).await?;
     let session = world.session(AckMode::Transacted).await?;
-    let (input, output) = (
-        session.consumer(QUEUE).await?,
-        session.producer("out").await?,
-    );
+    let input = session.consumer(QUEUE).await?;
+    let output = session.producer("out").await?;
     output.send(&input.receive().await?).await?;
     world.kill_at(failpoint, BatchKind::Commit, point);
     let (result, ()) = tokio::join!(session.commit(), world.revive());
@@ -55,10 +53,8 @@ fn d_a_commit_that_was_not_synced_resolves_to_rolled_back() {
 #[test]
 fn xa_verbs_whose_reply_is_lost_are_repeated() {
     everywhere(async |world| {
-        let (session, xid) = (
-            world.connect().await?.xa_session().await?,
-            Xid::new(1, "g", "b")?,
-        );
+        let session = world.connect().await?.xa_session().await?;
+        let xid = Xid::new(1, "g", "b")?;
         session.start(&xid).await?;
         session.producer(QUEUE).await?.send("0").await?;
         session.end(&xid).await?;

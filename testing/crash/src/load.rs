@@ -89,7 +89,8 @@ impl Producer {
             .link_name("books-out")
             .send_timeout(Duration::MAX)
             .buffer_bytes(usize::MAX);
-        let (mut next, mut pending) = (self.sent.len(), VecDeque::new());
+        let mut next = self.sent.len();
+        let mut pending = VecDeque::new();
         if let Again::ByNumbers(numbering) = &self.again {
             options = options.numbering(numbering);
             next = numbering
@@ -103,7 +104,8 @@ impl Producer {
             .producer_with(self.queue, options)
             .await?;
         loop {
-            let (status, is_stopped) = (producer.status(), stop.load(Ordering::Relaxed));
+            let status = producer.status();
+            let is_stopped = stop.load(Ordering::Relaxed);
             let is_sending = !is_stopped && next < self.most.max(self.sent.len());
             // On a failed link the send returns the reason.
             let has_credit =

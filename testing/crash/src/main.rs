@@ -303,7 +303,8 @@ fn branches(
     verb: &str,
     run: impl FnOnce(&Path, u64, u64) -> Figures,
 ) -> Result<bool, String> {
-    let (count, seed) = (options.count, options.seed.unwrap_or_else(another_seed));
+    let count = options.count;
+    let seed = options.seed.unwrap_or_else(another_seed);
     println!("cargo xtask crash --{verb} {count} --seed {seed}");
     let dir = options.dir.join(format!("{verb}-{seed}"));
     let _ = std::fs::remove_dir_all(&dir);
@@ -342,10 +343,8 @@ fn network(options: &Nodes) -> Result<bool, String> {
     } else {
         Topology::Cluster
     };
-    let (kills, messages) = (
-        options.kills,
-        options.messages.unwrap_or(options.kills * 10_000),
-    );
+    let kills = options.kills;
+    let messages = options.messages.unwrap_or(options.kills * 10_000);
     branches(&options.run, "nodes", |dir, count, seed| {
         nodes::run(
             dir,
@@ -364,10 +363,8 @@ fn behind_balancer(options: &Balanced) -> Result<bool, String> {
     let start =
         || packhorse_postgres::Postgres::start().ok_or("PostgreSQL's server programs are missing");
     let database = (options.store == "postgres").then(start).transpose()?;
-    let (database, wait_limit) = (
-        database.as_ref(),
-        Duration::from_millis(options.wait_limit_ms),
-    );
+    let database = database.as_ref();
+    let wait_limit = Duration::from_millis(options.wait_limit_ms);
     branches(&options.run, "balanced", |dir, kills, seed| {
         balanced::run(
             dir,
@@ -427,7 +424,8 @@ fn replica_sets(options: &Replicas) -> Result<bool, String> {
 fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
     const LIFE_MS: u64 = 60;
     let ran = programs().and_then(|[program, bin]| {
-        let (dir, environment) = (dir.to_owned(), Vec::new());
+        let dir = dir.to_owned();
+        let environment = Vec::new();
         transform::run(&transform::Plan {
             bin,
             program,
@@ -530,7 +528,9 @@ fn power(options: &Kills) -> Result<bool, String> {
     let verdict = kills(options, &mut cuts, "--power")?;
     println!("{cuts}");
     let blind = cuts.blind();
-    blind.iter().for_each(|why| println!("{why}"));
+    for why in blind.iter() {
+        println!("{why}");
+    }
     Ok(verdict.is_clean() && blind.is_none())
 }
 

@@ -29,7 +29,8 @@ impl Pair {
         let [stop, done] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let [confirmed, received] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
         let producer = {
-            let (stop, confirmed) = (Arc::clone(&stop), Arc::clone(&confirmed));
+            let stop = Arc::clone(&stop);
+            let confirmed = Arc::clone(&confirmed);
             std::thread::spawn(move || {
                 let mut producer = Producer::new(1, "well-behaved", 16, 200);
                 // The pair only has to show progress, and must not saturate the machine.
@@ -39,7 +40,8 @@ impl Pair {
             })
         };
         let consumer = {
-            let (done, received) = (Arc::clone(&done), Arc::clone(&received));
+            let done = Arc::clone(&done);
+            let received = Arc::clone(&received);
             std::thread::spawn(move || {
                 let mut consumer = Consumer::new("well-behaved", 32);
                 let end = consumer.run(to, &done, &received);

@@ -505,7 +505,8 @@ fn summarize(frame: &[u8]) -> Heard {
         Performative::Attach(attach) => heard.handle = Some(attach.handle),
         Performative::Flow(flow) => (heard.handle, heard.credit) = (flow.handle, flow.link_credit),
         Performative::Transfer(transfer) => {
-            (heard.handle, heard.delivery) = (Some(transfer.handle), transfer.delivery_id);
+            heard.handle = Some(transfer.handle);
+            heard.delivery = transfer.delivery_id;
         }
         Performative::Disposition(disposition) => {
             heard.delivery = Some(disposition.first);

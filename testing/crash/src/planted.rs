@@ -115,8 +115,12 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
         "\n{:<24}{:<16}{:<14}{:>7}  evidence",
         "planted fault", "invariants", "it took", ""
     );
-    rows.iter().for_each(|row| println!("{row}"));
-    skipped.iter().for_each(|line| println!("{line}"));
+    for row in rows.iter() {
+        println!("{row}");
+    }
+    for line in skipped.iter() {
+        println!("{line}");
+    }
     let passed = rows.iter().filter(|row| row.good).count();
     let blind = std::env::var("CI").is_ok_and(|value| value == "true") && !skipped.is_empty();
     let failed = rows.len() - passed + usize::from(blind);
@@ -171,7 +175,9 @@ fn run_fault(
         ..pattern.clone()
     };
     let begin = Instant::now();
-    let (mut made, mut broken, mut refused_after) = (0, Vec::new(), None);
+    let mut made = 0;
+    let mut broken = Vec::new();
+    let mut refused_after = None;
     let verdict = loop {
         campaign.kills = most - made;
         let verdict = campaign.run(death)?;

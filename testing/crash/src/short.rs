@@ -55,11 +55,10 @@ impl Short {
             session.producer_with(self.queue, ProducerOptions::new().link_name("short-out")),
         )?;
         consumer.set_credit(1)?;
-        let (sent, received) = (
-            self.books.sent.entry(self.id).or_default(),
-            &mut self.books.received,
-        );
-        let (number, index) = (sent.len(), received.len());
+        let sent = self.books.sent.entry(self.id).or_default();
+        let received = &mut self.books.received;
+        let number = sent.len();
+        let index = received.len();
         sent.push(false);
         producer
             .send(books::body(self.id, number as u64, BODY_BYTES))

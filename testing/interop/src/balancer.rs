@@ -49,7 +49,8 @@ impl Drop for Balancer {
 }
 
 fn forward(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
-    let (mut from, mut to) = (from.try_clone()?, to.try_clone()?);
+    let mut from = from.try_clone()?;
+    let mut to = to.try_clone()?;
     to.set_nodelay(true)?;
     thread::spawn(move || {
         let how = if io::copy(&mut from, &mut to).is_ok() {

@@ -74,7 +74,8 @@ impl Broker {
                     cluster.listener("amqp")?,
                     Some(cluster.listener("http")?),
                 );
-                (broker.nodes, broker.cluster) = (nodes, Some(cluster));
+                broker.nodes = nodes;
+                broker.cluster = Some(cluster);
                 Ok(broker)
             }
             Source::Binary(_) => {
@@ -84,7 +85,8 @@ impl Broker {
                     .map_err(|error| error.to_string())?;
                 let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
                 let mut broker = Broker::at(source, nowhere, None);
-                (broker.folder, broker.environment) = (Some(folder), environment);
+                broker.folder = Some(folder);
+                broker.environment = environment;
                 broker.launch()?;
                 Ok(broker)
             }

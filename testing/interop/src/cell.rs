@@ -270,7 +270,8 @@ impl Cell<'_> {
 
     /// Kills the broker `delay_ms` after the client was told to do something, and answers what the client says of it.
     pub(crate) fn killed_amid(&mut self, command: &Json, delay_ms: u64) -> Check<Check<Json>> {
-        let (client, broker) = (&mut *self.client, &mut *self.broker);
+        let client = &mut *self.client;
+        let broker = &mut *self.broker;
         std::thread::scope(|scope| {
             let killer = scope.spawn(move || {
                 // When the client writes to its socket cannot be seen from here, so callers try several delays.

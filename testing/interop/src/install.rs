@@ -84,10 +84,8 @@ pub(crate) fn openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> 
 
 /// Prepares `docs/examples/spring-xa`.
 pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
-    let (from, to) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/spring-xa"),
-        cache.join("java"),
-    );
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/spring-xa");
+    let to = cache.join("java");
     java(
         &from,
         &["src/main/java/example"],
@@ -206,7 +204,8 @@ fn once(
 }
 
 fn python(from: &Path, to: &Path) -> Result<Recipe, String> {
-    let (wanted, venv) = (from.join("requirements.txt"), to.join("venv"));
+    let wanted = from.join("requirements.txt");
+    let venv = to.join("venv");
     // Proton silently leaves out TLS and SCRAM if their headers are missing, so it is rebuilt when these change.
     let libraries = to.join("libraries");
     let found = ["openssl", "libsasl2"].map(has_headers);
@@ -266,11 +265,9 @@ fn java(
         sources.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
     }
     sources.sort(); // in the order of names, for the sum over them
-    let (pom, list, classes) = (
-        from.join("pom.xml"),
-        to.join("classpath"),
-        to.join("classes"),
-    );
+    let pom = from.join("pom.xml");
+    let list = to.join("classpath");
+    let classes = to.join("classes");
     let files: Vec<PathBuf> = sources.iter().cloned().chain([pom.clone()]).collect();
     once(to, &files, || {
         run(Command::new("mvn")

@@ -123,7 +123,8 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     let begin = Instant::now();
     let strict = std::env::var("CI").is_ok_and(|value| value == "true");
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (cache, sources) = (home.join(".cache"), home.join("clients"));
+    let cache = home.join(".cache");
+    let sources = home.join("clients");
     if let Some(name) = &arguments.prepare {
         let names = std::slice::from_ref(name);
         for kind in chosen(

@@ -35,11 +35,9 @@ impl Recorder {
         let connections = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(Mutex::new(false));
         let broker = Arc::new(Mutex::new(broker));
-        let (kept, stopped, to) = (
-            Arc::clone(&connections),
-            Arc::clone(&stop),
-            Arc::clone(&broker),
-        );
+        let kept = Arc::clone(&connections);
+        let stopped = Arc::clone(&stop);
+        let to = Arc::clone(&broker);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 if *lock(&stopped) {

@@ -429,7 +429,8 @@ fn same_value(sent: &Json, seen: &Json) -> bool {
     let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     match (kind, seen_kind) {
         ("list", "list") => {
-            let (sent, seen) = (list(sent), list(seen));
+            let sent = list(sent);
+            let seen = list(seen);
             sent.len() == seen.len()
                 && sent
                     .iter()
@@ -437,7 +438,8 @@ fn same_value(sent: &Json, seen: &Json) -> bool {
                     .all(|(sent, seen)| same_value(sent, seen))
         }
         ("map", "map") => {
-            let (sent, seen) = (list(sent), list(seen));
+            let sent = list(sent);
+            let seen = list(seen);
             sent.len() == seen.len()
                 && sent.iter().all(|pair| {
                     seen.iter().any(|other| {
@@ -448,7 +450,9 @@ fn same_value(sent: &Json, seen: &Json) -> bool {
         ("array", "array") if seen[0] == "?" => sent[1] == seen[1],
         ("array", "list") => {
             // rhea shows an array as a list.
-            let (of, items, seen) = (sent[0].as_str().unwrap_or("?"), list(&sent[1]), list(seen));
+            let of = sent[0].as_str().unwrap_or("?");
+            let items = list(&sent[1]);
+            let seen = list(seen);
             items.len() == seen.len()
                 && items
                     .iter()

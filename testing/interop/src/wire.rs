@@ -232,7 +232,8 @@ pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
             .field(0)
             .as_number()
             .ok_or("a transfer without handle")?;
-        let (more, aborted) = (performative.field(5), performative.field(9));
+        let more = performative.field(5);
+        let aborted = performative.field(9);
         let mut payload = open.remove(&(channel, handle)).unwrap_or_default();
         payload.extend_from_slice(&body[at..]);
         match (more, aborted) {

@@ -46,7 +46,9 @@ impl Patroni {
             ports: PORTS.map(|_| ReservedPort::any()),
             path,
         };
-        (0..3).for_each(|machine| site.boot(machine));
+        for machine in 0..3 {
+            site.boot(machine);
+        }
         site.await_leader();
         site.run(0, "Create the store");
         Some(site)
@@ -185,6 +187,8 @@ impl Patroni {
 
 impl Drop for Patroni {
     fn drop(&mut self) {
-        (0..self.machines.len()).for_each(|machine| self.lose(machine));
+        for machine in 0..self.machines.len() {
+            self.lose(machine);
+        }
     }
 }

@@ -14,10 +14,8 @@ pub struct PgBouncer {
 impl Postgres {
     /// Starts a pooler in front of this server. Returns `None` if PgBouncer is not installed.
     pub fn pgbouncer(&self) -> Option<PgBouncer> {
-        let (program, sandbox) = (
-            find("pgbouncer")?.join("pgbouncer"),
-            Sandbox::new(TEMP.as_ref()),
-        );
+        let program = find("pgbouncer")?.join("pgbouncer");
+        let sandbox = Sandbox::new(TEMP.as_ref());
         sandbox.write("users", &format!("\"packhorse\" \"{PASSWORD}\"\n"));
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\

@@ -46,7 +46,8 @@ impl Postgres {
             port: listener.local_addr().unwrap().port(),
             state: Arc::default(),
         };
-        let (target, state) = (self.port(), Arc::downgrade(&proxy.state));
+        let target = self.port();
+        let state = Arc::downgrade(&proxy.state);
         std::thread::spawn(move || {
             while let (Ok((client, _)), Some(state)) = (listener.accept(), state.upgrade()) {
                 std::thread::spawn(move || {
@@ -102,8 +103,9 @@ fn read(stream: &mut TcpStream) -> Option<Vec<u8>> {
 fn carry(mut client: TcpStream, mut server: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let muted = Arc::new(AtomicBool::new(false));
-    let (mut from, mut to, is_muted) =
-        (server.try_clone()?, client.try_clone()?, Arc::clone(&muted));
+    let mut from = server.try_clone()?;
+    let mut to = client.try_clone()?;
+    let is_muted = Arc::clone(&muted);
     std::thread::spawn(move || {
         while read(&mut from)
             .is_some_and(|reply| is_muted.load(SeqCst) || to.write_all(&reply).is_ok())

@@ -433,7 +433,8 @@ mod tests {
 
         let mut block = vec![0; HEADER];
         for message in &batches {
-            let (length, crc) = (message.len() as u32, crc32c::crc32c(message));
+            let length = message.len() as u32;
+            let crc = crc32c::crc32c(message);
             let enqueue = [1, 24, 0, length, crc, 0];
             let words = [
                 &[u32::from(BATCH), 24, length, 0, 0, 0][..],

@@ -430,7 +430,8 @@ impl Host {
     pub(crate) fn wake_up(&mut self, now_us: u64) {
         if let Some(process) = &mut self.process {
             process.paused = false;
-            (process.turn_at, process.disk_at) = (None, None);
+            process.turn_at = None;
+            process.disk_at = None;
             process.sim.wake_up(now_us - process.boot_us);
         }
     }

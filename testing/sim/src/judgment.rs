@@ -34,7 +34,9 @@ pub(crate) fn judge(books: Books, brokers: usize, digest: &mut Digest) -> Judgme
     let network_stuck_ns = NETWORK_STUCK_NS + 1000 * bounce_hold_us(&books);
     let shared = books.shared.clone();
     let files = books.into_files();
-    files.iter().for_each(|(_, bytes)| digest.add(bytes));
+    for (_, bytes) in files.iter() {
+        digest.add(bytes);
+    }
     let options = Options {
         // Virtual time is exact, so the checker needs no tolerance.
         slack_ns: 0,

@@ -138,7 +138,8 @@ fn exit_code(result: Result<bool, String>) -> ExitCode {
 /// Runs `planted`, which prints the table of all planted faults, or `planted-one`, its child process for one fault.
 #[cfg(feature = "planted")]
 fn planted(mut arguments: Arguments) -> Result<bool, String> {
-    let (verb, seeds) = (arguments.0.remove(0), arguments.number("--seeds")?);
+    let verb = arguments.0.remove(0);
+    let seeds = arguments.number("--seeds")?;
     match (verb.as_str(), seeds, arguments.0.as_slice()) {
         ("planted", ..) => packhorse_sim::planted(&arguments.0, seeds),
         ("planted-one", Some(seeds), [name]) => packhorse_sim::planted_one(name, seeds),

@@ -145,7 +145,8 @@ impl Net {
 
     /// Opens a connection between two brokers, and returns the stream of each.
     pub(crate) fn open_between(&mut self, token: u64, dialer: End, listener: End) -> [usize; 2] {
-        let ([there, back], first) = (self.new_directions(), self.streams.len());
+        let [there, back] = self.new_directions();
+        let first = self.streams.len();
         [
             self.add(
                 Remote::Broker {
@@ -173,8 +174,12 @@ impl Net {
     }
 
     fn add(&mut self, remote: Remote, (host, shard, generation): End, ways: [usize; 2]) -> usize {
-        let (forgotten, left, accepted, stopped, closing, awaits_reset) =
-            (false, false, false, false, false, false);
+        let forgotten = false;
+        let left = false;
+        let accepted = false;
+        let stopped = false;
+        let closing = false;
+        let awaits_reset = false;
         let stream = Stream {
             remote,
             host,
@@ -390,7 +395,8 @@ impl Net {
         [Way::ToBroker, Way::ToClient].map(|way| {
             let direction = &mut self.directions[self.streams[stream].direction(way)];
             direction.in_transit.clear();
-            (direction.sender_gone, direction.paused) = (false, false);
+            direction.sender_gone = false;
+            direction.paused = false;
             direction.hole_until = direction.hole_until.min(now_us);
             self.end(now_us, stream, way)
         })
@@ -418,7 +424,8 @@ impl Net {
     pub(crate) fn slow(&mut self, stream: usize, until_us: u64, by_us: u64) {
         for index in self.streams[stream].ways {
             let direction = &mut self.directions[index];
-            (direction.slow_until, direction.slow_by) = (until_us, by_us);
+            direction.slow_until = until_us;
+            direction.slow_by = by_us;
         }
     }
 

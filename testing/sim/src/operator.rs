@@ -54,7 +54,8 @@ pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
     let mut draw = Draw::new(seed, 7);
     let most = draw.range(0, 5);
     actions.extend((0..most).map(|_| {
-        let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
+        let host = draw.below(hosts.len());
+        let at_us = draw.range(100_000, work_us);
         Action {
             at_us,
             host,
@@ -64,7 +65,8 @@ pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
         }
     }));
     for _ in 0..Topology::of(seed).map_or(0, |_| draw.range(0, 2)) {
-        let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
+        let host = draw.below(hosts.len());
+        let at_us = draw.range(100_000, work_us);
         let action = Action {
             at_us,
             host,
@@ -102,7 +104,8 @@ fn queue_actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
                 16..=18 => ActionKind::LimitDeadLetters,
                 _ => ActionKind::Create,
             };
-            let (host, at_us) = (draw.below(hosts.len()), draw.range(60_000, work_us));
+            let host = draw.below(hosts.len());
+            let at_us = draw.range(60_000, work_us);
             Action {
                 at_us,
                 host,

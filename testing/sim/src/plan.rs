@@ -474,7 +474,8 @@ impl ClientPlanner<'_> {
 
 /// Adds clients with temporary destinations to some worlds.
 fn add_repliers(seed: u64, hosts: usize, clients: &mut Vec<PlannedClient>) {
-    let (mut draw, log) = (Draw::new(seed, 67), std::rc::Rc::default());
+    let mut draw = Draw::new(seed, 67);
+    let log = std::rc::Rc::default();
     for number in 0..if draw.chance(35) { hosts + 1 } else { 0 } {
         let role = Role::Reply(Replier::new(
             std::rc::Rc::clone(&log),

@@ -214,7 +214,9 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
         "{:<25}{:<10}{:<34}{:>5}{:>9}  first breach",
         "planted fault", "expected", "named", "seeds", "took"
     );
-    rows.iter().for_each(|row| println!("{row}"));
+    for row in rows.iter() {
+        println!("{row}");
+    }
     let passed = rows.iter().filter(|row| row.passed()).count();
     println!(
         "{passed} passed, {} failed, 0 skipped",
@@ -330,7 +332,9 @@ mod tests {
             expected,
             ..Row::default()
         };
-        lines.iter().for_each(|line| row.take(line));
+        for line in lines.iter() {
+            row.take(line);
+        }
         row
     }
 

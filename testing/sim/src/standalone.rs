@@ -74,10 +74,8 @@ impl Standalone {
     /// Accepts a connection on a random shard, and returns its number.
     pub fn accept(&mut self, now_us: u64) -> u64 {
         self.last_connection += 1;
-        let (number, shard) = (
-            self.last_connection,
-            ShardId(self.draw.below(self.host.setup.shards.into()) as u16),
-        );
+        let number = self.last_connection;
+        let shard = ShardId(self.draw.below(self.host.setup.shards.into()) as u16);
         if self.is_running() {
             let endpoint = Endpoint {
                 peer: format!("client:{number}"),
@@ -170,7 +168,8 @@ impl Standalone {
 
     fn run(&mut self, input: Option<(ShardId, Input<'_>)>, now_us: u64) {
         self.host.advance(now_us, &mut Vec::new());
-        let (now, mut effects) = (self.host.now(now_us), Vec::new());
+        let now = self.host.now(now_us);
+        let mut effects = Vec::new();
         let Some(process) = &mut self.host.process else {
             return;
         };

@@ -25,7 +25,8 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
                 _ => about.is_some() && message_of(&event) == about,
             };
             if concerns {
-                let (at, line) = (source.at_ns(), source.line());
+                let at = source.at_ns();
+                let line = source.line();
                 lines.push((
                     at,
                     format!("{:>12.3} {name}:{line} {event:?}", at as f64 / 1000.0),

@@ -34,7 +34,9 @@ pub(crate) fn draw(
     work_us: u64,
     clients: &mut Vec<PlannedClient>,
 ) -> Topics {
-    let (mut draw, mut topics, last) = (Draw::new(seed, 64), Topics::default(), hosts.len() - 1);
+    let mut draw = Draw::new(seed, 64);
+    let mut topics = Topics::default();
+    let last = hosts.len() - 1;
     if hosts[0].kills_are_crashes || !draw.chance(70) && seed <= TOPIC_SEEDS {
         return topics;
     }
@@ -43,9 +45,9 @@ pub(crate) fn draw(
         .set("max_deliveries", "0")
         .expect("the setting exists");
     let rule = AddressRule::new("net.topics.#".parse().expect("a valid pattern"), unlimited);
-    hosts
-        .iter_mut()
-        .for_each(|setup| setup.node.addresses.push(rule.clone()));
+    for setup in hosts.iter_mut() {
+        setup.node.addresses.push(rule.clone());
+    }
     if matches!(topology, Some(Topology::Static | Topology::Dynamic)) {
         topics.oracle.allow_any_order();
     }

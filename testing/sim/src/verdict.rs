@@ -112,20 +112,17 @@ impl Totals {
     /// The inverse of `values`.
     pub(crate) fn of(values: [u64; Totals::COUNT]) -> Totals {
         let mut totals = Totals::default();
-        totals
-            .each()
-            .into_iter()
-            .zip(values)
-            .for_each(|(slot, value)| *slot = value);
+        for (slot, value) in totals.each().into_iter().zip(values) {
+            *slot = value;
+        }
         totals
     }
 
     /// Adds `other` field by field.
     pub(crate) fn add(&mut self, other: &Totals) {
-        self.each()
-            .into_iter()
-            .zip(other.values())
-            .for_each(|(sum, value)| *sum += value);
+        for (sum, value) in self.each().into_iter().zip(other.values()) {
+            *sum += value;
+        }
     }
 }
 

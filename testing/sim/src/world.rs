@@ -543,7 +543,8 @@ impl World {
 
     fn note(&mut self, what: impl FnOnce(&World) -> String) {
         if self.notes.is_some() {
-            let (at, text) = (self.now_us, what(self));
+            let at = self.now_us;
+            let text = what(self);
             self.notes.get_or_insert_default().push((at, text));
         }
     }

@@ -65,7 +65,8 @@ impl Rule {
             Rule::Brief => ("net.brief", Grouping::None),
             Rule::ClientId => ("net.rivals", Grouping::None),
         };
-        let (step_us, stay_us) = (200_000, 500_000);
+        let step_us = 200_000;
+        let stay_us = 500_000;
         Routine {
             queue,
             grouping,
@@ -94,14 +95,12 @@ impl Rule {
     /// Returns the clients that check the rule.
     pub fn visitors(self, draw: &mut Draw) -> Vec<Role> {
         let base = self.routine();
-        let (producer, consumer) = (
-            Routine { backlog: 1, ..base },
-            Routine {
-                credit: 3,
-                step_us: 120_000,
-                ..base
-            },
-        );
+        let producer = Routine { backlog: 1, ..base };
+        let consumer = Routine {
+            credit: 3,
+            step_us: 120_000,
+            ..base
+        };
         let rival = Routine {
             client_id: Some("rival"),
             backlog: 50,
@@ -276,8 +275,10 @@ pub enum Change {
 impl Change {
     /// Returns a random change.
     pub fn draw(draw: &mut Draw) -> Change {
-        let (index, limit) = (draw.below(2), draw.range(1, 99) as u32);
-        let (queue, topic) = (format!("ops.q{index}"), format!("ops.t{index}"));
+        let index = draw.below(2);
+        let limit = draw.range(1, 99) as u32;
+        let queue = format!("ops.q{index}");
+        let topic = format!("ops.t{index}");
         match draw.below(10) {
             0 => Change::Keep(format!("ops.kept.{:x}", draw.number())),
             1..=3 => Change::Declare(queue, limit),

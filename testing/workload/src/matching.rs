@@ -62,10 +62,8 @@ impl Matching {
     /// Returns the labels of a message. A resend gets the same labels.
     pub(crate) fn labels(self, id: MessageId) -> Labels<'static> {
         if let Matching::Alternating { is_grouped } = self {
-            let (color, group) = (
-                Some(COLORS[id.sequence as usize % 2]),
-                is_grouped.then_some(GROUPS[0]),
-            );
+            let color = Some(COLORS[id.sequence as usize % 2]);
+            let group = is_grouped.then_some(GROUPS[0]);
             return Labels {
                 color,
                 group,

@@ -17,7 +17,8 @@ pub(super) fn allow_for_load(harness: &mut Command) {
 /// Returns the path of a built program and records that its package took part in the run.
 fn program(context: &mut Context, name: &str) -> Result<PathBuf, String> {
     let (path, package) = context.built()?.program(name)?;
-    let (path, package) = (path.to_owned(), package.to_owned());
+    let path = path.to_owned();
+    let package = package.to_owned();
     context.record.started.insert(package);
     Ok(path)
 }

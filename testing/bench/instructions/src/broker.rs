@@ -257,7 +257,8 @@ impl World {
             START,
             &mut out,
         );
-        let (client, wire) = (Peer::new(), Vec::with_capacity(256 << 10));
+        let client = Peer::new();
+        let wire = Vec::with_capacity(256 << 10);
         let mut world = World {
             shard,
             client,
@@ -286,7 +287,8 @@ impl World {
     }
 
     fn send(&mut self, txn: Option<&[u8]>) {
-        let (sender, pieces) = (self.links().sender, [Piece::Copy(&self.message)]);
+        let sender = self.links().sender;
+        let pieces = [Piece::Copy(&self.message)];
         let engine = &mut self.client.engine;
         match txn {
             Some(txn) => engine.send_in(txn, sender, self.sent, false, &pieces),

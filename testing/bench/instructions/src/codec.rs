@@ -166,8 +166,9 @@ pub(crate) fn link(messages: u64) {
         link: None,
         confirmed: 0,
     };
-    let (mut wire, mut bytes, mut sent) =
-        (Vec::with_capacity(64 << 10), Vec::with_capacity(2048), 0);
+    let mut wire = Vec::with_capacity(64 << 10);
+    let mut bytes = Vec::with_capacity(2048);
+    let mut sent = 0;
     while producer.confirmed < messages {
         let mut turn = 0;
         if let Some(link) = producer.link {

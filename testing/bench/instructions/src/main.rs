@@ -123,7 +123,8 @@ fn compare(update: bool) -> Result<(), String> {
         Err(e) => return Err(format!("{}: {e}; --update makes one", path.display())),
     };
     let mut after = Baseline::default();
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for work in WORKS {
         let count = count(work.name)?;
         after.set(work.name, count);
@@ -164,7 +165,8 @@ fn has_valgrind() -> bool {
 
 /// Instructions a message of a piece of work.
 fn count(name: &str) -> Result<u64, String> {
-    let (short, long) = (total(name, MESSAGES)?, total(name, 2 * MESSAGES)?);
+    let short = total(name, MESSAGES)?;
+    let long = total(name, 2 * MESSAGES)?;
     Ok(long.saturating_sub(short).div_ceil(MESSAGES))
 }
 

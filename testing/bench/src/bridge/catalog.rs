@@ -71,11 +71,12 @@ impl Node {
 
     /// Waits until this node has the catalog of `source`, and has created its queues.
     fn catch_up(&self, source: &Node, queues: u64) -> Result<(), String> {
-        let (started, digest) = (Instant::now(), |node: &Node| {
+        let started = Instant::now();
+        let digest = |node: &Node| {
             node.broker
                 .get("cluster/catalog")
                 .map(|mut it| it["digest"].take())
-        });
+        };
         while digest(self)? != digest(source)? || self.count("status", "queues")? < queues {
             if started.elapsed() > Duration::from_secs(300) {
                 return Err(format!(
@@ -119,7 +120,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
 /// Lets two nodes join one that has `count` definitions. Returns the median time from a start until it has caught up.
 fn join(options: &Options, count: u64) -> Result<(f64, [Node; 3]), String> {
-    let (first, mut times) = (Node::start(options, "a", None)?, Vec::new());
+    let first = Node::start(options, "a", None)?;
+    let mut times = Vec::new();
     first.define(options, count)?;
     let [second, third] = ["b", "c"].map(|name| {
         let started = Instant::now();

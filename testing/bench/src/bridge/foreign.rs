@@ -63,10 +63,8 @@ const CASES: [Case; 6] = [
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut failed = 0;
     for name in &options.with {
-        let (dir, queues) = (
-            options.temporary()?,
-            CASES.map(|case| case.queue.to_string()),
-        );
+        let dir = options.temporary()?;
+        let queues = CASES.map(|case| case.queue.to_string());
         let (peer, addresses) = System::peer(&options.peers, name)?.start(dir.path(), &queues)?;
         for (case, address) in CASES.iter().zip(addresses.chunks(1)) {
             // Artemis drops what it has already seen under the same duplicate id.
@@ -80,10 +78,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             let passed = result
                 .as_ref()
                 .is_ok_and(|violations| is_clean(violations, allowed));
-            let (verdict, detail) = (
-                if passed { "ok" } else { "FAILED" },
-                result.map_or_else(|e| e, |v| v.to_string()),
-            );
+            let verdict = if passed { "ok" } else { "FAILED" };
+            let detail = result.map_or_else(|e| e, |v| v.to_string());
             println!(
                 "{name:<9}{:<12}{:>5} messages: {verdict} {detail}",
                 case.queue, case.count

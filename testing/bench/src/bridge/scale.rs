@@ -16,10 +16,8 @@ struct Cost {
 }
 
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let (few, many) = (
-        measure(options, options.queues)?,
-        measure(options, 10 * options.queues)?,
-    );
+    let few = measure(options, options.queues)?;
+    let many = measure(options, 10 * options.queues)?;
     for (name, growth) in [
         ("memory", many.memory_mib / few.memory_mib),
         ("reconnect time", many.reconnect_ms / few.reconnect_ms),
@@ -36,10 +34,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
 fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     let dirs = [options.temporary()?, options.temporary()?];
-    let (source, target) = (
-        options.start_ours(dirs[0].path())?,
-        options.start_ours(dirs[1].path())?,
-    );
+    let source = options.start_ours(dirs[0].path())?;
+    let target = options.start_ours(dirs[1].path())?;
     let relay = Relay::to(&target.amqp, &Link::default());
     let pids = [source.pid, target.pid];
     let queues: Vec<String> = (0..count).map(|n| format!("q{n}")).collect();

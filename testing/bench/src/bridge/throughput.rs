@@ -93,8 +93,10 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
 
 /// Measures seven queues while the eighth is busy, idle, and full at the target with a backlog at the source.
 fn isolation(pair: &Pair<'_>) -> Result<(), String> {
-    let (options, others) = (pair.options, QUEUES - 1);
-    let (last, capacity) = (&pair.queues[others..], QUEUE_BYTES / 1024);
+    let options = pair.options;
+    let others = QUEUES - 1;
+    let last = &pair.queues[others..];
+    let capacity = QUEUE_BYTES / 1024;
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         let busy = pair.measure(QUEUES, options.seconds, 0)? * others as f64 / QUEUES as f64;
@@ -186,10 +188,8 @@ impl Pair<'_> {
                 &words(&line),
             )
         };
-        let (mut consumer, mut producer) = (
-            start("consumer", &self.target)?,
-            start("producer", &self.source)?,
-        );
+        let mut consumer = start("consumer", &self.target)?;
+        let mut producer = start("producer", &self.source)?;
         let start_ns = monotonic_ns() + LEAD.as_nanos() as u64;
         consumer.begin(start_ns)?;
         producer.begin(start_ns)?;
@@ -204,7 +204,8 @@ impl Pair<'_> {
         let consumed = consumer.end()?;
         let received = &consumed.figures["consumer"];
         if produced.violated || consumed.violated {
-            let (name, sent) = (self.system.name(), &produced.figures["producer"]);
+            let name = self.system.name();
+            let sent = &produced.figures["producer"];
             let text = format!(
                 "{name}: sent {}, received {}",
                 sent["violations"], received["violations"]

@@ -65,10 +65,8 @@ async fn timed(
 async fn non_matching(session: &Session, count: u64) -> Result<u64> {
     let select =
         |selector: String| session.consumer_with(QUEUE, ConsumerOptions::new().selector(selector));
-    let (producer, scanning) = (
-        session.producer(QUEUE).await?,
-        select("JMSCorrelationID LIKE '%999'".into()).await?,
-    );
+    let producer = session.producer(QUEUE).await?;
+    let scanning = select("JMSCorrelationID LIKE '%999'".into()).await?;
     for first in (0..count).step_by(1000) {
         let ids = (first..first + 1000).map(|number| format!("order-{number}"));
         producer

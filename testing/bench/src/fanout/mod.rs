@@ -151,7 +151,8 @@ impl Broker {
 
     /// Measures work that returns its number of messages.
     async fn measure(&self, work: impl Future<Output = Result<u64>>) -> Result<Sample> {
-        let (before, started) = (Snapshot::take()?, Instant::now());
+        let before = Snapshot::take()?;
+        let started = Instant::now();
         let count = work.await? as f64;
         let per_second = count / started.elapsed().as_secs_f64();
         Ok(Sample {
@@ -230,7 +231,8 @@ async fn compare(
                 .ok_or("the status lacks written_bytes")?,
         )
     };
-    let (before, count) = (written()?, workload.run_for(1.0).await?);
+    let before = written()?;
+    let count = workload.run_for(1.0).await?;
     report(
         &format!("{case}: packhorse, bytes written each"),
         [(written()? - before) / count as f64],

@@ -24,7 +24,8 @@ pub(super) enum Workload {
 impl Workload {
     pub(super) async fn topic(broker: &Broker) -> Result<Workload> {
         const BATCH: i32 = 2000;
-        let (topic, mut consumers) = (Address::topic("prices"), Vec::new());
+        let topic = Address::topic("prices");
+        let mut consumers = Vec::new();
         for key in 0..50 {
             let session = broker
                 .connect(&format!("subscriber-{key}"))
@@ -100,10 +101,8 @@ impl Workload {
     pub(super) async fn requests(broker: &Broker) -> Result<Workload> {
         let mut requesters = Vec::new();
         for number in 0..8 {
-            let (server, client) = (
-                broker.connect(&format!("server-{number}")).await?,
-                broker.connect(&format!("client-{number}")).await?,
-            );
+            let server = broker.connect(&format!("server-{number}")).await?;
+            let client = broker.connect(&format!("client-{number}")).await?;
             for _ in 0..8 {
                 // A responder that fails shows as a request that times out.
                 tokio::spawn(echo(server.session().await?));
@@ -115,7 +114,8 @@ impl Workload {
 
     /// Runs whole batches, so that the broker is idle afterwards. Returns the number of deliveries or replies.
     pub(super) async fn run_for(&self, seconds: f64) -> Result<u64> {
-        let (started, mut count) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut count = 0;
         while started.elapsed().as_secs_f64() < seconds {
             count += tokio::time::timeout(TIMEOUT, self.run_batch())
                 .await
@@ -177,7 +177,8 @@ async fn request(requester: Requester) -> Result<u64> {
 }
 
 async fn echo(session: Session) -> Result<()> {
-    let (requests, mut responder) = (session.consumer("requests").await?, session.responder());
+    let requests = session.consumer("requests").await?;
+    let mut responder = session.responder();
     loop {
         let request = requests.receive().await?;
         responder.reply(&request, request.body().clone()).await?;

@@ -23,9 +23,12 @@ pub(super) fn throughput(server: &Postgres, case: &Case, times: &Times) -> Resul
             let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await?;
             tokio::spawn(connection);
             client.batch_execute(SETUP).await?;
-            let (step, mut next, mut rate) = (client.prepare(STEP).await?, 0i64, 0.0);
+            let step = client.prepare(STEP).await?;
+            let mut next = 0i64;
+            let mut rate = 0.0;
             for seconds in [times.warm_up, times.measured] {
-                let (first, started) = (next, Instant::now());
+                let first = next;
+                let started = Instant::now();
                 while started.elapsed().as_secs_f64() < seconds {
                     next += client.execute(&step, &[&next, &batch, &bodies]).await? as i64;
                 }

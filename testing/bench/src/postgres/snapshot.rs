@@ -18,7 +18,8 @@ pub(super) fn run(options: &Options) -> Result<()> {
         "\nAfter {} s of traffic under a held snapshot",
         options.snapshot_seconds
     );
-    let (server, dir) = (options.server()?, tempfile::tempdir_in(&options.dir)?);
+    let server = options.server()?;
+    let dir = tempfile::tempdir_in(&options.dir)?;
     let (broker, _) = options.packhorse(&server).start(dir.path(), &[])?;
     let measure = |when: &str| -> Result<Vec<f64>> {
         let median = |name| {

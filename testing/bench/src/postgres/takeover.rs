@@ -135,10 +135,8 @@ impl Site {
         signal: Signal,
         clients: &Clients,
     ) -> Result<Vec<f64>> {
-        let (system, dir) = (
-            self.process(binary, 1),
-            tempfile::tempdir_in(&self.dir)?.keep(),
-        );
+        let system = self.process(binary, 1);
+        let dir = tempfile::tempdir_in(&self.dir)?.keep();
         let before = self.server.query("SELECT now()").remove(0);
         let standby = std::thread::spawn(move || system.start(&dir, &[]));
         self.server.until(&format!(
@@ -148,7 +146,8 @@ impl Site {
         let ended = Instant::now();
         holder.signal(signal)?;
         let (successor, _) = standby.join().expect("starting does not panic")?;
-        let (ready, working) = (Instant::now(), clients.await_round_trips());
+        let ready = Instant::now();
+        let working = clients.await_round_trips();
         std::mem::replace(holder, successor).kill();
         self.ports.reverse();
         Ok(working?

@@ -11,14 +11,13 @@ use tokio::task::JoinSet;
 const DECLARATION_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
-    let (count, size) = (
-        options.messages.unwrap_or(5_000_000),
-        options.size.unwrap_or(1024),
-    );
+    let count = options.messages.unwrap_or(5_000_000);
+    let size = options.size.unwrap_or(1024);
     let mut broker = Broker::start(options, system)?;
     let address = &broker.declare("deep", 1)?[0];
     tokio::time::sleep(DECLARATION_TIME).await;
-    let (fifth, mut figures) = (count / 5, Vec::new());
+    let fifth = count / 5;
+    let mut figures = Vec::new();
     for (name, numbers) in [
         ("first fifth", 0..fifth),
         ("middle", fifth..4 * fifth),
@@ -39,9 +38,9 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     ));
     figures.push(("Peak RSS when drained, MiB".into(), broker.peak_rss_mib()?));
     if options.parts.contains(&Part::B7) {
-        figures
-            .iter()
-            .for_each(|(measure, value)| results.add(Part::B7, measure, *value));
+        for (measure, value) in figures.iter() {
+            results.add(Part::B7, measure, *value);
+        }
     }
     Ok(())
 }
@@ -69,7 +68,8 @@ async fn drain(
     in_order: bool,
 ) -> Result<f64> {
     let producer = broker.session().await?.producer(address).await?;
-    let (started, mut consumers) = (Instant::now(), JoinSet::new());
+    let started = Instant::now();
+    let mut consumers = JoinSet::new();
     for _ in 0..4 {
         consumers.spawn(receive_below(
             broker.session().await?.consumer(address).await?,
@@ -108,10 +108,8 @@ async fn receive_below(consumer: Consumer, end: u32) -> Result<Vec<u32>> {
 
 /// Sends 5,000 messages per second.
 async fn keep_publishing(producer: &Producer, number: u32, size: u32) -> packhorse_client::Error {
-    let (batch, mut interval) = (
-        vec![numbered(number, size); 250],
-        tokio::time::interval(Duration::from_millis(50)),
-    );
+    let batch = vec![numbered(number, size); 250];
+    let mut interval = tokio::time::interval(Duration::from_millis(50));
     loop {
         interval.tick().await;
         if let Err(error) = producer.send_all(&batch).await {

@@ -93,7 +93,8 @@ impl Broker {
     /// Sends persistent messages. Returns how many were confirmed per second.
     pub(super) async fn fill(&self, address: &str, numbers: Range<u32>, size: u32) -> Result<f64> {
         let producer = self.session().await?.producer(address).await?;
-        let (count, started) = (numbers.len(), Instant::now());
+        let count = numbers.len();
+        let started = Instant::now();
         producer
             .send_all(numbers.map(|number| numbered(number, size)))
             .await?;

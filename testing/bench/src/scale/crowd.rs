@@ -82,7 +82,8 @@ pub(super) async fn many_connections(
     let active = (options.connections / 2).min(100);
     let addresses = broker.declare("idle", 10)?;
     let (_, pairs) = connect(&broker, &broker.declare("active", active)?, active).await?;
-    let (before, started) = (broker.idle_rss_kib().await?, Instant::now());
+    let before = broker.idle_rss_kib().await?;
+    let started = Instant::now();
     let (idle, _links) = connect(&broker, &addresses, options.connections - active).await?;
     results.add(
         Part::B10,
@@ -121,7 +122,8 @@ pub(super) async fn connect(
         .cycle()
         .take(count as usize)
         .map(|address| {
-            let (client, address) = (broker.client(), address.clone());
+            let client = broker.client();
+            let address = address.clone();
             async move {
                 let connection = client?.connect().await?;
                 let pair = Pair::attach(connection.session().await?, address).await?;
@@ -134,10 +136,8 @@ pub(super) async fn connect(
 pub(super) async fn concurrently<T: Send + 'static>(
     mut tasks: impl Iterator<Item: Future<Output = Result<T>> + Send + 'static>,
 ) -> Result<Vec<T>> {
-    let (mut running, mut done) = (
-        tasks.by_ref().take(CONCURRENCY).collect::<JoinSet<_>>(),
-        Vec::new(),
-    );
+    let mut running = tasks.by_ref().take(CONCURRENCY).collect::<JoinSet<_>>();
+    let mut done = Vec::new();
     while let Some(result) = running.join_next().await {
         done.push(result??);
         if let Some(task) = tasks.next() {
@@ -174,7 +174,8 @@ async fn measure_load(
 
 /// Passes `rate` messages per second through each pair, evenly spaced. Returns their latencies.
 async fn load(pairs: &[Pair], rate: u32, seconds: u32) -> Result<Vec<Duration>> {
-    let (started, period) = (Instant::now(), Duration::from_secs(1) / rate);
+    let started = Instant::now();
+    let period = Duration::from_secs(1) / rate;
     let starts = (1..).map(|index| started + period * index / pairs.len() as u32);
     let tasks: JoinSet<_> = pairs
         .iter()

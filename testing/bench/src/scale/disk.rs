@@ -16,10 +16,8 @@ pub(super) const DRAINED_LIMIT_MIB: f64 = 256.0;
 
 /// Sends `traffic_mib` that are consumed at once, in 40 rounds. Each round also leaves `count` messages of `size` bytes waiting.
 async fn scatter(broker: &Broker, traffic_mib: u32, count: u32, size: u32) -> Result<()> {
-    let (messages, session) = (
-        traffic_mib * ((1 << 20) / TRAFFIC_BYTES) / 40,
-        broker.session().await?,
-    );
+    let messages = traffic_mib * ((1 << 20) / TRAFFIC_BYTES) / 40;
+    let session = broker.session().await?;
     let consumer = session.consumer(TRAFFIC).await?;
     for round in 0..40 {
         broker
@@ -63,9 +61,11 @@ pub(super) async fn scattered_and_drained(
 /// Returns the 99th percentile of confirms, in µs, for one message at a time.
 async fn confirm_p99_us(broker: &Broker, duration: Duration) -> Result<f64> {
     let producer = broker.session().await?.producer("probe").await?;
-    let (started, mut times) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut times = Vec::new();
     while started.elapsed() < duration {
-        let (message, sent) = (numbered(times.len() as u32, 3 << 10), Instant::now());
+        let message = numbered(times.len() as u32, 3 << 10);
+        let sent = Instant::now();
         producer.send(message).await?;
         times.push(sent.elapsed());
     }
@@ -88,10 +88,8 @@ pub(super) async fn confirms_beside_compaction(
     // Every segment is full until the traffic is consumed, and a quarter live afterwards.
     let rounds = traffic_mib / 4;
     let session = broker.session().await?;
-    let (waiting, traffic) = (
-        session.producer(WAITING).await?,
-        session.producer(TRAFFIC).await?,
-    );
+    let waiting = session.producer(WAITING).await?;
+    let traffic = session.producer(TRAFFIC).await?;
     for round in 0..rounds {
         waiting
             .send_all((0..16).map(|number| numbered(number, TRAFFIC_BYTES)))
@@ -100,7 +98,8 @@ pub(super) async fn confirms_beside_compaction(
             .send_all((round * 48..(round + 1) * 48).map(|number| numbered(number, TRAFFIC_BYTES)))
             .await?;
     }
-    let (before, without) = (written()?, confirm_p99_us(&broker, duration).await?);
+    let before = written()?;
+    let without = confirm_p99_us(&broker, duration).await?;
     if written()? > before {
         return Err("compaction ran during the measurement without it".into());
     }
@@ -113,7 +112,8 @@ pub(super) async fn confirms_beside_compaction(
     while written()? == before && started.elapsed() < DEADLINE {
         confirm_p99_us(&broker, POLL).await?;
     }
-    let (before, with) = (written()?, confirm_p99_us(&broker, duration).await?);
+    let before = written()?;
+    let with = confirm_p99_us(&broker, duration).await?;
     match written()? - before {
         0 => Err("compaction did not run during the measurement with it".into()),
         bytes => Ok((without, with, bytes as f64 / f64::from(1 << 20))),

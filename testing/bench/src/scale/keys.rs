@@ -75,7 +75,8 @@ async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f6
         "--url",
         url,
     ]))?;
-    let (size, updates) = (options.size.unwrap_or(256), keys / 10);
+    let size = options.size.unwrap_or(256);
+    let updates = keys / 10;
     let messages = (0..keys + updates)
         .map(|number| numbered(number, size).with_property("key", i64::from(number % keys)));
     broker
@@ -98,7 +99,8 @@ async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f6
 async fn recovered_queue(broker: Broker, count: u32) -> Result<f64> {
     broker.fill(QUEUE, 0..1, 4).await?;
     let (broker, _) = broker.restart(QUEUE).await?;
-    let (before_kib, session) = (broker.idle_rss_kib().await?, broker.session().await?);
+    let before_kib = broker.idle_rss_kib().await?;
+    let session = broker.session().await?;
     let creations = broker.declare("empty", count)?.into_iter().map(|address| {
         let session = session.clone();
         async move { Ok(session.producer(address.as_str()).await?.close().await?) }
@@ -120,10 +122,8 @@ async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
         },
     )?;
     let socket = TcpStream::connect(broker.listener("stomp")?)?;
-    let (mut frames, mut replies) = (
-        BufWriter::new(&socket),
-        BufReader::new(&socket).split(0).skip(1),
-    );
+    let mut frames = BufWriter::new(&socket);
+    let mut replies = BufReader::new(&socket).split(0).skip(1);
     frames.write_all(b"CONNECT\naccept-version:1.2\n\n\0")?;
     for number in 0..DEPTH {
         let body = numbered(number, options.size.unwrap_or(256))

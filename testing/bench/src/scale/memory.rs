@@ -71,10 +71,8 @@ pub(super) async fn check_backlog(
     system: &System,
     results: &mut Results,
 ) -> Result<()> {
-    let (count, size) = (
-        options.messages.unwrap_or(30_000_000),
-        options.size.unwrap_or(64),
-    );
+    let count = options.messages.unwrap_or(30_000_000);
+    let size = options.size.unwrap_or(64);
     let cycle = Cycle::run(Broker::start(options, system)?, count, size).await?;
     cycle.record(Part::Backlog, results);
     if cycle.peak_mib() >= MAX_BACKLOG_MIB {
@@ -89,7 +87,8 @@ pub(super) async fn check_backlog(
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let start = || Broker::start(options, system);
-    let (deepest, mut restarts) = (options.messages.unwrap_or(10_000_000), Vec::new());
+    let deepest = options.messages.unwrap_or(10_000_000);
+    let mut restarts = Vec::new();
     for count in [deepest / 10, deepest] {
         let cycle = Cycle::run(start()?, count, options.size.unwrap_or(256)).await?;
         cycle.record(Part::Memory, results);
@@ -193,7 +192,8 @@ async fn idle_connection(broker: Broker, count: u32) -> Result<f64> {
 
 /// Each queue has carried a message. A first set of queues brings the broker's buffers to their working size.
 async fn empty_queue(broker: Broker, count: u32) -> Result<f64> {
-    let (session, mut rss) = (broker.session().await?, Vec::new());
+    let session = broker.session().await?;
+    let mut rss = Vec::new();
     for prefix in ["first", "second"] {
         let pairs = broker
             .declare(prefix, count)?

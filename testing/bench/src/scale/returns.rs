@@ -20,10 +20,8 @@ const PROBE_TIME: Duration = Duration::from_millis(250);
 
 /// A consumer holds the head of the queue and returns a random fifth of it at once.
 pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> {
-    let (count, size) = (
-        options.messages.unwrap_or(1_000_000),
-        options.size.unwrap_or(64),
-    );
+    let count = options.messages.unwrap_or(1_000_000);
+    let size = options.size.unwrap_or(64);
     // With one shard, the probe waits for the thread that owns the queue.
     let arguments = vec!["--set".into(), "broker.shards=1".into()];
     let broker = Broker::start(
@@ -95,7 +93,8 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
 
 /// Calls `act` while another thread polls an empty queue. The longest poll is an upper bound for the shard's stalls.
 async fn longest_round_trip_ms(broker: &Broker, act: impl FnOnce() -> Result<()>) -> Result<f64> {
-    let (client, (ready, is_ready)) = (broker.client()?, oneshot::channel());
+    let client = broker.client()?;
+    let (ready, is_ready) = oneshot::channel();
     let probe = tokio::task::spawn_blocking(move || {
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -118,7 +117,8 @@ async fn poll(client: ConnectOptions, ready: oneshot::Sender<()>) -> Result<Dura
         .consumer("empty")
         .await?;
     let _ = ready.send(());
-    let (started, mut longest) = (Instant::now(), Duration::ZERO);
+    let started = Instant::now();
+    let mut longest = Duration::ZERO;
     while started.elapsed() < PROBE_TIME {
         let asked = Instant::now();
         consumer.receive_available().await?;

@@ -38,13 +38,11 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     let arguments = ["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0"]
         .map(String::from)
         .into();
-    let (system, mut worst_mib) = (
-        System::Ours {
-            binary: options.broker.clone(),
-            arguments,
-        },
-        0.0_f64,
-    );
+    let system = System::Ours {
+        binary: options.broker.clone(),
+        arguments,
+    };
+    let mut worst_mib = 0.0_f64;
     let all = [Protocol::Amqp, Protocol::OpenWire, Protocol::Stomp];
     for (from, compresses) in all
         .map(|from| (from, false))
@@ -134,7 +132,8 @@ impl Case {
                 Protocol::Amqp => amqp_subscription(&name, address, browses),
                 Protocol::OpenWire => {
                     let consumer_id = ConsumerId { connection_id: name.as_str().into(), session_id: 1, value: 1 };
-                    let (destination, mut out) = (destination(address), openwire_login(&name));
+                    let destination = destination(address);
+                    let mut out = openwire_login(&name);
                     let info = ConsumerInfo { consumer_id, destination, prefetch_size: 1, ..ConsumerInfo::default() };
                     Frame::new(ConsumerInfo { browser: browses, ..info }).encode(&mut out);
                     out
@@ -185,14 +184,12 @@ impl Case {
     }
 
     fn send_openwire(&self, address: &str, text: &str, is_text: bool, count: usize) -> Result<()> {
-        let (kind, mut content) = (
-            if is_text {
-                MessageKind::Text
-            } else {
-                MessageKind::Bytes
-            },
-            Vec::new(),
-        );
+        let kind = if is_text {
+            MessageKind::Text
+        } else {
+            MessageKind::Bytes
+        };
+        let mut content = Vec::new();
         if is_text {
             Text::from(text).encode_long(&mut content)
         } else {
@@ -263,7 +260,8 @@ fn destination(address: &str) -> Destination<'_> {
 }
 
 pub(super) fn openwire_login(name: &str) -> Vec<u8> {
-    let (connection_id, mut out) = (ConnectionId { value: name.into() }, Vec::new());
+    let connection_id = ConnectionId { value: name.into() };
+    let mut out = Vec::new();
     Frame::new(WireFormatInfo {
         version: packhorse_openwire::VERSION,
         ..WireFormatInfo::default()
@@ -332,13 +330,17 @@ fn amqp_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
         codec::put_string(attach.next(), name);
         numbers(attach, &[0]);
         codec::put_boolean(attach.next(), true);
-        (0..2).for_each(|_| codec::put_null(attach.next()));
+        for _ in 0..2 {
+            codec::put_null(attach.next());
+        }
         let source = attach.next();
         codec::put_descriptor(source, 0x28);
         ValueWriter::list(source, |source| {
             codec::put_string(source.next(), address);
             if browses {
-                (0..5).for_each(|_| codec::put_null(source.next()));
+                for _ in 0..5 {
+                    codec::put_null(source.next());
+                }
                 codec::put_symbol(source.next(), "copy");
             }
         });

@@ -142,7 +142,8 @@ async fn measure_store(options: &Options, store: Store, results: &mut Results) -
 
     let limit = u64::from(messages) * u64::from(size) / GROWTH_DIVISOR;
     if peak_growth > limit {
-        let (growth, limit) = (mib(peak_growth), mib(limit));
+        let growth = mib(peak_growth);
+        let limit = mib(limit);
         return Err(format!("a step added {growth:.1} MiB; the limit is {limit:.1} MiB").into());
     }
     Ok(())

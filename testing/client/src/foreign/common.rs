@@ -104,14 +104,12 @@ pub(super) async fn recover(target: Target) -> Result<()> {
 
 pub(super) async fn listener(target: Target) -> Result<()> {
     target.fill(0..4).await?;
-    let (consumer, seen) = (
-        &target
-            .session(AckMode::Auto)
-            .await?
-            .consumer(&target.queue)
-            .await?,
-        &RefCell::new(Vec::new()),
-    );
+    let consumer = &target
+        .session(AckMode::Auto)
+        .await?
+        .consumer(&target.queue)
+        .await?;
+    let seen = &RefCell::new(Vec::new());
     let listener = consumer.listen(|message| async move {
         seen.borrow_mut().push(number(&message));
         let calls = seen.borrow().len();
@@ -152,10 +150,8 @@ pub(super) async fn streaming(target: Target) -> Result<()> {
     let options = ConsumerOptions::new()
         .stream_above(100_000)
         .prefetch_bytes(200_000);
-    let (producer, consumer) = (
-        session.producer(&target.queue).await?,
-        session.consumer_with(&target.queue, options).await?,
-    );
+    let producer = session.producer(&target.queue).await?;
+    let consumer = session.consumer_with(&target.queue, options).await?;
     for length in [Some(LENGTH), None] {
         producer
             .send_stream(
@@ -225,10 +221,8 @@ pub(super) async fn restart(target: Target) -> Result<()> {
         .connect()
         .await?;
     let session = connection.session_with(AckMode::Client).await?;
-    let (producer, consumer) = (
-        session.producer(&target.queue).await?,
-        session.consumer(&target.queue).await?,
-    );
+    let producer = session.producer(&target.queue).await?;
+    let consumer = session.consumer(&target.queue).await?;
     producer.send("0").await?;
     let before = consumer.receive().await?;
     let restart = move || {
@@ -253,7 +247,8 @@ pub(super) async fn restart(target: Target) -> Result<()> {
 /// What RabbitMQ lacks gives an error, and neither harms the connection nor consumes a message.
 pub(super) async fn refusals(target: Target) -> Result<()> {
     target.fill(0..1).await?;
-    let (connection, options) = (target.options.connect().await?, ConsumerOptions::new);
+    let connection = target.options.connect().await?;
+    let options = ConsumerOptions::new;
     let session = async || connection.session().await;
     let delayed = Message::new("1").with_delay(Duration::from_secs(1));
     let refusals = [

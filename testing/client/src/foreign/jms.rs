@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 pub(super) async fn transactions(target: Target) -> Result<()> {
     target.fill(0..20).await?;
     let session = target.session(AckMode::Transacted).await?;
-    let (consumer, producer) = (
-        session.consumer(&target.queue).await?,
-        session.producer("out").await?,
-    );
+    let consumer = session.consumer(&target.queue).await?;
+    let producer = session.producer("out").await?;
     for round in 1..=5 {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         producer.send(round.to_string()).await?;
@@ -71,12 +69,10 @@ pub(super) async fn browser(target: Target) -> Result<()> {
     let session = target.session(AckMode::Auto).await?;
     // An early end depends on the timing within the broker.
     for window in (1..=8).cycle().take(80) {
-        let (browser, mut seen) = (
-            session
-                .browser_with(&target.queue, prefetch(window))
-                .await?,
-            Vec::new(),
-        );
+        let browser = session
+            .browser_with(&target.queue, prefetch(window))
+            .await?;
+        let mut seen = Vec::new();
         while let Some(message) = browser.next().await? {
             seen.push(number(&message));
         }
@@ -114,10 +110,8 @@ pub(super) async fn durable(target: Target) -> Result<()> {
         .producer("topic://prices")
         .await?;
     let named = target.options.clone().client_id("audit");
-    let (own, shared) = (
-        Subscription::durable("all"),
-        Subscription::shared_durable("all"),
-    );
+    let own = Subscription::durable("all");
+    let shared = Subscription::shared_durable("all");
     for (options, subscription) in [
         (&named, own),
         (&named, shared.clone()),
@@ -172,10 +166,8 @@ pub(super) async fn shared(target: Target) -> Result<()> {
 
 pub(super) async fn delay(target: Target) -> Result<()> {
     let session = target.session(AckMode::Auto).await?;
-    let (producer, consumer) = (
-        session.producer(&target.queue).await?,
-        session.consumer(&target.queue).await?,
-    );
+    let producer = session.producer(&target.queue).await?;
+    let consumer = session.consumer(&target.queue).await?;
     let start = Instant::now();
     producer
         .send_all([

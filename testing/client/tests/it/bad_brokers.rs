@@ -13,14 +13,13 @@ const URL: &str =
 
 /// Uses every kind of request once. Fails the test if that hangs, or if the connection's task panics.
 async fn tour(world: &World, queue: usize) -> Result<()> {
-    let (queue, wait) = (&format!("q{queue}"), Duration::from_secs(3));
+    let queue = &format!("q{queue}");
+    let wait = Duration::from_secs(3);
     let connection = world.options(URL).max_backoff(wait).connect().await?;
     let steps = async {
         let session = connection.session_with(AckMode::Transacted).await?;
-        let (producer, consumer) = (
-            session.producer(queue).await?,
-            session.consumer(queue).await?,
-        );
+        let producer = session.producer(queue).await?;
+        let consumer = session.consumer(queue).await?;
         producer.send_pipelined("0").await?;
         session.commit().await?;
         consumer.receive_timeout(wait).await?;
@@ -127,10 +126,8 @@ fn a_waiting_receive_and_send_notice_a_silent_broker() {
             .await?
             .session()
             .await?;
-        let (consumer, producer) = (
-            session.consumer(QUEUE).await?,
-            session.producer("out").await?,
-        );
+        let consumer = session.consumer(QUEUE).await?;
+        let producer = session.producer("out").await?;
         assert!(
             consumer
                 .receive_timeout(Duration::from_secs(100))

@@ -88,10 +88,8 @@ fn a_full_send_buffer_makes_the_sender_wait() {
 fn bodies_are_streamed_in_both_directions() {
     everywhere(async |world| {
         let session = world.session(AckMode::Auto).await?;
-        let (producer, consumer) = (
-            session.producer(QUEUE).await?,
-            session.consumer_with(QUEUE, streaming()).await?,
-        );
+        let producer = session.producer(QUEUE).await?;
+        let consumer = session.consumer_with(QUEUE, streaming()).await?;
         for (size, is_known) in [
             (0, true),
             (0, false),
@@ -123,7 +121,8 @@ fn bodies_are_streamed_in_both_directions() {
 #[test]
 fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
     everywhere(async |world| {
-        let (body, session) = (pattern(7 << 20), world.session(AckMode::Transacted).await?);
+        let body = pattern(7 << 20);
+        let session = world.session(AckMode::Transacted).await?;
         session
             .producer(QUEUE)
             .await?
@@ -154,10 +153,8 @@ fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
 #[test]
 fn rollbacks_amid_large_deliveries_keep_the_order() {
     everywhere(async |world| {
-        let (body, session) = (
-            pattern(1_200_000),
-            world.session(AckMode::Transacted).await?,
-        );
+        let body = pattern(1_200_000);
+        let session = world.session(AckMode::Transacted).await?;
         session
             .producer(QUEUE)
             .await?
@@ -180,10 +177,8 @@ fn rollbacks_amid_large_deliveries_keep_the_order() {
 #[test]
 fn a_failed_or_cancelled_stream_sends_nothing() {
     everywhere(async |world| {
-        let (body, producer) = (
-            pattern(700_000),
-            world.session(AckMode::Auto).await?.producer(QUEUE).await?,
-        );
+        let body = pattern(700_000);
+        let producer = world.session(AckMode::Auto).await?.producer(QUEUE).await?;
         for wrong in [699_999, 700_001] {
             assert_eq!(
                 kind(

@@ -18,10 +18,8 @@ async fn dirty(world: &World, url: &str) -> Result<(Connection, Session, Consume
     world.fill(0..3).await?;
     let connection = world.options(url).connect().await?;
     let session = connection.session_with(AckMode::Transacted).await?;
-    let (consumer, producer) = (
-        session.consumer(QUEUE).await?,
-        session.producer("out").await?,
-    );
+    let consumer = session.consumer(QUEUE).await?;
+    let producer = session.producer("out").await?;
     producer.send(&consumer.receive().await?).await?;
     producer.close().await?;
     Ok((connection, session, consumer))

@@ -172,10 +172,8 @@ fn a_dropped_session_rolls_back() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let session = world.session(AckMode::Transacted).await?;
-        let (consumer, producer) = (
-            session.consumer(QUEUE).await?,
-            session.producer("out").await?,
-        );
+        let consumer = session.consumer(QUEUE).await?;
+        let producer = session.producer("out").await?;
         producer.send(&consumer.receive().await?).await?;
         drop(session);
         assert_eq!(
@@ -203,10 +201,8 @@ fn a_dropped_session_rolls_back() {
 fn dropping_everything_completes_the_sends_and_closes() {
     everywhere(async |world| {
         let connection = world.connect().await?;
-        let (closed, producer) = (
-            connection.closed(),
-            connection.session().await?.producer(QUEUE).await?,
-        );
+        let closed = connection.closed();
+        let producer = connection.session().await?.producer(QUEUE).await?;
         for message in numbered(0..100) {
             producer.send_pipelined(message).await?;
         }
@@ -253,10 +249,8 @@ fn a_deleted_or_full_queue_gives_a_typed_error() {
             r#"{"max_messages": 1, "full": "reject"}"#,
         );
         let session = world.session(AckMode::Auto).await?;
-        let (producer, consumer) = (
-            session.producer("small").await?,
-            session.consumer(QUEUE).await?,
-        );
+        let producer = session.producer("small").await?;
+        let consumer = session.consumer(QUEUE).await?;
         producer.send("0").await?;
         let error = producer.send("1").await.unwrap_err();
         assert!(
@@ -275,7 +269,8 @@ fn blocking_handles_are_shared_by_threads_and_a_listener_may_commit() {
         let connection = blocking::connect(url)?;
         let producer = connection.session()?.producer(QUEUE)?;
         let session = connection.session_with(AckMode::Transacted)?;
-        let (consumer, mut next) = (session.consumer(QUEUE)?, [0, 50, 100, 150]);
+        let consumer = session.consumer(QUEUE)?;
+        let mut next = [0, 50, 100, 150];
         std::thread::scope(|scope| {
             for (first, producer) in next.map(|first| (first, &producer)) {
                 scope.spawn(move || {
@@ -311,10 +306,8 @@ fn a_transaction_can_send_to_the_full_queue_that_it_consumes() {
         });
         world.fill(0..3).await?;
         let session = world.session(AckMode::Transacted).await?;
-        let (producer, consumer) = (
-            session.producer(QUEUE).await?,
-            session.consumer(QUEUE).await?,
-        );
+        let producer = session.producer(QUEUE).await?;
+        let consumer = session.consumer(QUEUE).await?;
         assert_eq!(producer.status().credit, 0);
         producer.send(&consumer.receive().await?).await?;
         session.commit().await?;

@@ -13,7 +13,8 @@ fn a_listener_that_rolls_back_always_gets_the_first_message() {
     everywhere(async |world| {
         world.fill(0..50).await?;
         let session = &world.session(AckMode::Transacted).await?;
-        let (consumer, seen) = (&session.consumer(QUEUE).await?, &RefCell::new(Vec::new()));
+        let consumer = &session.consumer(QUEUE).await?;
+        let seen = &RefCell::new(Vec::new());
         let listener = consumer.listen(|message| async move {
             seen.borrow_mut().push(counted(&message));
             if seen.borrow().len() <= 20 {
@@ -103,7 +104,8 @@ fn a_consumer_is_closed_while_its_listener_rolls_back() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let session = &world.session(AckMode::Transacted).await?;
-        let (consumer, entered) = (session.consumer(QUEUE).await?, &Notify::new());
+        let consumer = session.consumer(QUEUE).await?;
+        let entered = &Notify::new();
         let listener = consumer.listen(|_| async move {
             entered.notify_one();
             assert_eq!(session.rollback().await, Ok(()));
@@ -132,11 +134,9 @@ fn close_from_another_task_waits_for_the_listeners_commit() {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
         let session = &connection.session_with(AckMode::Transacted).await?;
-        let (consumer, entered, committed) = (
-            session.consumer(QUEUE).await?,
-            &Notify::new(),
-            &Cell::new(false),
-        );
+        let consumer = session.consumer(QUEUE).await?;
+        let entered = &Notify::new();
+        let committed = &Cell::new(false);
         let listener = consumer.listen(|_| async move {
             entered.notify_one();
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -165,10 +165,8 @@ fn a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_lettered(
     }
     .everywhere(async |world| {
         world.fill(0..6).await?;
-        let (consumer, seen) = (
-            &world.session(AckMode::Auto).await?.consumer(QUEUE).await?,
-            &RefCell::new(Vec::new()),
-        );
+        let consumer = &world.session(AckMode::Auto).await?.consumer(QUEUE).await?;
+        let seen = &RefCell::new(Vec::new());
         let listener = consumer.listen(|message| async move {
             seen.borrow_mut().push(counted(&message));
             match number(&message) {
@@ -201,7 +199,8 @@ fn a_listener_that_panics_or_is_cancelled_loses_nothing() {
     everywhere(async |world| {
         world.fill(0..2).await?;
         let consumer = world.session(AckMode::Auto).await?.consumer(QUEUE).await?;
-        let (clone, entered) = (consumer.clone(), Notify::new());
+        let clone = consumer.clone();
+        let entered = Notify::new();
         let panicking =
             tokio::spawn(async move { clone.listen(|_| async { panic!("on purpose") }).await });
         assert!(panicking.await.unwrap_err().is_panic());

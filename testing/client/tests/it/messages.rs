@@ -32,10 +32,8 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             m.with_property(&format!("p{n}"), value.clone())
         });
         let session = world.session(AckMode::Auto).await?;
-        let (producer, consumer) = (
-            session.producer(QUEUE).await?,
-            session.consumer(QUEUE).await?,
-        );
+        let producer = session.producer(QUEUE).await?;
+        let consumer = session.consumer(QUEUE).await?;
         let map = Value::Map(vec![("all".into(), values.to_vec().into())]);
         for body in [
             Message::new(""),
@@ -75,10 +73,8 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
 #[test]
 fn duplicate_ids_work_on_a_producer_that_numbers_its_messages() {
     everywhere(async |world| {
-        let (session, once) = (
-            world.session(AckMode::Auto).await?,
-            Message::new("1").with_duplicate_id("a"),
-        );
+        let session = world.session(AckMode::Auto).await?;
+        let once = Message::new("1").with_duplicate_id("a");
         session
             .producer(QUEUE)
             .await?
@@ -93,14 +89,10 @@ fn duplicate_ids_work_on_a_producer_that_numbers_its_messages() {
 #[test]
 fn a_transacted_reply_comes_through_a_temporary_queue_that_ends_with_its_connection() {
     everywhere(async |world| {
-        let (connection, session) = (
-            world.connect().await?,
-            world.session(AckMode::Transacted).await?,
-        );
-        let (requester, requests) = (
-            connection.requester(QUEUE).await?,
-            session.consumer(QUEUE).await?,
-        );
+        let connection = world.connect().await?;
+        let session = world.session(AckMode::Transacted).await?;
+        let requester = connection.requester(QUEUE).await?;
+        let requests = session.consumer(QUEUE).await?;
         let mut responder = session.responder();
         let serve = async {
             let request = requests.receive().await?;
@@ -121,11 +113,10 @@ fn a_transacted_reply_comes_through_a_temporary_queue_that_ends_with_its_connect
 fn replies_find_their_requests_in_any_order() {
     everywhere(async |world| {
         let connection = world.connect().await?;
-        let (requester, session) = (
-            connection.requester_with(QUEUE, "replies").await?,
-            connection.session().await?,
-        );
-        let (requests, mut responder) = (session.consumer(QUEUE).await?, session.responder());
+        let requester = connection.requester_with(QUEUE, "replies").await?;
+        let session = connection.session().await?;
+        let requests = session.consumer(QUEUE).await?;
+        let mut responder = session.responder();
         assert_eq!(
             kind(requester.request("0", Duration::from_millis(5)).await),
             ErrorKind::InDoubt
@@ -156,7 +147,8 @@ fn replies_find_their_requests_in_any_order() {
 #[test]
 fn features_that_the_broker_lacks_are_refused_and_not_ignored() {
     everywhere(async |world| {
-        let (session, options) = (world.session(AckMode::Auto).await?, ConsumerOptions::new);
+        let session = world.session(AckMode::Auto).await?;
+        let options = ConsumerOptions::new;
         let producer = session.producer(QUEUE).await?;
         let refusals = [
             kind(session.producer("amq.topic/news").await),

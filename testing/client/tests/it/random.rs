@@ -30,7 +30,8 @@ async fn pipeline(world: &World, mut random: Random) -> Result<()> {
         .await?
         .session_with(AckMode::Transacted)
         .await?;
-    let (output, mut moved) = (session.producer("out").await?, 0);
+    let output = session.producer("out").await?;
+    let mut moved = 0;
     let input = session
         .consumer_with(QUEUE, prefetch([0, 1, 5, 1000][random.below(4)]))
         .await?;

@@ -18,10 +18,8 @@ async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> 
         .await?
         .session_with(AckMode::Transacted)
         .await?;
-    let (consumer, producer) = (
-        session.consumer(QUEUE).await?,
-        session.producer("out").await?,
-    );
+    let consumer = session.consumer(QUEUE).await?;
+    let producer = session.producer("out").await?;
     for round in 1..=20 {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         if round % 2 == 0 {
@@ -171,7 +169,8 @@ fn deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
     everywhere(async |world| {
         world.fill(0..100).await?;
         let session = world.session(AckMode::Transacted).await?;
-        let (mut held, count) = (Some(Vec::new()), Rc::new(Cell::new(0)));
+        let mut held = Some(Vec::new());
+        let count = Rc::new(Cell::new(0));
         let delayed = count.clone();
         world
             .network
@@ -209,10 +208,8 @@ fn a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
         .everywhere(async |world| {
             world.fill(0..20).await?;
             let connection = world.connect().await?;
-            let (one, two) = (
-                connection.session_with(AckMode::Transacted).await?,
-                world.session(AckMode::Transacted).await?,
-            );
+            let one = connection.session_with(AckMode::Transacted).await?;
+            let two = world.session(AckMode::Transacted).await?;
             let first = one.consumer_with(QUEUE, prefetch(10)).await?;
             until(|| first.status().buffered == 10).await;
             let second = two.consumer_with(QUEUE, prefetch(0)).await?;
@@ -308,10 +305,8 @@ fn a_failed_send_fails_the_commit_and_keeps_the_order() {
     everywhere(async |world| {
         world.fill(0..10).await?;
         let session = world.session(AckMode::Transacted).await?;
-        let (consumer, producer) = (
-            session.consumer(QUEUE).await?,
-            session.producer("out").await?,
-        );
+        let consumer = session.consumer(QUEUE).await?;
+        let producer = session.producer("out").await?;
         let refused_by_broker = Message::new("0").with_property("_AMQ_DUPL_ID", 1);
         let invalid = Message::new("0").with_content_type("tëxt");
         for (round, bad) in (1..).zip([refused_by_broker, vec![0; 9 << 20].into(), invalid]) {

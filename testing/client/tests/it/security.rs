@@ -22,9 +22,11 @@ async fn round_trip(options: ConnectOptions) -> Result<()> {
 
 #[tokio::test]
 async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()> {
-    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path());
-    let (server, client) = (authority.server(&["127.0.0.1"]), authority.client("admin"));
+    let server = authority.server(&["127.0.0.1"]);
+    let client = authority.client("admin");
     let mut command = serve(
         dir.path(),
         &[

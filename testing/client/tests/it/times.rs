@@ -8,7 +8,8 @@ use std::time::Duration;
 fn a_delayed_message_waits_and_an_expired_one_moves_to_the_expiry_queue() {
     Setup::default().real(async |world| {
         let session = world.session(AckMode::Auto).await?;
-        let (producer, day) = (session.producer(QUEUE).await?, Duration::from_secs(86_400));
+        let producer = session.producer(QUEUE).await?;
+        let day = Duration::from_secs(86_400);
         producer.send(Message::new("0").with_delay(day)).await?;
         producer
             .send(Message::new("1").with_ttl(Duration::from_millis(1)))
@@ -31,10 +32,8 @@ fn a_delayed_message_waits_and_an_expired_one_moves_to_the_expiry_queue() {
 fn a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
     Setup::default().real(async |world| {
         let set_delay = |ms: u32| {
-            let (path, body) = (
-                format!("/api/v1/queues/{QUEUE}"),
-                format!(r#"{{"redelivery_delay_ms": {ms}}}"#),
-            );
+            let path = format!("/api/v1/queues/{QUEUE}");
+            let body = format!(r#"{{"redelivery_delay_ms": {ms}}}"#);
             assert_eq!(
                 world
                     .process(|broker| broker.request("PATCH", &path, &body))

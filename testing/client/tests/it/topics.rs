@@ -8,10 +8,8 @@ const TOPIC: &str = "topic://news.local";
 #[test]
 fn each_subscription_gets_its_share_of_a_committed_transaction() {
     everywhere(async |world| {
-        let (session, shared) = (
-            world.session(AckMode::Auto).await?,
-            prefetch(0).subscription(Subscription::shared("s")),
-        );
+        let session = world.session(AckMode::Auto).await?;
+        let shared = prefetch(0).subscription(Subscription::shared("s"));
         let all = session.consumer("topic://news.*").await?;
         let selective = session
             .consumer_with(TOPIC, ConsumerOptions::new().selector("size > 1"))
@@ -50,10 +48,8 @@ fn a_durable_subscription_survives_a_restart_until_it_is_unsubscribed() {
             (named, Subscription::durable("s")),
             (world.options("first"), Subscription::shared_durable("s")),
         ] {
-            let (connection, subscribe) = (
-                options.connect().await?,
-                prefetch(0).subscription(subscription),
-            );
+            let connection = options.connect().await?;
+            let subscribe = prefetch(0).subscription(subscription);
             let session = connection.session().await?;
             session
                 .consumer_with(TOPIC, subscribe.clone())

@@ -13,10 +13,8 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         world.fill(0..2).await?;
         let connection = world.connect().await?;
         let session = connection.xa_session().await?;
-        let (input, output) = (
-            session.consumer(QUEUE).await?,
-            session.producer("out").await?,
-        );
+        let input = session.consumer(QUEUE).await?;
+        let output = session.producer("out").await?;
         assert_eq!(kind(input.receive().await), ErrorKind::IllegalState);
         session.start(&xid(0)).await?;
         let message = input.receive().await?;
@@ -79,10 +77,8 @@ fn a_rolled_back_branch_is_redelivered_in_order() {
 fn recover_lists_more_branches_than_fit_a_page() {
     Setup::default().simulated(async |world| {
         let session = world.connect().await?.xa_session().await?;
-        let (producer, xids) = (
-            session.producer(QUEUE).await?,
-            Vec::from_iter((0..260).map(xid)),
-        );
+        let producer = session.producer(QUEUE).await?;
+        let xids = Vec::from_iter((0..260).map(xid));
         for xid in &xids {
             session.start(xid).await?;
             producer.send_pipelined("0").await?;

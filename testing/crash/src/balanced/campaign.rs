@@ -51,7 +51,8 @@ struct Campaign<'a> {
 /// # Panics
 /// If a broker ends by itself, messages are stuck, or the catalogs stay different.
 pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
-    let (cluster, draw) = (Cluster::new(plan.seed), Draw::new(plan.seed, 2));
+    let cluster = Cluster::new(plan.seed);
+    let draw = Draw::new(plan.seed, 2);
     let mut campaign = Campaign {
         cluster,
         numbers: (0..NODES).collect(),
@@ -60,7 +61,9 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         plan,
         draw,
     };
-    (0..if plan.alone { 1 } else { NODES }).for_each(|index| campaign.join(index));
+    for index in 0..if plan.alone { 1 } else { NODES } {
+        campaign.join(index);
+    }
     campaign.start_clients();
     for kill in 1..=plan.kills {
         campaign.cluster.await_traffic(campaign.draw.range(10, 60));
@@ -133,7 +136,9 @@ impl Campaign<'_> {
             for _ in 0..2 {
                 roles.extend(cluster::workers(&mut clients.draw, 1 << 40, 40_000));
             }
-            roles.into_iter().for_each(|role| clients.add(role, None));
+            for role in roles {
+                clients.add(role, None);
+            }
             clients.books.cluster.is_sending = true;
         });
         cluster.await_subscriptions();
@@ -189,8 +194,11 @@ impl Campaign<'_> {
 
     /// Separates two nodes or all of them for a while. Two nodes are apart if neither accepts the other's connections.
     fn partition(&mut self) {
-        let (first, count) = (self.draw.below(NODES), 2 + self.draw.below(2));
-        (first..first + count).for_each(|index| self.cluster.nodes[index % NODES].isolate());
+        let first = self.draw.below(NODES);
+        let count = 2 + self.draw.below(2);
+        for index in first..first + count {
+            self.cluster.nodes[index % NODES].isolate();
+        }
         self.cluster
             .clients
             .with(|clients| clients.disconnect(|person| matches!(person.role, Role::Subscribe(_))));
@@ -235,7 +243,8 @@ impl Campaign<'_> {
     }
 
     fn replace_node(&mut self) {
-        let (cluster, index) = (&mut self.cluster, self.draw.below(NODES));
+        let cluster = &mut self.cluster;
+        let index = self.draw.below(NODES);
         cluster.await_mesh();
         cluster.clients.with(move |clients| {
             clients.nodes.remove(&index);
@@ -253,7 +262,8 @@ impl Campaign<'_> {
 
     /// Lets the clients work without faults for long enough to notice a message that waits, and compares the catalogs.
     fn calm(&mut self) {
-        let (cluster, limit_us) = (&mut self.cluster, self.plan.wait_limit.as_micros() as u64);
+        let cluster = &mut self.cluster;
+        let limit_us = self.plan.wait_limit.as_micros() as u64;
         let checks = || {
             cluster
                 .clients

@@ -109,7 +109,8 @@ impl Clients {
         }
         let book = self.books.open(format!("client-{number}"));
         let mut person = Person::new(self.draw.number(), number, book, node.unwrap_or(0), role, 0);
-        (person.protocol, person.idle_ms) = (protocol, IDLE_MS);
+        person.protocol = protocol;
+        person.idle_ms = IDLE_MS;
         self.all.push(Client {
             person,
             socket: Socket::default(),

@@ -171,7 +171,9 @@ impl Cluster {
     fn drain(&self) {
         self.clients.with(|clients| {
             clients.books.cluster.is_sending = false;
-            clients.people().for_each(|person| person.role.wind_down());
+            for person in clients.people() {
+                person.role.wind_down();
+            }
         });
         self.until("the clients to finish", || {
             self.clients
@@ -253,7 +255,8 @@ impl Cluster {
                 clients.connections,
             )
         });
-        let (oracle, topic) = (&books.cluster.oracle, &books.topics.oracle);
+        let oracle = &books.cluster.oracle;
+        let topic = &books.topics.oracle;
         figures.found.extend(
             [
                 oracle.violations(),
@@ -285,7 +288,8 @@ fn check_histories(dir: &Path, files: &[(String, Vec<u8>)], figures: &mut Figure
     for (name, bytes) in files {
         std::fs::write(dir.join(format!("{name}.bin")), bytes).expect("the directory is writable");
     }
-    let (limit_ns, dead_letter_queues) = (TIMEOUT.as_nanos() as u64, vec![queue_name(0, "DLQ")]);
+    let limit_ns = TIMEOUT.as_nanos() as u64;
+    let dead_letter_queues = vec![queue_name(0, "DLQ")];
     let options = Options {
         stuck_ns: limit_ns,
         unaware_ns: limit_ns,

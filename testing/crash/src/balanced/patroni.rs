@@ -32,18 +32,15 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
     cluster.clients.with(|clients| {
         let subscribers = cluster::subscribers(&mut clients.books.topics, false);
         let workers = cluster::workers(&mut clients.draw, 1 << 40, 10_000);
-        subscribers
-            .into_iter()
-            .chain(workers)
-            .for_each(|role| clients.add(role, None));
+        for role in subscribers.into_iter().chain(workers) {
+            clients.add(role, None);
+        }
     });
     cluster.await_subscriptions();
     for run in 1..=count {
         let standby = process(run);
-        let (log, standby) = (
-            standby.dir.join("broker.log"),
-            std::thread::spawn(|| standby.started()),
-        );
+        let log = standby.dir.join("broker.log");
+        let standby = std::thread::spawn(|| standby.started());
         cluster.until("the standby", || {
             std::fs::read_to_string(&log).is_ok_and(|log| log.contains("standby http="))
         });

@@ -157,9 +157,9 @@ impl Verdict {
         if let Some(report) = &outcome.report {
             self.confirmed += report.totals.confirmed;
             self.acknowledged += report.totals.acknowledged_confirmed;
-            self.judged
-                .iter_mut()
-                .for_each(|(invariant, sum)| *sum += report.judged(*invariant));
+            for (invariant, sum) in self.judged.iter_mut() {
+                *sum += report.judged(*invariant);
+            }
             let judged = report.judged(Invariant::Lost);
             if outcome.broken.is_empty()
                 && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT
@@ -277,10 +277,9 @@ impl Campaign {
         if verdict.is_clean() {
             verdict.broken = coverage_gaps(&verdict, self.kills);
             verdict.evidence = verdict.broken.first().cloned();
-            verdict
-                .broken
-                .iter()
-                .for_each(|broken| println!("  {broken}"));
+            for broken in verdict.broken.iter() {
+                println!("  {broken}");
+            }
         }
         Ok(verdict)
     }
@@ -335,19 +334,16 @@ impl Campaign {
     fn explain(&self, outcome: &Outcome, verdict: &Verdict, folder: &Path) {
         if let Some(report) = outcome.report.as_ref().filter(|report| !report.is_clean()) {
             const SHOWN: usize = 20;
-            report
-                .violations()
-                .iter()
-                .take(SHOWN)
-                .for_each(|violation| println!("  {violation}"));
+            for violation in report.violations().iter().take(SHOWN) {
+                println!("  {violation}");
+            }
             if report.violation_count() > SHOWN as u64 {
                 println!("  … and {} more", report.violation_count() - SHOWN as u64);
             }
         }
-        verdict
-            .broken
-            .iter()
-            .for_each(|broken| println!("  {broken}"));
+        for broken in verdict.broken.iter() {
+            println!("  {broken}");
+        }
         println!("  histories, logs and data: {}", folder.display());
         println!("  again: {}", verdict.replay.as_deref().unwrap_or_default());
     }
@@ -506,7 +502,8 @@ mod tests {
         let mut verdict = Verdict::default();
         for (deciding, in_doubt) in [(1, 0), (0, 3), (2, 2), (0, 0)] {
             let mut met = outcome(&[500], 0);
-            (met.tally.kills[0].deciding, met.tally.kills[0].in_doubt) = (deciding, in_doubt);
+            met.tally.kills[0].deciding = deciding;
+            met.tally.kills[0].in_doubt = in_doubt;
             verdict.add(&met);
         }
         assert_eq!((verdict.amid_decisions, verdict.amid_doubt), (2, 2));

@@ -60,7 +60,9 @@ impl Canary {
         let processes = Arc::<Mutex<Vec<u32>>>::default();
         let followed = Arc::clone(&processes);
         let watch = move || {
-            let (mut stalls, mut since, mut waits) = (0, now_ns(), CpuWaits::default());
+            let mut stalls = 0;
+            let mut since = now_ns();
+            let mut waits = CpuWaits::default();
             while !is_stopped.load(Ordering::Relaxed) {
                 let begin = now_ns();
                 flush(&file).map_err(|e| format!("{}: {e}", path.display()))?;

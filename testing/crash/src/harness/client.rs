@@ -31,7 +31,8 @@ const IDLE_MS: u32 = 30_000;
 pub fn run_client(kind: Kind, options: &ClientOptions) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot write the history or the figures: {error}");
     let mut host = Host::new(kind, options).map_err(failed)?;
-    let (mut orders, mut order) = (Orders::default(), None);
+    let mut orders = Orders::default();
+    let mut order = None;
     while order != Some(Order::End) || host.person.stage != client::Stage::Gone {
         host.step().map_err(failed)?;
         if let Some(next) = orders.next()? {
@@ -80,7 +81,8 @@ impl<'a> Host<'a> {
     fn new(kind: Kind, options: &'a ClientOptions) -> io::Result<Host<'a>> {
         let mut books = Books::numbered_from(options.first_number());
         let header = history::header(&format!("{}-{}", kind.name(), options.number), options.run);
-        let (book, mut draw) = (books.open_with(&header), Draw::new(options.seed, 0));
+        let book = books.open_with(&header);
+        let mut draw = Draw::new(options.seed, 0);
         let wall_offset_ms = (header.wall_ns as i64 - header.mono_ns as i64).div_euclid(1_000_000);
         Ok(Host {
             options,
@@ -211,6 +213,7 @@ fn person(options: &ClientOptions, book: usize, role: Role) -> Person {
     let number = 2 * options.number as usize
         + usize::from(matches!(&role, Role::Consume(consumer) if consumer.calm));
     let mut person = Person::new(options.seed, number, book, 0, role, 0);
-    (person.protocol, person.idle_ms) = (options.protocol, IDLE_MS);
+    person.protocol = options.protocol;
+    person.idle_ms = IDLE_MS;
     person
 }

@@ -63,10 +63,8 @@ async fn take_ready(
     run: u64,
     writer: &mut HistoryWriter,
 ) -> Result<Vec<DeadLetter>, Broken> {
-    let (consumer, mut found) = (
-        client::consumer(connection, name, client::exact_credit()).await?,
-        Vec::new(),
-    );
+    let consumer = client::consumer(connection, name, client::exact_credit()).await?;
+    let mut found = Vec::new();
     while let batch @ [_, ..] = &client::fetch(&consumer, CREDIT).await?[..] {
         for delivery in batch {
             let Seen {

@@ -127,7 +127,8 @@ impl Fleet {
     pub(super) fn sums(&mut self) -> Result<Sums, String> {
         self.all_alive(0..CLIENTS)?;
         let progress = self.progress()?;
-        let (producers, consumers) = (&progress[..PRODUCERS], &progress[CONSUMING]);
+        let producers = &progress[..PRODUCERS];
+        let consumers = &progress[CONSUMING];
         Ok(Sums {
             confirmed: producers.iter().map(|one| one.done).sum(),
             unconfirmed: producers.iter().map(|one| one.open).sum(),

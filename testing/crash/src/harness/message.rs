@@ -126,14 +126,12 @@ mod tests {
     fn messages_round_trip() {
         let mut encoder = Encoder::default();
         for sequence in 0..200 {
-            let (message, kind) = (
-                MessageId::new(3, sequence),
-                Kind {
-                    size: 16 + 20 * sequence as usize,
-                    persistent: true,
-                    priority: 4,
-                },
-            );
+            let message = MessageId::new(3, sequence);
+            let kind = Kind {
+                size: 16 + 20 * sequence as usize,
+                persistent: true,
+                priority: 4,
+            };
             let (bytes, _) = encoder.encode_about(9, message, kind, None);
             assert!(bytes.len() <= kind.size + 64, "{kind:?}");
             let seen = Seen::of(9, bytes);

@@ -44,14 +44,12 @@ impl Hits {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Hits) {
-        self.made
-            .iter_mut()
-            .zip(other.made)
-            .for_each(|(sum, made)| *sum += made);
-        self.hit
-            .iter_mut()
-            .zip(other.hit)
-            .for_each(|(sum, hit)| *sum += hit);
+        for (sum, made) in self.made.iter_mut().zip(other.made) {
+            *sum += made;
+        }
+        for (sum, hit) in self.hit.iter_mut().zip(other.hit) {
+            *sum += hit;
+        }
     }
 }
 
@@ -104,7 +102,8 @@ impl Network {
         let writer = HistoryWriter::begin(&dir.join("network.jsonl"), "network", run)?;
         let board =
             Board::open(flow, names.len()).map_err(|e| format!("{}: {e}", flow.display()))?;
-        let (proxy, stop) = (Arc::clone(&self.proxy), Arc::clone(&self.stop));
+        let proxy = Arc::clone(&self.proxy);
+        let stop = Arc::clone(&self.stop);
         let injector = Injector {
             proxy,
             stop,
@@ -240,7 +239,9 @@ mod tests {
     fn hits_are_summed_by_kind() {
         let mut sum = Hits::default();
         let mut one = Hits::default();
-        (one.made[2], one.hit[2], one.made[9]) = (5, 4, 1);
+        one.made[2] = 5;
+        one.hit[2] = 4;
+        one.made[9] = 1;
         sum.add(&one);
         sum.add(&one);
         assert_eq!(sum.sum(), 8);

@@ -46,7 +46,9 @@ impl Kind {
 
 pub(super) fn press(run: u64, wall_offset_ms: i64) -> Press {
     let mut press = Press::default();
-    (press.run, press.timing, press.wall_offset_ms) = (run, Timing::Drawn, Some(wall_offset_ms));
+    press.run = run;
+    press.timing = Timing::Drawn;
+    press.wall_offset_ms = Some(wall_offset_ms);
     press.matching_by_queue = vec![
         ("queue-2", Matching::Selective),
         ("queue-3", Matching::Neutral),

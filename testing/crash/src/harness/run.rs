@@ -495,11 +495,13 @@ impl Run<'_> {
             start,
         };
         self.writer.record(&fault(true))?;
-        consumers
-            .clone()
-            .for_each(|consumer| self.fleet.signal(consumer, Signal::STOP));
+        for consumer in consumers.clone() {
+            self.fleet.signal(consumer, Signal::STOP);
+        }
         pause(Duration::from_millis(300));
-        consumers.for_each(|consumer| self.fleet.signal(consumer, Signal::CONT));
+        for consumer in consumers {
+            self.fleet.signal(consumer, Signal::CONT);
+        }
         self.writer.record(&fault(false))?;
         for _ in 0..8 + self.random.below(4) {
             broker = self.stop(broker)?;

@@ -212,7 +212,9 @@ impl Tally {
                 let receivers = receivers
                     .values_mut()
                     .filter(|one| one.open + one.asked > 0);
-                receivers.for_each(|one| one.at_kills.push((next, one.open, one.asked)));
+                for one in receivers {
+                    one.at_kills.push((next, one.open, one.asked));
+                }
                 transactions.at_kill(next);
                 next += 1;
             }
@@ -285,16 +287,16 @@ impl Tally {
                 }
                 Event::Detach { consumer, .. } => {
                     let receiver = receivers.entry(consumer).or_default();
-                    (receiver.open, receiver.asked) = (0, 0);
+                    receiver.open = 0;
+                    receiver.asked = 0;
                 }
                 _ => {}
             }
         }
         for sender in senders.into_values().filter(|sender| sender.answered) {
-            sender
-                .at_kills
-                .iter()
-                .for_each(|(kill, open)| self.kills[*kill].unconfirmed += open);
+            for (kill, open) in sender.at_kills.iter() {
+                self.kills[*kill].unconfirmed += open;
+            }
         }
         for (kill, deciding, in_doubt) in transactions.at_kills {
             self.kills[kill].deciding += deciding;
@@ -325,9 +327,9 @@ mod tests {
             wall_ns: 0,
         };
         let mut writer = JsonlWriter::new(Vec::new(), &header).unwrap();
-        events
-            .iter()
-            .for_each(|(at, event)| writer.put(*at, event).unwrap());
+        for (at, event) in events.iter() {
+            writer.put(*at, event).unwrap();
+        }
         writer.into_inner().unwrap()
     }
 
@@ -342,7 +344,9 @@ mod tests {
 
     fn send(producer: u32, sequence: u64, persistent: bool) -> Event<'static> {
         let message = MessageId::new(producer, sequence);
-        let (queue, size_bytes, crc) = ("q", 16, 0);
+        let queue = "q";
+        let size_bytes = 16;
+        let crc = 0;
         Event::Send {
             message,
             queue,

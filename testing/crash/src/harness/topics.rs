@@ -101,11 +101,11 @@ impl Worker {
             let is_last = self.stop.load(Ordering::Relaxed);
             match timeout(CONNECTION_TIME, self.connect()).await {
                 Ok(Ok(())) => {
-                    (0..SUBSCRIPTIONS.len()).for_each(|index| {
+                    for index in 0..SUBSCRIPTIONS.len() {
                         self.record(&Event::Drained {
                             queue: &name(index),
                         })
-                    });
+                    }
                     self.writer.record(&Event::End)?;
                     return self.history_error.map_or(Ok(self.oracle), Err);
                 }
@@ -146,14 +146,10 @@ impl Worker {
                 priority,
             });
         }
-        let (plain, transacted) = (
-            connection.session().await?,
-            connection.session_with(AckMode::Transacted).await?,
-        );
-        let (direct, staged) = (
-            plain.producer("topic://prices.eu").await?,
-            transacted.producer("topic://prices.eu").await?,
-        );
+        let plain = connection.session().await?;
+        let transacted = connection.session_with(AckMode::Transacted).await?;
+        let direct = plain.producer("topic://prices.eu").await?;
+        let staged = transacted.producer("topic://prices.eu").await?;
         self.links += 1;
         for round in 0u64.. {
             let is_last = self.stop.load(Ordering::Relaxed);
@@ -179,9 +175,9 @@ impl Worker {
         producer
             .send_all(numbers.iter().copied().map(message))
             .await?;
-        numbers
-            .into_iter()
-            .for_each(|number| self.answer(number..number + 1, true));
+        for number in numbers {
+            self.answer(number..number + 1, true);
+        }
         Ok(())
     }
 

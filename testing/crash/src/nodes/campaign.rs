@@ -117,7 +117,8 @@ impl Campaign {
         let nodes = start_nodes(dir, plan);
         nodes.iter().for_each(Node::await_ready);
 
-        let (mut sources, mut sinks) = (vec![(0, LARGE)], vec![(1, LARGE)]);
+        let mut sources = vec![(0, LARGE)];
+        let mut sinks = vec![(1, LARGE)];
         sources.extend((0..plan.nodes).zip(DIRECT));
         sinks.extend((1..plan.nodes).chain([0]).zip(DIRECT));
         if plan.topology == Topology::Cluster {
@@ -164,7 +165,8 @@ impl Campaign {
 
     /// Sends `share` messages from each producer, with two network faults and a kill on the way.
     fn round(&mut self, share: usize) {
-        let (mut threshold, total) = (self.received(), share * (self.producers.len() - 1));
+        let mut threshold = self.received();
+        let total = share * (self.producers.len() - 1);
         let mut running = Vec::new();
         for (node, mut producer) in self.producers.drain(..) {
             producer.most += if producer.queue == LARGE { 1 } else { share };
@@ -197,10 +199,8 @@ impl Campaign {
     }
 
     fn kill(&mut self) {
-        let (first, count) = (
-            self.random.below(self.nodes.len()),
-            1 + usize::from(self.random.below(5) == 0),
-        );
+        let first = self.random.below(self.nodes.len());
+        let count = 1 + usize::from(self.random.below(5) == 0);
         let victims: Vec<usize> = (first..first + count)
             .map(|node| node % self.nodes.len())
             .collect();
@@ -211,7 +211,9 @@ impl Campaign {
             self.figures
                 .count("kills with messages in transit", in_transit.into());
         }
-        victims.iter().for_each(|&node| self.nodes[node].start());
+        for &node in victims.iter() {
+            self.nodes[node].start();
+        }
     }
 
     fn move_consumer(&mut self) {
@@ -271,7 +273,9 @@ impl Campaign {
             ..
         } = self;
         stopped.extend(consumers.into_iter().map(Running::stop));
-        nodes.iter().for_each(|node| node.proxy.calm());
+        for node in nodes.iter() {
+            node.proxy.calm();
+        }
         for (kind, _) in faults
             .iter()
             .filter(|(_, felt)| felt.try_recv().is_ok_and(|felt| felt.done))

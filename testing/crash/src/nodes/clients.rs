@@ -77,12 +77,11 @@ impl Node {
     }
 
     fn spawn<C: Send + 'static>(&self, mut client: C, run: Run<C>) -> Running<C> {
-        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::default());
-        let (address, stopped, counter) = (
-            Arc::downgrade(&self.clients),
-            Arc::clone(&stop),
-            Arc::clone(&count),
-        );
+        let stop = Arc::<AtomicBool>::default();
+        let count = Arc::default();
+        let address = Arc::downgrade(&self.clients);
+        let stopped = Arc::clone(&stop);
+        let counter = Arc::clone(&count);
         let thread = std::thread::spawn(move || {
             while let Some(address) = address
                 .upgrade()

@@ -204,10 +204,8 @@ impl Node {
         let login = login
             .map(|(name, password)| format!("{name}:{password}@"))
             .unwrap_or_default();
-        let (to, path) = (
-            format!("{login}{}", self.broker().http()),
-            format!("/api/v1/{resource}"),
-        );
+        let to = format!("{login}{}", self.broker().http());
+        let path = format!("/api/v1/{resource}");
         crate::http::request(to, "GET", &path, "")
             .unwrap_or_else(|e| panic!("{e}\n{}", self.broker().log_tail()))
     }

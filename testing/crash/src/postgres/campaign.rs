@@ -166,7 +166,9 @@ impl Campaign {
                     .join(" / ")
             });
             println!("{fault:<20}{count:>6}{ready:>26}{working:>26}");
-            (0..count).for_each(|_| figures.fault(fault));
+            for _ in 0..count {
+                figures.fault(fault);
+            }
         }
         figures
     }

@@ -46,10 +46,8 @@ impl Jms {
             .stdout(Stdio::piped())
             .spawn()
             .expect("Java runs");
-        let (output, (sender, lines)) = (
-            BufReader::new(child.stdout.take().expect("piped")),
-            channel(),
-        );
+        let output = BufReader::new(child.stdout.take().expect("piped"));
+        let (sender, lines) = channel();
         std::thread::spawn(move || {
             output
                 .lines()
@@ -89,10 +87,8 @@ impl Jms {
         while let Ok(line) = self.lines.try_recv() {
             self.record(&line);
         }
-        let (wanted, deadline) = (
-            self.confirmed + 10,
-            Instant::now() + Duration::from_secs(180),
-        );
+        let wanted = self.confirmed + 10;
+        let deadline = Instant::now() + Duration::from_secs(180);
         while self.received.last().is_none_or(|last| last.number < wanted) {
             let left = deadline
                 .checked_duration_since(Instant::now())

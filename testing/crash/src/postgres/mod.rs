@@ -21,7 +21,9 @@ thread_local! {
 pub fn run_scenarios(scenarios: &[fn()]) {
     let server = Postgres::start().expect("needs PostgreSQL");
     SERVER.set(Some(Rc::new(server)));
-    scenarios.iter().for_each(|scenario| scenario());
+    for scenario in scenarios.iter() {
+        scenario();
+    }
     SERVER.take();
 }
 

@@ -29,11 +29,10 @@ impl Process {
 
     /// As [`Process::new`], without `--advertise`.
     pub fn unadvertised(parent: &Path, url: &str, node: &str, lease_ms: u64) -> Process {
-        let (amqp, http) = (ReservedPort::any(), ReservedPort::any());
-        let (dir, address) = (
-            parent.join(format!("{node}-{}", amqp.address().port())),
-            amqp.address().to_string(),
-        );
+        let amqp = ReservedPort::any();
+        let http = ReservedPort::any();
+        let dir = parent.join(format!("{node}-{}", amqp.address().port()));
+        let address = amqp.address().to_string();
         std::fs::create_dir_all(&dir).expect("the directory is writable");
         let mut command = serve(
             &dir,

@@ -82,7 +82,8 @@ impl Content {
 
     /// Writes bytes, filling any gap before them with zeros. `by` is the id of the writing thread.
     pub(crate) fn write(&mut self, offset: usize, bytes: &[u8], by: u32) {
-        let (size, end) = (self.live.len(), offset + bytes.len());
+        let size = self.live.len();
+        let end = offset + bytes.len();
         let old = self.read(offset, bytes.len()).to_vec();
         if end > size {
             self.live.resize(end, 0);
@@ -209,7 +210,9 @@ impl Content {
                     self.live.resize(end, 0);
                 }
                 let piece = fate.piece();
-                let (mut at, mut kept, mut pieces) = (offset, 0, 0);
+                let mut at = offset;
+                let mut kept = 0;
+                let mut pieces = 0;
                 while at < end {
                     let next = ((at / piece + 1) * piece).min(end);
                     pieces += 1;
@@ -360,7 +363,8 @@ mod tests {
                         since.drain(..begun);
                     }
                     _ => {
-                        let (offset, length) = (random.below(5000), 1 + random.below(1500));
+                        let offset = random.below(5000);
+                        let length = 1 + random.below(1500);
                         content.write(offset, &vec![step; length], 1);
                     }
                 }
@@ -372,7 +376,8 @@ mod tests {
             content.cut(&mut drawn);
             let left = content.read(0, usize::MAX);
             let sizes = || since.iter().map(|(_, was)| was.len());
-            let (least, most) = (sizes().min().unwrap(), sizes().max().unwrap());
+            let least = sizes().min().unwrap();
+            let most = sizes().max().unwrap();
             assert!(
                 (least..=most).contains(&left.len()),
                 "seed {seed}: {} bytes",

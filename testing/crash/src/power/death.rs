@@ -59,7 +59,8 @@ impl Run {
             copy(layer.path(), &dir.join("medium"))
                 .map_err(|e| format!("cannot copy what the medium has: {e}"))?;
         }
-        let (traffic, at) = (layer.traffic(), layer.path().to_owned());
+        let traffic = layer.traffic();
+        let at = layer.path().to_owned();
         drop(layer);
         fs::remove_dir(&at).map_err(|e| format!("cannot remove {}: {e}", at.display()))?;
         Ok(traffic)

@@ -279,10 +279,8 @@ impl Filesystem for Handler {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        let (from, to) = (
-            (parent.0, name.as_bytes()),
-            (new_parent.0, new_name.as_bytes()),
-        );
+        let from = (parent.0, name.as_bytes());
+        let to = (new_parent.0, new_name.as_bytes());
         reply_empty(
             reply,
             self.0

@@ -156,7 +156,8 @@ impl Tree {
         if self.folder(folder)?.live.contains_key(name) {
             return Err(Refused::Exists);
         }
-        let (node, path) = (self.next, self.path(folder, name));
+        let node = self.next;
+        let path = self.path(folder, name);
         self.next += 1;
         self.items.insert(
             node,
@@ -253,7 +254,9 @@ impl Tree {
                 .filter(|i| self.pending[*i].folder == folder)
                 .collect();
             let kept = below(of.len());
-            of.iter().take(kept).for_each(|i| chosen[*i] = true);
+            for i in of.iter().take(kept) {
+                chosen[*i] = true;
+            }
         }
         self.make_durable(chosen);
         let undone = self.pending.len();

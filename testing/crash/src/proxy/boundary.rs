@@ -49,7 +49,8 @@ impl Boundary {
                 self.lost = size < PROTOCOL_BYTES;
                 if !self.lost {
                     on(self.position - HEAD_BYTES as u64, size);
-                    (self.known, self.left) = (0, size - HEAD_BYTES as u64);
+                    self.known = 0;
+                    self.left = size - HEAD_BYTES as u64;
                 }
             }
         }
@@ -67,10 +68,11 @@ mod tests {
         stream.extend_from_slice(&[&[0, 0, 1, 4, 2, 0, 0, 0][..], &[7; 252]].concat());
         stream.extend_from_slice(&[0, 0, 0, 9]);
         for step in [1, 3, 7, 300] {
-            let (mut boundary, mut found) = (Boundary::default(), Vec::new());
-            stream
-                .chunks(step)
-                .for_each(|bytes| boundary.pass(bytes, |start, size| found.push((start, size))));
+            let mut boundary = Boundary::default();
+            let mut found = Vec::new();
+            for bytes in stream.chunks(step) {
+                boundary.pass(bytes, |start, size| found.push((start, size)));
+            }
             assert_eq!(
                 found,
                 [(0, 8), (8, 8), (16, 260), (276, 9)],
@@ -90,7 +92,8 @@ mod tests {
 
     #[test]
     fn each_read_of_another_protocol_is_a_frame() {
-        let (mut boundary, mut found) = (Boundary::default(), Vec::new());
+        let mut boundary = Boundary::default();
+        let mut found = Vec::new();
         for bytes in [&b"CONNECT\n\n\0"[..], b"ACK"] {
             boundary.pass(bytes, |start, size| found.push((start, size)));
         }

@@ -119,7 +119,8 @@ impl Fault {
             Kind::OldAlive => between(3, 60),
             _ => between(1, 40),
         };
-        let (at, rude) = (random.number() as u32, random.below(2) == 0);
+        let at = random.number() as u32;
+        let rude = random.below(2) == 0;
         Fault {
             kind,
             time: Duration::from_millis(time),

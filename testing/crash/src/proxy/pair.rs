@@ -77,7 +77,8 @@ impl Pair {
         broker: TcpStream,
         planned_cut: Option<PlannedCut>,
     ) -> Pair {
-        let (mut up, mut down) = (Pipe::new(), Pipe::new());
+        let mut up = Pipe::new();
+        let mut down = Pipe::new();
         if let Some(PlannedCut { way, bytes, .. }) = planned_cut {
             let pipe = if way == Way::ToBroker {
                 &mut up
@@ -86,7 +87,8 @@ impl Pair {
             };
             pipe.limit = Some(bytes);
         }
-        let (client, broker) = (Some(client), Some(broker));
+        let client = Some(client);
+        let broker = Some(broker);
         Pair {
             number,
             door,
@@ -163,7 +165,8 @@ impl Pair {
             Kind::Blackhole(way) => self.pipe(way).flow = Flow::Held,
             Kind::Reset => until = now,
             Kind::HalfOpenClient | Kind::HalfOpenBroker => {
-                (self.up.flow, self.down.flow) = (Flow::Held, Flow::Held);
+                self.up.flow = Flow::Held;
+                self.down.flow = Flow::Held;
                 reset(if fault.kind == Kind::HalfOpenClient {
                     &mut self.broker
                 } else {
@@ -172,13 +175,15 @@ impl Pair {
             }
             Kind::OldAlive => {
                 self.up.flow = Flow::Gathered;
-                (stage, until) = (Stage::Gathers, now + late);
+                stage = Stage::Gathers;
+                until = now + late;
             }
             Kind::OneByte => (self.up.flow, self.down.flow) = (Flow::Bytewise, Flow::Bytewise),
             Kind::Delay => (self.up.flow, self.down.flow) = (Flow::Late(late), Flow::Late(late)),
             Kind::Cut(way) => self.pipe(way).cut_frame = Some(fault.at),
         }
-        (self.up.slowed, self.down.slowed) = (0, 0);
+        self.up.slowed = 0;
+        self.down.slowed = 0;
         self.active = Some(ActiveFault {
             fault,
             stage,
@@ -339,7 +344,8 @@ impl Pair {
             (Kind::Cut(_), _) => {
                 self.up.set_free();
                 self.down.set_free();
-                (self.up.limit, self.down.limit) = (None, None);
+                self.up.limit = None;
+                self.down.limit = None;
                 felt(false, 0)
             }
         };
@@ -402,7 +408,8 @@ impl Pair {
         if self.close_deadline.is_some_and(|until| now >= until) {
             self.abort();
         }
-        let (up, down) = (self.up.is_done(), self.down.is_done());
+        let up = self.up.is_done();
+        let down = self.down.is_done();
         if (up && (down || was_reset(&self.up))) || (down && was_reset(&self.down)) {
             // An end that was reset cannot receive a reply, so there is no need to wait for the other direction.
             let rude = was_reset(&self.up) || was_reset(&self.down);
@@ -460,10 +467,13 @@ impl Pair {
         let stands = self.client.is_some() && self.broker.is_some();
         match active.fault.kind {
             Kind::Blackhole(_) | Kind::OneByte | Kind::Delay | Kind::Cut(_) if stands => {
-                (active.fault.rude, active.until) = (false, now);
+                active.fault.rude = false;
+                active.until = now;
                 // Cancel a cut that has not happened yet.
-                (self.up.cut_frame, self.down.cut_frame) = (None, None);
-                (self.up.limit, self.down.limit) = (None, None);
+                self.up.cut_frame = None;
+                self.down.cut_frame = None;
+                self.up.limit = None;
+                self.down.limit = None;
             }
             _ => self.abort(),
         }

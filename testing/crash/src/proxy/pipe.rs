@@ -124,7 +124,8 @@ impl Pipe {
     }
 
     fn on_read(&mut self, before: usize, count: usize, now: u64) {
-        let (cut, limit) = (&mut self.cut_frame, &mut self.limit);
+        let cut = &mut self.cut_frame;
+        let limit = &mut self.limit;
         self.boundary.pass(&self.held[before..], |start, size| {
             if let Some(at) = cut.take_if(|_| size > 1) {
                 *limit = Some(start + 1 + u64::from(at) % (size - 1));
@@ -218,7 +219,8 @@ impl Pipe {
         written = written.saturating_sub((self.held() + written).saturating_sub(late));
         while let Some((count, _)) = self.due.front_mut().filter(|_| written > 0) {
             let gone = written.min(*count);
-            (*count, written) = (*count - gone, written - gone);
+            *count -= gone;
+            written -= gone;
             if *count == 0 {
                 self.due.pop_front();
             }

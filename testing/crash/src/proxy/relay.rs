@@ -262,7 +262,9 @@ impl Relay {
                     let _ = begun.send(());
                 }
                 Order::Calm { begun } => {
-                    self.pairs.iter_mut().for_each(|pair| pair.calm(now));
+                    for pair in self.pairs.iter_mut() {
+                        pair.calm(now);
+                    }
                     let _ = begun.send(());
                 }
                 Order::Redirect { to, begun } => {

@@ -30,9 +30,9 @@ impl Net {
     fn join(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.proxy.door(0)).unwrap();
         let (server, _) = self.server.accept().unwrap();
-        [&client, &server]
-            .into_iter()
-            .for_each(|end| end.set_read_timeout(Some(TIMEOUT)).unwrap());
+        for end in [&client, &server] {
+            end.set_read_timeout(Some(TIMEOUT)).unwrap();
+        }
         (client, server)
     }
 

@@ -55,12 +55,10 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
         dir,
         &["--shards", &shards, "--set", "data.segment_bytes=1MiB"],
     );
-    let (control, first, mut random, mut killed) = (
-        Control::default(),
-        bench.broker().amqp(),
-        Random::new(!seed),
-        0,
-    );
+    let control = Control::default();
+    let first = bench.broker().amqp();
+    let mut random = Random::new(!seed);
+    let mut killed = 0;
     control.address.send_replace(Some(first));
     let mut figures = std::thread::scope(|scope| {
         let clients = scope.spawn(|| Pipeline::run(&control, first, seed));
@@ -70,7 +68,8 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
             if killed < kills && control.received.load(SeqCst) >= due {
                 control.address.send_replace(None);
                 bench.kill();
-                (killed, due) = (killed + 1, control.received.load(SeqCst) + WINDOW);
+                killed += 1;
+                due = control.received.load(SeqCst) + WINDOW;
                 control.address.send_replace(Some(bench.broker().amqp()));
             }
             control.is_stopping.store(killed == kills, SeqCst);
@@ -79,7 +78,9 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
-    (0..killed).for_each(|_| figures.fault("broker kills"));
+    for _ in 0..killed {
+        figures.fault("broker kills");
+    }
     // The restart makes the depths final.
     bench.kill();
     check_empty(bench.broker(), &mut figures);
@@ -126,7 +127,8 @@ impl Workload {
             failover,
             ..Control::default()
         });
-        let (shared, first) = (Arc::clone(&control), brokers[0]);
+        let shared = Arc::clone(&control);
+        let first = brokers[0];
         let mut workload = Workload {
             control,
             clients: Some(std::thread::spawn(move || {
@@ -183,7 +185,8 @@ struct Pipeline<'a> {
 
 impl Pipeline<'_> {
     fn run(control: &Control, first_address: SocketAddr, seed: u64) -> Figures {
-        let (random, figures) = (Random::new(seed).into(), Figures::new(seed).into());
+        let random = Random::new(seed).into();
+        let figures = Figures::new(seed).into();
         let pipeline = Pipeline {
             control,
             first_address,
@@ -246,10 +249,8 @@ impl Pipeline<'_> {
             .producer_with(QUEUES[0], patient())
             .await?;
         loop {
-            let (received, is_stopping) = (
-                self.control.received.load(SeqCst),
-                self.control.is_stopping.load(SeqCst),
-            );
+            let received = self.control.received.load(SeqCst);
+            let is_stopping = self.control.is_stopping.load(SeqCst);
             if !is_stopping {
                 let numbers = self.sent.replace(received + WINDOW)..self.sent.get();
                 producer
@@ -265,10 +266,8 @@ impl Pipeline<'_> {
     async fn forward(&self, from: &str, to: &str) -> Result<()> {
         let connection = self.connect(from).await?;
         let session = connection.session_with(AckMode::Transacted).await?;
-        let (input, output) = (
-            session.consumer(from).await?,
-            session.producer_with(to, patient()).await?,
-        );
+        let input = session.consumer(from).await?;
+        let output = session.producer_with(to, patient()).await?;
         loop {
             for message in self.receive_batch(&input).await? {
                 output.send_pipelined(&message).await?;
@@ -282,10 +281,8 @@ impl Pipeline<'_> {
     async fn forward_with_xa(&self, from: &str, to: &str) -> Result<()> {
         let connection = self.connect(from).await?;
         let session = connection.xa_session().await?;
-        let (input, output) = (
-            session.consumer(from).await?,
-            session.producer_with(to, patient()).await?,
-        );
+        let input = session.consumer(from).await?;
+        let output = session.producer_with(to, patient()).await?;
         for number in 0_u64.. {
             let xid = Xid::new(1, format!("forward-{number}"), "b")?;
             let prepared: Result<_> = async {
@@ -322,10 +319,8 @@ impl Pipeline<'_> {
     }
 
     fn check(&self, message: &Delivery) -> Result<()> {
-        let ((_, number), expected) = (
-            books::read_body(message.body())?,
-            self.control.received.load(SeqCst),
-        );
+        let (_, number) = books::read_body(message.body())?;
+        let expected = self.control.received.load(SeqCst);
         if number != expected {
             return Err(format!("the sink committed message {number}, expected {expected}").into());
         }

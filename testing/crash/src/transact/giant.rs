@@ -49,7 +49,8 @@ struct Giant {
 
 /// Runs the test with transactions of `bytes` bytes, on a broker in `dir`.
 pub fn run(dir: &Path, bytes: u64, seed: u64) -> Figures {
-    let (message, staged) = (format!("limits.max_message_bytes={}", bytes * 2), bytes * 4);
+    let message = format!("limits.max_message_bytes={}", bytes * 2);
+    let staged = bytes * 4;
     let staged = format!("transactions.max_staged_bytes={staged}");
     let bench = Bench::new(dir, &["--set", &message, "--set", &staged]);
     let mut giant = Giant {
@@ -144,7 +145,8 @@ impl Giant {
         if at != At::Work {
             staged(&mut manager, &mut open)?;
         }
-        let (begin, counter) = (Instant::now(), self.counter);
+        let begin = Instant::now();
+        let counter = self.counter;
         self.counter += 1;
         let answer = match at {
             At::Work => Err(Broken::Lost("not asked for".into())),
@@ -228,7 +230,8 @@ impl Giant {
     }
 
     fn resident(&mut self) {
-        let (name, now) = ("KiB resident at most", self.bench.broker().resident_kib());
+        let name = "KiB resident at most";
+        let now = self.bench.broker().resident_kib();
         let before = self.figures.of(name);
         self.figures.count(name, now.saturating_sub(before));
     }

@@ -98,10 +98,8 @@ impl Inbox {
                 self.answers.insert(sequence, answer);
             }
             Event::Answer { link, said } => {
-                let (token, answer) = (
-                    self.asked.entry(link).or_default().pop_front(),
-                    self.read(said),
-                );
+                let token = self.asked.entry(link).or_default().pop_front();
+                let answer = self.read(said);
                 self.answers.extend(token.zip(Some(answer)));
             }
             Event::Delivered(delivery) => {
@@ -211,7 +209,9 @@ impl Manager {
             .set_nodelay(true)
             .and(socket.set_write_timeout(Some(TIMEOUT)))
             .map_err(lost)?;
-        let (start, inbox, senders) = (Instant::now(), Inbox::default(), BTreeMap::new());
+        let start = Instant::now();
+        let inbox = Inbox::default();
+        let senders = BTreeMap::new();
         let mut manager = Manager {
             wire,
             socket,
@@ -257,7 +257,8 @@ impl Manager {
     /// Writes all pending output.
     pub fn write(&mut self) -> Result<(), Broken> {
         self.wire.flush(self.now_ms()).map_err(Broken::Lost)?;
-        let (mut bytes, mut has_more) = (Vec::new(), true);
+        let mut bytes = Vec::new();
+        let mut has_more = true;
         while has_more {
             bytes.clear();
             has_more = self.wire.take_output(&mut bytes, BUFFER_BYTES);
@@ -301,7 +302,8 @@ impl Manager {
     }
 
     fn take_events(&mut self, mut input: &[u8]) -> Result<(), Broken> {
-        let (now_ms, mut result) = (self.now_ms(), Ok(()));
+        let now_ms = self.now_ms();
+        let mut result = Ok(());
         while let Some(event) = self
             .wire
             .next(&mut input, now_ms)
@@ -336,7 +338,8 @@ impl Manager {
 
     /// Sends a request without waiting for the reply, and returns its token.
     pub fn ask(&mut self, request: &Request<'_>) -> Result<u64, Broken> {
-        let (control, token) = (self.control, self.token());
+        let control = self.control;
+        let token = self.token();
         self.until("credit of the coordinator", |manager| {
             manager.wire.can_send(control)
         })?;
@@ -463,12 +466,11 @@ impl Manager {
 
     /// Like [`Manager::commit_as`], but returns the request's token without waiting.
     pub fn ask_to_commit(&mut self, txn: &[u8], counter: u64) -> Result<u64, Broken> {
-        let (broker, session) = (
-            self.broker(),
-            self.commits
-                .expect("opened with a name for its commits")
-                .session,
-        );
+        let broker = self.broker();
+        let session = self
+            .commits
+            .expect("opened with a name for its commits")
+            .session;
         self.ask(&Request::TxCommit(TxCommit {
             txn_id: txn,
             broker,
@@ -479,12 +481,11 @@ impl Manager {
 
     /// Queries the outcome of the commit that was numbered `counter`.
     pub fn status(&mut self, counter: u64) -> Result<TxOutcome, Broken> {
-        let (broker, session) = (
-            self.broker(),
-            self.commits
-                .expect("opened with a name for its commits")
-                .session,
-        );
+        let broker = self.broker();
+        let session = self
+            .commits
+            .expect("opened with a name for its commits")
+            .session;
         match self.request(&Request::TxStatus(TxStatus {
             broker,
             session,
@@ -533,11 +534,9 @@ impl Manager {
         durable: bool,
         size: usize,
     ) -> Result<u64, Broken> {
-        let (link, token, body) = (
-            self.sender(queue)?,
-            self.token(),
-            books::body(PRODUCER, number, size),
-        );
+        let link = self.sender(queue)?;
+        let token = self.token();
+        let body = books::body(PRODUCER, number, size);
         let shape = Shape {
             size,
             persistent: durable,

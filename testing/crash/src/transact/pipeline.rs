@@ -76,7 +76,8 @@ fn describe(broken: Broken) -> String {
 }
 
 fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
-    let (log, mut random) = (Log(dir.join("decisions.log")), Random::new(figures.seed));
+    let log = Log(dir.join("decisions.log"));
+    let mut random = Random::new(figures.seed);
     let mut bench = Bench::new(dir, &SETTINGS);
     let mut feeder = bench.client("feeder");
     for number in 0..deaths {
@@ -176,7 +177,8 @@ fn judge(
             .map(|(number, _)| number)
             .collect())
     };
-    let (left, mut out) = (take(IN)?, take(OUT)?);
+    let left = take(IN)?;
+    let mut out = take(OUT)?;
     out.sort_unstable();
     if out != committed {
         figures.found.push(format!(

@@ -8,7 +8,8 @@ const WAITING: &str = "waiting";
 #[test]
 fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
+    let mut sender = producer(usize::MAX);
+    let mut consumer = Consumer::new(QUEUE, 200);
     let mut trickle = Producer {
         pace: Some(Duration::from_millis(2)),
         ..Producer::new(2, WAITING, 1, 100)
@@ -23,7 +24,8 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         "checkpoint.before_delete_old",
     ] {
         let broker = start(dir.path(), "", &SMALL);
-        let (sending, trickling) = (produce(&broker, sender), produce(&broker, trickle));
+        let sending = produce(&broker, sender);
+        let trickling = produce(&broker, trickle);
         let consuming = consume(&broker, consumer);
         broker.until("compaction empties a segment", |b| {
             b.status()["compaction"]["segments"].as_u64() > Some(0)
@@ -31,7 +33,9 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         // Crash only on the third pass, so that the response to this request is sent first.
         ask(&broker, "PUT", &format!("/{point}"), "crash@3");
         killed(broker);
-        (sender, trickle, consumer) = (sending.end().0, trickling.end().0, consuming.end().0);
+        sender = sending.end().0;
+        trickle = trickling.end().0;
+        consumer = consuming.end().0;
         consumer.life += 1;
     }
     assert!(finish(dir.path(), sender, consumer).confirmed() > 1000);

@@ -135,7 +135,8 @@ fn messages_that_the_target_has_stored_are_not_sent_again() {
     scene.a.until("the disconnect", || {
         scene.a.get("bridges/link")["state"] != "up"
     });
-    let (stored, before) = (scene.b.count(QUEUE, "depth"), sent_total());
+    let stored = scene.b.count(QUEUE, "depth");
+    let before = sent_total();
     assert!((1..=scene.moving()).contains(&stored));
     scene.assert_exactly_once();
     assert_eq!(sent_total() - before, MESSAGES - stored);

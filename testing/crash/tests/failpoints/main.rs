@@ -95,11 +95,10 @@ fn work<C: Send + 'static>(
     to: SocketAddr,
     run: impl FnOnce(&mut C, SocketAddr, &AtomicBool, &AtomicU64) -> Result<(), Broken> + Send + 'static,
 ) -> Worker<C> {
-    let (stop, count) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU64::new(0)),
-    );
-    let (thread_stop, thread_count) = (Arc::clone(&stop), Arc::clone(&count));
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
+    let thread_stop = Arc::clone(&stop);
+    let thread_count = Arc::clone(&count);
     let thread = std::thread::spawn(move || {
         let end = run(&mut client, to, &thread_stop, &thread_count);
         (client, end)
@@ -499,7 +498,8 @@ fn killed_at_each_step_of_a_checkpoint_under_load() {
         "before_delete_old",
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
+        let mut sender = producer(usize::MAX);
+        let mut consumer = Consumer::new(QUEUE, 200);
         // Crash in the second checkpoint, so that there is an older one to fall back to. Then crash again in the next.
         for pass in ["@2", "@1"] {
             let broker = match try_start(
@@ -514,7 +514,8 @@ fn killed_at_each_step_of_a_checkpoint_under_load() {
                     continue;
                 }
             };
-            let (sending, consuming) = (produce(&broker, sender), consume(&broker, consumer));
+            let sending = produce(&broker, sender);
+            let consuming = consume(&broker, consumer);
             killed(broker);
             let end;
             (sender, end) = sending.end();

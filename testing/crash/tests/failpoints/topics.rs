@@ -68,11 +68,13 @@ fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_writ
             201
         );
     }
-    let (mut expected, mut in_doubt) = (0, 0);
+    let mut expected = 0;
+    let mut in_doubt = 0;
     let mut n = 0;
     for round in 1..200 {
         n += 1;
-        let (branch, mut manager) = (format!("topic-{round}"), bench.client("application"));
+        let branch = format!("topic-{round}");
+        let mut manager = bench.client("application");
         ask(bench.broker(), "PUT", "/disk.write", &format!("crash@{n}"));
         let result = publish(&mut manager, &mut bench.ledger, &branch);
         match &result {

@@ -418,7 +418,9 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     let dir = tempfile::tempdir().expect("a folder");
     // Small segments, but no frequent checkpoints: their writes would shift the count.
     let mut bench = Bench::new(dir.path(), &SMALL[..2]);
-    let (mut in_doubt, mut committed, mut nothing) = (0, 0, 0);
+    let mut in_doubt = 0;
+    let mut committed = 0;
+    let mut nothing = 0;
     // Crash before each write in turn (each is synced), until the branch commits without reaching the crash point.
     for n in 1.. {
         let branch = format!("fifty-{n}");
@@ -444,7 +446,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
             bench.start();
         }
         let mut manager = bench.manager();
-        let (adds, removes) = (sums(bench.broker(), "in"), sums(bench.broker(), "out"));
+        let adds = sums(bench.broker(), "in");
+        let removes = sums(bench.broker(), "out");
         if manager.recover().unwrap().contains(&branch) {
             in_doubt += 1;
             assert_eq!(

@@ -91,13 +91,11 @@ fn failed_work_cannot_be_prepared() {
 /// Fault scenario FS-39.
 #[test]
 fn each_verb_in_each_state_has_its_code() {
-    let (join, one_phase) = (
-        Verb::Start {
-            flags: flags::JOIN,
-            timeout_ms: 0,
-        },
-        Verb::Commit { one_phase: true },
-    );
+    let join = Verb::Start {
+        flags: flags::JOIN,
+        timeout_ms: 0,
+    };
+    let one_phase = Verb::Commit { one_phase: true };
     let verbs = [
         START,
         join,
@@ -161,9 +159,9 @@ fn each_verb_in_each_state_has_its_code() {
         for (column, verb) in verbs.into_iter().enumerate() {
             let branch = format!("{row}-{column}");
             let (mut owner, _) = working(&bench, &branch);
-            steps
-                .iter()
-                .for_each(|step| assert_eq!(codes(&mut owner, &branch, [*step]), [0]));
+            for step in steps.iter() {
+                assert_eq!(codes(&mut owner, &branch, [*step]), [0]);
+            }
             for act in acts {
                 let path = format!("/api/v1/transactions/{}/{act}", xid_in_history(&branch));
                 assert_eq!(
@@ -183,7 +181,9 @@ fn each_verb_in_each_state_has_its_code() {
         }
     }
     bench.kill();
-    durable.into_iter().for_each(|cell| check(&bench, cell));
+    for cell in durable {
+        check(&bench, cell);
+    }
     for (format_id, global_id, expected) in
         [(1, &b"4-0"[..], 0), (2, b"4-0", -4), (1, &[0; 65], -5)]
     {
@@ -200,7 +200,8 @@ fn each_verb_in_each_state_has_its_code() {
 #[test]
 fn a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
     let (_dir, bench) = bench(&[]);
-    let ((mut first, _), mut second) = (working(&bench, X), bench.client("second"));
+    let (mut first, _) = working(&bench, X);
+    let mut second = bench.client("second");
     assert_eq!(
         codes(&mut first, X, [SUSPEND, RESUME, SUSPEND, Verb::Rollback]),
         [0, 0, 0, -6]

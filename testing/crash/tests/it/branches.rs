@@ -443,7 +443,8 @@ fn an_operator_decides_a_prepared_branch() {
 #[test]
 fn two_connections_join_one_branch() {
     let (_dir, mut bench) = bench(&[]);
-    let (mut one, mut two) = (bench.client("one"), bench.client("two"));
+    let mut one = bench.client("one");
+    let mut two = bench.client("two");
     assert_eq!(one.broker(), two.broker(), "isSameRM");
     fill(&mut one, 0..1);
     let txn = one.begin(X).unwrap();

@@ -16,7 +16,8 @@ const MIN_BYTES: u64 = 400;
 fn cut_everywhere(proxy: &Proxy, door: usize, way: Way, client: &mut Short) -> u64 {
     for cut in 0..MAX_BYTES * 2 {
         // Cut at each byte twice: the receiver sees a normal close first, and then a reset.
-        let (bytes, rude) = (cut / 2, cut % 2 == 1);
+        let bytes = cut / 2;
+        let rude = cut % 2 == 1;
         let felt = proxy.cut_next(door, way, bytes, rude);
         let end = client.session(proxy.door(door));
         let felt = felt
@@ -44,7 +45,8 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     ];
     std::thread::scope(|scope| {
         let threads = clients.iter_mut().enumerate().map(|(door, (way, client))| {
-            let (way, proxy) = (*way, &proxy);
+            let way = *way;
+            let proxy = &proxy;
             scope.spawn(move || cut_everywhere(proxy, door, way, client))
         });
         for thread in threads.collect::<Vec<_>>() {
@@ -66,8 +68,10 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     assert_eq!(pair.finish().unwrap().judge(), Vec::<String>::new());
     for (way, client) in &mut clients {
         let mut rest = Consumer::new(client.queue, 100);
-        (rest.life, rest.received) = (u32::MAX, std::mem::take(&mut client.books.received));
-        let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
+        rest.life = u32::MAX;
+        rest.received = std::mem::take(&mut client.books.received);
+        let stop = AtomicBool::new(false);
+        let count = AtomicU64::new(0);
         std::thread::scope(|scope| {
             let drain = scope.spawn(|| rest.run(broker.amqp(), &stop, &count));
             broker.until("all that is left is taken", |broker| {

@@ -46,8 +46,9 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
                 .filter(|n| *n != number)
                 .collect::<Vec<_>>()
         );
-        came.iter()
-            .for_each(|one| reader.decide(one, Verdict::Accept).expect("ours"));
+        for one in came.iter() {
+            reader.decide(one, Verdict::Accept).expect("ours");
+        }
         reader.answered().expect("the broker answers");
         let queue = broker.queue(QUEUE);
         assert_eq!(

@@ -18,7 +18,8 @@ fn producer() -> Producer {
 }
 
 fn send(broker: &Broker, producer: &mut Producer, count: usize, size: usize) {
-    (producer.most, producer.size) = (producer.sent.len() + count, size);
+    producer.most = producer.sent.len() + count;
+    producer.size = size;
     let end = producer.run(broker.amqp(), &AtomicBool::new(false), &AtomicU64::new(0));
     end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
 }
@@ -136,7 +137,8 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
 #[test]
 fn a_setting_starts_the_broker_without_the_file_of_a_large_message() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, mut producer) = (Broker::start(dir.path(), &SMALL), producer());
+    let broker = Broker::start(dir.path(), &SMALL);
+    let mut producer = producer();
     send(&broker, &mut producer, 1, LARGE);
     send(&broker, &mut producer, 1, 100);
     broker.kill();
@@ -182,7 +184,8 @@ fn a_second_broker_is_refused_with_the_holders_pid_whatever_happened_to_the_lock
 #[test]
 fn a_broker_follows_its_moved_directory_and_ends_when_it_is_deleted() {
     let [dir, moved] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (broker, mut producer) = (Broker::start(dir.path(), &SMALL), producer());
+    let broker = Broker::start(dir.path(), &SMALL);
+    let mut producer = producer();
     fs::rename(dir.path().join("data"), moved.path().join("data")).unwrap();
     let _successor = Broker::start(dir.path(), &SMALL);
     send(&broker, &mut producer, 20, 100_000);
@@ -198,7 +201,8 @@ fn a_broker_follows_its_moved_directory_and_ends_when_it_is_deleted() {
 
 /// Starts a broker from a shell that runs `setup` first.
 fn start_after(dir: &Path, setup: &str) -> Broker {
-    let (serve, mut shell) = (serve(dir, &SMALL), Command::new("sh"));
+    let serve = serve(dir, &SMALL);
+    let mut shell = Command::new("sh");
     shell
         .args(["-c", &format!("{setup}; exec \"$@\""), "sh"])
         .arg(serve.get_program())
@@ -227,7 +231,8 @@ fn only_the_owner_can_access_new_files() {
 #[test]
 fn more_files_than_descriptors_are_written_recovered_and_read() {
     let dir = tempfile::tempdir().unwrap();
-    let (broker, mut producer) = (start_after(dir.path(), "ulimit -n 60"), producer());
+    let broker = start_after(dir.path(), "ulimit -n 60");
+    let mut producer = producer();
     send(&broker, &mut producer, 30, LARGE);
     send(&broker, &mut producer, 30, 600_000);
     broker.kill();

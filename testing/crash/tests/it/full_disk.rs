@@ -45,7 +45,9 @@ fn has_alarm_or_refill(broker: &Broker, filler: Option<&Path>) -> bool {
 /// Sends until the broker reports a full disk. With `filler`, another writer fills the disk in the middle of the
 /// stream.
 fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Producer {
-    let (stop, confirmed, to) = (AtomicBool::new(false), AtomicU64::new(0), broker.amqp());
+    let stop = AtomicBool::new(false);
+    let confirmed = AtomicU64::new(0);
+    let to = broker.amqp();
     let mut producer = Producer::new(1, QUEUE, 200, size);
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| {
@@ -87,7 +89,9 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
 #[test]
 #[ignore = "needs root"]
 fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles() {
-    flush_paths().iter().for_each(|path| fill_and_empty(path));
+    for path in flush_paths().iter() {
+        fill_and_empty(path);
+    }
 }
 
 fn fill_and_empty(flush_path: &str) {
@@ -99,8 +103,10 @@ fn fill_and_empty(flush_path: &str) {
     let filler = data.join("filler");
     let mut bench = Bench::new(dir.path(), &["--set", flush_path]);
     for cycle in 0..10 {
-        let (by_another, size) = (cycle % 2 == 1, [100_000, 5_000, 1_100_000][cycle % 3]);
-        let (branch, commit) = (format!("branch-{cycle}"), cycle % 4 < 2);
+        let by_another = cycle % 2 == 1;
+        let size = [100_000, 5_000, 1_100_000][cycle % 3];
+        let branch = format!("branch-{cycle}");
+        let commit = cycle % 4 < 2;
         let mut manager = bench.manager();
         for queue in ["purged", "deleted"] {
             assert_eq!(manager.send(None, queue, 0).unwrap(), Answer::Accepted);

@@ -21,7 +21,8 @@ fn take(
     count: usize,
     last: Option<u64>,
 ) -> Result<(Vec<Read>, Reader), Broken> {
-    let (mut reader, mut seen) = (Reader::open(broker, queue, credit)?, Vec::new());
+    let mut reader = Reader::open(broker, queue, credit)?;
+    let mut seen = Vec::new();
     for index in 0..count {
         seen.extend(reader.take(1)?);
         if Some(seen[index].number) == last {

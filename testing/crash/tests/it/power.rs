@@ -108,7 +108,8 @@ impl Stage {
         let to = broker.amqp();
         let [stop, done] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let producers = self.producers.drain(..).map(|mut producer| {
-            let (stop, confirmed) = (Arc::clone(&stop), Arc::clone(&self.confirmed));
+            let stop = Arc::clone(&stop);
+            let confirmed = Arc::clone(&self.confirmed);
             std::thread::spawn(move || {
                 let end = producer.run(to, &stop, &confirmed);
                 (producer, end)

@@ -59,10 +59,8 @@ fn reload_signals_are_logged_and_the_broker_keeps_running() {
 fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
     let dir = tempfile::tempdir().unwrap();
     let name = dir.path().join("notify").display().to_string();
-    let (by_path, by_name) = (
-        unix::SocketAddr::from_pathname(&name),
-        unix::SocketAddr::from_abstract_name(&name),
-    );
+    let by_path = unix::SocketAddr::from_pathname(&name);
+    let by_name = unix::SocketAddr::from_abstract_name(&name);
     for (prefix, address) in [("", by_path), ("@", by_name)] {
         let manager = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
         manager.set_read_timeout(TIMEOUT).unwrap();

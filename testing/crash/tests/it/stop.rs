@@ -159,13 +159,14 @@ impl Running {
 fn judge(load: Load, seed: u64) {
     let books = load.books();
     let wrong = books.judge();
-    let (sent, again) = (books.sent.values().map(Vec::len).sum::<usize>(), {
+    let sent = books.sent.values().map(Vec::len).sum::<usize>();
+    let again = {
         books
             .received
             .iter()
             .filter(|receipt| receipt.deliveries > 0)
             .count()
-    });
+    };
     println!(
         "{sent} sent, {} confirmed, {} received, {again} of them flagged",
         books.confirmed(),

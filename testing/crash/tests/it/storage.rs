@@ -41,7 +41,8 @@ type Worker = std::thread::JoinHandle<(Producer, Result<(), Broken>)>;
 /// Starts a producer on its own thread. Also returns its count of confirms.
 fn produce(broker: &Broker, most: usize) -> (Worker, Arc<AtomicU64>) {
     let confirmed = Arc::new(AtomicU64::new(0));
-    let (to, counter) = (broker.amqp(), Arc::clone(&confirmed));
+    let to = broker.amqp();
+    let counter = Arc::clone(&confirmed);
     let worker = std::thread::spawn(move || {
         let mut producer = Producer {
             most,
@@ -56,7 +57,8 @@ fn produce(broker: &Broker, most: usize) -> (Worker, Arc<AtomicU64>) {
 /// Drains the queue, and checks the deliveries against the producer's records.
 pub(crate) fn take_all_and_judge(broker: &Broker, producer: Producer) {
     let done = Arc::new(AtomicBool::new(false));
-    let (to, stop) = (broker.amqp(), Arc::clone(&done));
+    let to = broker.amqp();
+    let stop = Arc::clone(&done);
     let consumer = std::thread::spawn(move || {
         let mut consumer = Consumer::new("orders", 300);
         let end = consumer.run(to, &stop, &AtomicU64::new(0));

@@ -11,7 +11,8 @@ fn messages_forwarded_in_transactions_arrive_exactly_once_under_kills() {
     let (_, seed) = Random::from_environment(100);
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));
     let bin = packhorse_test_support::binary();
-    let (dir_of, environment) = (dir.path().to_owned(), Vec::new());
+    let dir_of = dir.path().to_owned();
+    let environment = Vec::new();
     let plan = Plan {
         kills_broker: true,
         bin,

@@ -25,7 +25,8 @@ fn compare_frame(line: &str) -> Result<usize> {
         .step_by(2)
         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
     let bytes = bytes.collect::<Result<Vec<_>, _>>()?;
-    let (frame, mut encoded) = (Frame::decode(&bytes)?, Vec::new());
+    let frame = Frame::decode(&bytes)?;
+    let mut encoded = Vec::new();
     frame.encode(&mut encoded);
     if encoded != bytes {
         return Err(format!("{frame:?} is encoded differently").into());

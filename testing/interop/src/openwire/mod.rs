@@ -109,7 +109,9 @@ pub(crate) struct Rig<'a> {
 impl Rig<'_> {
     /// Prints a line for each check, and returns whether none failed.
     pub(crate) fn run(&self, checks: &[Check]) -> bool {
-        let (mut passed, mut failed, mut skipped) = (0, 0, 0);
+        let mut passed = 0;
+        let mut failed = 0;
+        let mut skipped = 0;
         for (name, _, check) in checks {
             let started = Instant::now();
             let (count, text) = match check(self) {
@@ -226,7 +228,8 @@ struct Jvm {
 
 impl Jvm {
     fn start(recipe: &Recipe, arguments: &[&str]) -> Result<Jvm> {
-        let (dir, mut command) = (tempfile::tempdir()?, Command::new(&recipe.program));
+        let dir = tempfile::tempdir()?;
+        let mut command = Command::new(&recipe.program);
         command.args(&recipe.arguments).args(arguments);
         command
             .envs(recipe.environment.clone())

@@ -8,7 +8,8 @@ pub(super) fn run(rig: &Rig<'_>, client: &str) -> Outcome {
     if client == "amqplib" && Command::new("npm").arg("--version").output().is_err() {
         return Ok(None);
     }
-    let (broker, mut command) = (rig.broker(&[])?, Command::new("timeout"));
+    let broker = rig.broker(&[])?;
+    let mut command = Command::new("timeout");
     command.arg(TIMEOUT.as_secs().to_string()).args([
         concat!(env!("CARGO_MANIFEST_DIR"), "/clients/rabbitmq/run"),
         client,

@@ -25,17 +25,16 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
     let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else {
         return Ok(None);
     };
-    let (ports, log) = (
-        [ReservedPort::any(), ReservedPort::any()],
-        tempfile::tempdir()?,
-    );
+    let ports = [ReservedPort::any(), ReservedPort::any()];
+    let log = tempfile::tempdir()?;
     let store = (mode == Mode::CoreWithStandby).then(|| database.create_database("broker"));
     let start = |port: &ReservedPort| {
         let mut settings = vec![("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())];
         settings.extend(store.clone().map(|url| ("PACKHORSE_STORE__URL", url)));
         rig.broker(&settings).map_err(|error| error.to_string())
     };
-    let (mut broker, mut takeovers) = (start(&ports[0])?, 0);
+    let mut broker = start(&ports[0])?;
+    let mut takeovers = 0;
     broker.operate(&["queue", "create", "orders", "--max-deliveries", "0"])?;
     // Many kills in a row must not turn an order into a dead letter.
     let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
@@ -127,7 +126,9 @@ fn work(
             .concat()
             .parse::<usize>()
     };
-    let (mut application, mut orders, mut in_doubt) = (Jvm::start(example, &[])?, 0, 0);
+    let mut application = Jvm::start(example, &[])?;
+    let mut orders = 0;
+    let mut in_doubt = 0;
     until("the table", || {
         application
             .check_alive()
@@ -148,7 +149,8 @@ fn work(
                 .check_alive()
                 .and(Ok(count("orders")? >= target))
         })?;
-        let (kills_application, kills_broker) = (kill % 3 != 1, kill % 3 != 0);
+        let kills_application = kill % 3 != 1;
+        let kills_broker = kill % 3 != 0;
         if kills_application {
             application.process.kill()?;
         }

@@ -76,7 +76,8 @@ fn check_listing(broker: &Broker) -> Result<()> {
     let (_, page) = broker
         .get("/api/v1/queues/sent/messages?selector=JMSType%3D%27TEXT%27")?
         .unwrap_or_default();
-    let (short, large) = (&page["messages"][2], &page["messages"][3]);
+    let short = &page["messages"][2];
+    let large = &page["messages"][3];
     let has_preview = large["preview"]
         .as_str()
         .is_some_and(|preview| preview.starts_with(TEXT.1));

@@ -174,7 +174,8 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
         if !recovered(cell, "after")?.is_empty() {
             return Err(format!("{xid:?} is over, and recovered"));
         }
-        let (left, there) = (cell.depth_of(&cell.queue)?, cell.depth_of(&to)?);
+        let left = cell.depth_of(&cell.queue)?;
+        let there = cell.depth_of(&to)?;
         if (left, there) != if done { (ALL - SOME, SOME) } else { (ALL, 0) } {
             return Err(format!(
                 "{left} of {ALL} are left, {there} of {SOME} are there; committed: {done}"
@@ -188,7 +189,8 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
 pub(crate) fn one_phase(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "r", 100)?;
-    let (xid, empty) = (Xid::of(cell, 1), Xid::of(cell, 2));
+    let xid = Xid::of(cell, 1);
+    let empty = Xid::of(cell, 2);
     works(cell, "r", &xid, 0, &to)?;
     cell.counters_of(&to, &[("staged", SOME), ("depth", 0)])?;
     says(cell, "r", "commit", &xid, PROTOCOL)?;
@@ -251,7 +253,8 @@ pub(crate) fn join(cell: &mut Cell<'_>) -> Check {
             return Err(format!("isSameRM of one and {other} is not {same}"));
         }
     }
-    let (xid, unknown) = (Xid::of(cell, 1), Xid::of(cell, 2));
+    let xid = Xid::of(cell, 1);
+    let unknown = Xid::of(cell, 2);
     starts(cell, "one", &xid, 0, OK)?;
     adds(cell, "one", 0, &to)?;
     starts(cell, "two", &xid, 0, DUPLICATE)?;
@@ -328,7 +331,8 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "prepared", 100)?;
     open(cell, "late", 100)?;
-    let (prepared, late) = (Xid::of(cell, 1), Xid::of(cell, 2));
+    let prepared = Xid::of(cell, 1);
+    let late = Xid::of(cell, 2);
     for name in ["prepared", "late"] {
         xa(cell, name, "timeout", None, json!({"seconds": 8}))?;
     }
@@ -421,7 +425,8 @@ fn open(cell: &mut Cell<'_>, name: &str, page: u64) -> Check {
 
 /// A resource on a connection of its own, that asks for `page` names of branches at a time.
 fn open_at(cell: &mut Cell<'_>, name: &str, broker: &Broker, page: u64) -> Check {
-    let (host, port) = (broker.amqp().ip().to_string(), broker.amqp().port());
+    let host = broker.amqp().ip().to_string();
+    let port = broker.amqp().port();
     cell.call(json!({"do": "xa-open", "resource": name, "host": host, "port": port, "page": page}))
         .map(|_| ())
 }
@@ -528,8 +533,9 @@ fn takes(cell: &mut Cell<'_>, resource: &str, count: u64) -> Check<Vec<Arrived>>
 
 fn xids(answer: &Json) -> Check<Vec<Xid>> {
     let read = |parts: &Json| {
-        let (format, global, qualifier) =
-            (parts[0].as_i64()?, parts[1].as_str()?, parts[2].as_str()?);
+        let format = parts[0].as_i64()?;
+        let global = parts[1].as_str()?;
+        let qualifier = parts[2].as_str()?;
         Some(Xid(format, global.to_owned(), qualifier.to_owned()))
     };
     let list = answer["xids"]

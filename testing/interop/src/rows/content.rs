@@ -63,10 +63,8 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
 
     let recordings = recorder.recordings();
     let recording = recordings.first().ok_or("nothing was recorded")?;
-    let (into, out) = (
-        wire::payloads(&recording.from_client)?,
-        wire::payloads(&recording.from_broker)?,
-    );
+    let into = wire::payloads(&recording.from_client)?;
+    let out = wire::payloads(&recording.from_broker)?;
     if into.len() as u64 != count || out.len() as u64 != count {
         return Err(format!(
             "{} messages went in and {} came out on the wire, {count} were sent",
@@ -83,7 +81,8 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
 
 /// Bare message, footer and message annotations to the bit; the header in its meaning; no delivery annotations.
 fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
-    let (sent, came) = (wire::sections(sent)?, wire::sections(came)?);
+    let sent = wire::sections(sent)?;
+    let came = wire::sections(came)?;
     if sent.bare != came.bare {
         return Err(format!(
             "the bare message {} became {}",
@@ -92,10 +91,8 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
         ));
     }
     if sent.message_annotations != came.message_annotations {
-        let (sent, came) = (
-            hex(&sent.message_annotations),
-            hex(&came.message_annotations),
-        );
+        let sent = hex(&sent.message_annotations);
+        let came = hex(&came.message_annotations);
         return Err(format!("the message annotations {sent} became {came}"));
     }
     if ours && let Some(annotations) = &came.delivery_annotations {
@@ -111,10 +108,8 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
         (0, "durable", Value::Bool(false)),
         (1, "priority", Value::Number(4)),
     ] {
-        let (sent, came) = (
-            field(&sent, index, default.clone()),
-            field(&came, index, default),
-        );
+        let sent = field(&sent, index, default.clone());
+        let came = field(&came, index, default);
         if sent != came {
             return Err(format!("{name} {sent:?} became {came:?}"));
         }

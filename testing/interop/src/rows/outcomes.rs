@@ -60,10 +60,8 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
             let annotations = wire::sections(payload)?.message_annotations;
             let annotations = wire::value(&annotations, &mut 0).unwrap_or(Value::Null);
             let told = |key: &str| annotations.entry(key).cloned().unwrap_or(Value::Null);
-            let (reason, origin) = (
-                told("x-opt-packhorse-reason"),
-                told("x-opt-packhorse-original-address"),
-            );
+            let reason = told("x-opt-packhorse-reason");
+            let origin = told("x-opt-packhorse-original-address");
             if !matches!(&reason, Value::Text(text) if !text.is_empty()) {
                 return Err(format!("a dead letter without its reason: {annotations:?}"));
             }

@@ -30,8 +30,10 @@ pub(crate) fn tls_external(cell: &mut Cell<'_>) -> Check {
     let ca = cell.broker.secure()?;
     let command = connect(cell, &ca, "amqps", "EXTERNAL")?;
     let [wrong, right] = ["stranger", USER].map(|name| {
-        let (files, mut command) = (ca.client(name), command.clone());
-        (command["cert"], command["key"]) = (json!(files.cert), json!(files.key));
+        let files = ca.client(name);
+        let mut command = command.clone();
+        command["cert"] = json!(files.cert);
+        command["key"] = json!(files.key);
         command
     });
     // Without a usable mechanism, each client reports something else.
@@ -63,7 +65,8 @@ fn connect(cell: &Cell<'_>, ca: &Authority, scheme: &str, mechanism: &str) -> Ch
 fn with_password(cell: &mut Cell<'_>, scheme: &str, mechanism: &str) -> Check {
     let ca = cell.broker.secure()?;
     let mut command = connect(cell, &ca, scheme, mechanism)?;
-    (command["user"], command["password"]) = (json!(USER), json!("wrong"));
+    command["user"] = json!(USER);
+    command["password"] = json!("wrong");
     let expected = match cell.kind {
         Kind::QpidJms => "JMSSecurityException",
         Kind::Proton | Kind::Rhea => "amqp:unauthorized-access",

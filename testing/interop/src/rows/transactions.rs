@@ -307,7 +307,8 @@ pub(crate) fn rollback_order(cell: &mut Cell<'_>) -> Check {
 /// From one queue to another, on two sessions where the client can: an abort moves nothing, a commit everything.
 pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
-    let (from, to) = (cell.queue.clone(), format!("{}.to", cell.queue));
+    let from = cell.queue.clone();
+    let to = format!("{}.to", cell.queue);
     cell.call(json!({"do": "session", "connection": "c", "session": "plain"}))?;
     cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": from}))?;
     cell.send("fill", Batch::of(SOME))?;
@@ -580,13 +581,15 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
             .is_ok();
         cell.broker.restart()?;
         cell.client.reset()?;
-        let (left, there) = (cell.depth_of(&from)?, cell.depth_of(&to)?);
+        let left = cell.depth_of(&from)?;
+        let there = cell.depth_of(&to)?;
         let moved = if cell.kind.sends_in_transactions() {
             SOME
         } else {
             0
         };
-        let (all, nothing) = ((left, there) == (0, moved), (left, there) == (SOME, 0));
+        let all = (left, there) == (0, moved);
+        let nothing = (left, there) == (SOME, 0);
         if !(all || nothing && !answered) {
             let what = if answered {
                 "was answered"

@@ -122,12 +122,14 @@ impl Generator<'_> {
     fn condition(&mut self, depth: u8) -> String {
         match self.random.u8(..if depth == 0 { 8 } else { 18 }) {
             0..=2 => {
-                let (left, operator, right) =
-                    (self.operand(2), self.pick(COMPARISONS), self.operand(1));
+                let left = self.operand(2);
+                let operator = self.pick(COMPARISONS);
+                let right = self.operand(1);
                 self.comparison(&left, operator, &right)
             }
             3 => {
-                let (value, not) = (self.operand(1), self.pick(&["", "not "]));
+                let value = self.operand(1);
+                let not = self.pick(&["", "not "]);
                 format!(
                     "{value} {not}BETWEEN {} AND {}",
                     self.operand(0),
@@ -155,7 +157,8 @@ impl Generator<'_> {
     }
 
     fn predicate(&mut self) -> String {
-        let (not, equals) = (self.pick(&["", "NOT "]), self.pick(&["=", "<>"]));
+        let not = self.pick(&["", "NOT "]);
+        let equals = self.pick(&["=", "<>"]);
         match self.random.u8(..8) {
             0 => format!("{not}b"),
             1 => format!("b {equals} {}", self.pick(&["TRUE", "false"])),

@@ -212,7 +212,8 @@ mod tests {
     fn a_world_without_faults_is_dull() {
         let mut outcome = Outcome::aborted(1, String::new());
         outcome.breaches.clear();
-        (outcome.totals.sent, outcome.hits[0]) = (MESSAGES, HITS);
+        outcome.totals.sent = MESSAGES;
+        outcome.hits[0] = HITS;
         outcome.require_activity();
         assert_eq!(outcome.breaches, []);
         outcome.hits[0] -= 1;

@@ -36,12 +36,9 @@ pub(super) fn draw(settings: &Settings) -> Plan {
         .collect();
     if count > 2 && draw.chance(50) {
         hosts[count - 1].joins_at_us = draw.range(300_000, FAULTS_US);
-        hosts[count - 1]
-            .node
-            .network
-            .cluster
-            .iter_mut()
-            .for_each(|cluster| cluster.seeds = vec![address_of(1)]);
+        for cluster in hosts[count - 1].node.network.cluster.iter_mut() {
+            cluster.seeds = vec![address_of(1)];
+        }
     }
     let mut reserve: Vec<Fault> = (0..draw.range(2, 6) as u32)
         .map(|number| fault(&mut draw, number, count, FAULTS_US, weight))

@@ -41,7 +41,8 @@ pub fn bridge_to(peer: usize) -> Bridge {
 /// Returns the settings with which `host` joins a cluster through the first broker.
 pub fn cluster_member(host: usize) -> Cluster {
     let mut cluster = Cluster::new("simulated", Secret::new("secret of the simulated cluster"));
-    (cluster.seeds, cluster.advertise) = (vec![address_of(0)], Some(address_of(host)));
+    cluster.seeds = vec![address_of(0)];
+    cluster.advertise = Some(address_of(host));
     // The wait for former peers would take most of a world's time, and a replaced node gets other seeds.
     cluster.founding_delay_ms = 0;
     cluster
@@ -95,10 +96,11 @@ impl Topology {
                 (to, from, BridgeDirection::Pull)
             };
             let mut bridge = bridge_to(peer);
-            (bridge.direction, bridge.window) =
-                (direction, [2, 10, 100, bridge.window][draw.below(4)]);
+            bridge.direction = direction;
+            bridge.window = [2, 10, 100, bridge.window][draw.below(4)];
             if self == Topology::Dynamic {
-                (bridge.mode, bridge.direction) = (BridgeMode::Dynamic, BridgeDirection::Both);
+                bridge.mode = BridgeMode::Dynamic;
+                bridge.direction = BridgeDirection::Both;
                 bridge.prefer_local = draw.chance(60);
             }
             hosts[dialer].node.network.bridges.push(bridge);

@@ -33,10 +33,8 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
     if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
         return false;
     }
-    let (mut filter, elapsed_ms) = (
-        LaneFilter::default(),
-        (world.now_us - since_us).div_ceil(1_000),
-    );
+    let mut filter = LaneFilter::default();
+    let elapsed_ms = (world.now_us - since_us).div_ceil(1_000);
     filter.queue = Some(queue.to_owned());
     // There is no reply within the turn if mail between shards is slow.
     let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else {
@@ -78,10 +76,8 @@ impl World {
             let Some(queue) = self.queue(host, &name) else {
                 continue;
             };
-            let (limits, count) = (
-                queue.settings.limits,
-                queue.counters.depth + queue.counters.staged,
-            );
+            let limits = queue.settings.limits;
+            let count = queue.counters.depth + queue.counters.staged;
             let before = previous
                 .get(&key)
                 .filter(|reading| reading.limits == limits);

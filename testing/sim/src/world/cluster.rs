@@ -67,7 +67,8 @@ pub(super) struct Director {
 
 impl Director {
     pub(super) fn new(settings: &Settings) -> Director {
-        let (draw, has_operators) = (Draw::new(settings.seed, 90), settings.operators);
+        let draw = Draw::new(settings.seed, 90);
+        let has_operators = settings.operators;
         let (since_us, operator, partition, replacement) = Default::default();
         let rule = Rule::ALL[(settings.seed % Rule::ALL.len() as u64) as usize];
         Director {
@@ -102,7 +103,8 @@ impl Director {
         }
         if let Some(stage) = director.advance(world) {
             world.note(|_| format!("the cluster enters the stage {stage:?}"));
-            (director.stage, director.since_us) = (stage, world.now_us);
+            director.stage = stage;
+            director.since_us = world.now_us;
         }
         world.books.cluster.is_sending = matches!(director.stage, Stage::Faults | Stage::Calm(_))
             || director.partition.is_some();
@@ -133,10 +135,9 @@ impl Director {
                 roles.extend(self.rule.visitors(&mut self.draw));
                 self.add_clients(world, roles);
                 world.faults = std::mem::take(&mut world.reserve);
-                world
-                    .faults
-                    .iter_mut()
-                    .for_each(|fault| fault.at_us += world.now_us);
+                for fault in world.faults.iter_mut() {
+                    fault.at_us += world.now_us;
+                }
                 world.arm_fault();
                 Some(Stage::Faults)
             }
@@ -191,7 +192,8 @@ impl Director {
     }
 
     fn disturb(&mut self, world: &mut World) {
-        let (draw, count) = (&mut self.draw, world.hosts.len());
+        let draw = &mut self.draw;
+        let count = world.hosts.len();
         while draw.chance(30) {
             self.operator.change(world, draw);
         }
@@ -217,7 +219,8 @@ impl Director {
 
     /// Breaks so many links of one node.
     fn separate(&mut self, world: &mut World, links: usize, us: u64) {
-        let (host, count) = (self.draw.below(world.hosts.len()), world.hosts.len());
+        let host = self.draw.below(world.hosts.len());
+        let count = world.hosts.len();
         let links: Vec<_> = (1..=links)
             .map(|distance| (host, (host + distance) % count))
             .collect();
@@ -312,9 +315,9 @@ fn set_links(world: &mut World, links: &[(usize, usize)], are_broken: bool) {
         )
     });
     world.record_fault("partition", links[0].0, are_broken);
-    links
-        .iter()
-        .for_each(|&(a, b)| world.set_partition(a, b, are_broken));
+    for &(a, b) in links.iter() {
+        world.set_partition(a, b, are_broken);
+    }
 }
 
 fn disconnect(world: &mut World, mut selects: impl FnMut(&Person) -> bool) {
@@ -359,7 +362,8 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn send(world: &mut World, host: usize, command: Command) -> Request {
         world.asked += 1;
-        let (id, shards) = (world.asked, world.hosts[host].setup.shards);
+        let id = world.asked;
+        let shards = world.hosts[host].setup.shards;
         world.note(|world| format!("operator asks {} {id}: {command:?}", world.hosts[host].name));
         if let Some(process) = &mut world.hosts[host].process {
             process

@@ -96,16 +96,13 @@ impl World {
             return self.want_turn(host, 200);
         };
         let peer_shard = self.draw.below(usize::from(self.hosts[peer].setup.shards)) as u16;
-        let (dialer, listener) = (
-            (host, shard.0, self.hosts[host].starts),
-            (peer, peer_shard, self.hosts[peer].starts),
-        );
+        let dialer = (host, shard.0, self.hosts[host].starts);
+        let listener = (peer, peer_shard, self.hosts[peer].starts);
         for stream in self.net.open_between(token, dialer, listener) {
             let host = self.net.get(stream).host;
-            self.hosts[host]
-                .process
-                .iter_mut()
-                .for_each(|process| process.ready.push(stream));
+            for process in self.hosts[host].process.iter_mut() {
+                process.ready.push(stream);
+            }
             self.want_turn(host, 100);
         }
     }
@@ -127,7 +124,9 @@ impl World {
                     .peer_streams(host)
                     .into_iter()
                     .filter(|(_, other)| *other == peer);
-                streams.for_each(|(stream, _)| self.cut(stream));
+                for (stream, _) in streams {
+                    self.cut(stream);
+                }
             } else {
                 self.partitions.pairs.remove(&(host, peer));
             }
@@ -147,7 +146,9 @@ impl World {
             });
         let streams: Vec<_> = hosts.flat_map(|host| self.net.peer_streams(host)).collect();
         if is_at_rest && !self.partitions.isolated {
-            streams.iter().for_each(|(stream, _)| self.cut(*stream));
+            for (stream, _) in streams.iter() {
+                self.cut(*stream);
+            }
         }
         self.partitions.isolated = is_at_rest;
         is_at_rest && streams.is_empty()
@@ -163,7 +164,8 @@ impl World {
 
     /// Resumes a broker's output on a stream that has buffer space again.
     pub(super) fn resume_writing(&mut self, stream: usize) {
-        let (host, shard) = (self.net.get(stream).host, self.net.get(stream).shard);
+        let host = self.net.get(stream).host;
+        let shard = self.net.get(stream).shard;
         if self.hosts[host].is_running() {
             self.write(host, ShardId(shard), stream);
         } else if let Some(process) = &mut self.hosts[host].process {

@@ -95,9 +95,9 @@ impl Script {
     }
 
     fn start_brokers(seed: u64, shards: u16, queues: &[&str], mut hosts: Vec<Setup>) -> Script {
-        hosts.iter_mut().for_each(|setup| {
+        for setup in hosts.iter_mut() {
             setup.queues = queues.iter().map(|name| (*name).to_owned()).collect()
-        });
+        }
         let settings = Settings {
             shards: Some(shards),
             notes: true,
@@ -115,7 +115,8 @@ impl Script {
         let mut world = World::of(&settings, plan);
         world.phase = Phase::Script;
         let random = Draw::new(seed, 6);
-        let (dead_letters, log) = (Queue::new(0, "DLQ"), coordinator::Log::default());
+        let dead_letters = Queue::new(0, "DLQ");
+        let log = coordinator::Log::default();
         let mut script = Script {
             world,
             host: 0,
@@ -236,7 +237,8 @@ impl Script {
         let left = self.world.describe_state();
         let notes = self.world.notes.iter().flatten().rev().take(12);
         let notes: Vec<String> = notes.map(|(at, note)| format!("{at} {note}")).collect();
-        let (seed, shards) = (self.world.seed, self.shards);
+        let seed = self.world.seed;
+        let shards = self.shards;
         panic!(
             "seed {seed}, {shards} shards, {} µs: {what}: {left}\nlast notes: {notes:#?}",
             self.world.now_us
@@ -652,7 +654,8 @@ impl Script {
         let count = (report.counters.depth - report.counters.damaged) as usize;
         let who = self.client();
         let receiver = self.consumer(who, queue, 100);
-        let (mut accepted, mut credited) = (0, 100);
+        let mut accepted = 0;
+        let mut credited = 100;
         while accepted < count {
             let came = self.receive(receiver, accepted, 1);
             for got in came {
@@ -681,7 +684,8 @@ impl Script {
         });
         self.world.dismiss();
         self.world.enter(Phase::Leaving);
-        let (seed, shards) = (self.world.seed, self.shards);
+        let seed = self.world.seed;
+        let shards = self.shards;
         let verdict = self.world.run();
         let breaches: Vec<String> = verdict.breaches.iter().map(ToString::to_string).collect();
         assert!(

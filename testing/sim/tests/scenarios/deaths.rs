@@ -298,12 +298,14 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     let mut script =
         Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
     let who = script.client();
-    let (sender, waiting) = (script.producer(who, Q), script.producer(who, "waiting"));
+    let sender = script.producer(who, Q);
+    let waiting = script.producer(who, "waiting");
     let other = script.client();
     let receiver = script.consumer(other, Q, 2_000);
     script.send(sender, 20);
     script.rest();
-    let (mut seen, mut was_armed) = (0, false);
+    let mut seen = 0;
+    let mut was_armed = false;
     for round in 0..load.rounds {
         if !was_armed && round >= 3 && (!load.after_compaction || script.machine().compacted() > 0)
         {
@@ -428,10 +430,8 @@ fn a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
             .map(|n| (copying, n))
             .chain((1..=6).map(|n| (checkpointing, n)))
         {
-            let (seed, death) = (
-                6_600 + 100 * number as u64 + n,
-                Death::ALL[(n as usize + number) % Death::ALL.len()],
-            );
+            let seed = 6_600 + 100 * number as u64 + n;
+            let death = Death::ALL[(n as usize + number) % Death::ALL.len()];
             assert!(
                 crash_under_load(seed, load, n, when, death),
                 "seed {seed}: operation {n} was not reached"

@@ -107,7 +107,8 @@ fn killed_around_a_forget() {
 fn two_connections_join_one_branch() {
     deaths(4_200, |script, death| {
         filled(script, Q, 1);
-        let (one, two) = (script.client(), script.client());
+        let one = script.client();
+        let two = script.client();
         let controls = [script.control(one), script.control(two)];
         let receiver = script.consumer(one, Q, 1);
         let sender = script.producer(two, "other");
@@ -421,9 +422,12 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             .map(|nth| format!("{half}-{nth:02}"))
             .collect::<Vec<_>>()
     };
-    let (ins, outs) = (names("in"), names("out"));
+    let ins = names("in");
+    let outs = names("out");
     let all: Vec<&str> = ins.iter().chain(&outs).map(String::as_str).collect();
-    let (mut in_doubt, mut committed, mut nothing) = (0, 0, 0);
+    let mut in_doubt = 0;
+    let mut committed = 0;
+    let mut nothing = 0;
     for (number, end) in ENDS.into_iter().enumerate() {
         let seed = 4_500 + number as u64;
         let mut script = Script::new(seed, 1 + (seed % 2) as u16, &all);
@@ -446,7 +450,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             await_running(&mut script);
             let manager = script.manager();
             let listed = script.coordinator(manager).recover();
-            let (adds, removes) = (sums(&mut script, &ins), sums(&mut script, &outs));
+            let adds = sums(&mut script, &ins);
+            let removes = sums(&mut script, &outs);
             let heard = script.heard(&x);
             if listed.contains(&x) {
                 in_doubt += 1;
@@ -512,7 +517,8 @@ fn prepare_transfer(script: &mut Script, control: Control, x: &Branch) -> u64 {
 #[test]
 fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
     const DEATHS: u64 = 100;
-    let (committed, with_broker) = (Cell::new(0), Cell::new(0));
+    let committed = Cell::new(0);
+    let with_broker = Cell::new(0);
     worlds(4_600, 5, |script| {
         // Raise the delivery limit, because a message may be rolled back many times.
         script.create(Q, 100_000);

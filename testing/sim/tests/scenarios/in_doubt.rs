@@ -447,11 +447,10 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
 /// Leaves one message waiting in each of several segments, until compaction has emptied some and checkpoints have freed
 /// them. Compaction takes the emptiest segments first, which include the one with the branch's bodies.
 fn force_compaction(script: &mut Script) {
-    let (load, before) = (script.client(), script.machine().compacted());
-    let (sender, waiting) = (
-        script.producer(load, "other"),
-        script.producer(load, "waiting"),
-    );
+    let load = script.client();
+    let before = script.machine().compacted();
+    let sender = script.producer(load, "other");
+    let waiting = script.producer(load, "waiting");
     for _ in 0..5 {
         script.send(waiting, 1);
         for _ in 0..10 {
@@ -495,7 +494,8 @@ fn killed_again_and_again_while_recovering() {
                     force_compaction(script);
                     script.kill(death);
                 }
-                let (starts, n) = (script.machine().starts(), script.draw(1, 12));
+                let starts = script.machine().starts();
+                let n = script.draw(1, 12);
                 script.machine().kill_start(
                     n,
                     [When::Before, When::During, When::After][(n % 3) as usize],

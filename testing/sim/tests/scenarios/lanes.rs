@@ -44,17 +44,17 @@ fn bridged(window: u32) -> Vec<NodeSetup> {
 
 fn on_demand(peer: usize, max_hops: u8) -> Bridge {
     let mut bridge = bridge_to(peer);
-    (bridge.mode, bridge.direction, bridge.max_hops) =
-        (BridgeMode::Dynamic, BridgeDirection::Both, max_hops);
+    bridge.mode = BridgeMode::Dynamic;
+    bridge.direction = BridgeDirection::Both;
+    bridge.max_hops = max_hops;
     bridge
 }
 
 fn cluster(size: usize) -> Vec<NodeSetup> {
     let mut nodes = vec![NodeSetup::default(); size];
-    nodes
-        .iter_mut()
-        .enumerate()
-        .for_each(|(host, node)| node.network.cluster = Some(cluster_member(host)));
+    for (host, node) in nodes.iter_mut().enumerate() {
+        node.network.cluster = Some(cluster_member(host));
+    }
     nodes
 }
 

@@ -36,10 +36,12 @@ fn assert_at_most(script: &mut Script, name: &str, most: u64) {
 #[test]
 fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
     worlds(9_100, 12, |script| {
-        let (max, other_max) = (limited(script, Q), limited(script, "other"));
+        let max = limited(script, Q);
+        let other_max = limited(script, "other");
         let before = script.draw(0, max);
         filled(script, Q, before);
-        let (who, branch) = (script.client(), script.branch());
+        let who = script.client();
+        let branch = script.branch();
         let control = script.control(who);
         let tx = script.coordinator(control).begin(&branch);
         if before > 0 {
@@ -49,10 +51,8 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
         }
         let mut fits = true;
         for (name, capacity) in [(Q, 2 * max - before), ("other", 2 * other_max)] {
-            let (sender, count) = (
-                script.producer(who, name),
-                script.draw(capacity - 1, capacity + 1),
-            );
+            let sender = script.producer(who, name);
+            let count = script.draw(capacity - 1, capacity + 1);
             script.send_in(&tx, sender, count);
             fits &= count <= capacity;
         }
@@ -72,8 +72,10 @@ fn branches_that_together_fill_a_queue_all_reach_their_end() {
         let max = limited(script, Q);
         let mut branches = Vec::new();
         for _ in 0..script.draw(2, 5) {
-            let (who, branch) = (script.client(), script.branch());
-            let (control, sender) = (script.control(who), script.producer(who, Q));
+            let who = script.client();
+            let branch = script.branch();
+            let control = script.control(who);
+            let sender = script.producer(who, Q);
             branches.push((
                 control,
                 sender,
@@ -110,7 +112,9 @@ fn producers_attached_beforehand_stay_within_twice_the_limit() {
             senders.push(script.producer(who, Q));
         }
         script.rest();
-        senders.iter().for_each(|sender| script.send(*sender, 3));
+        for sender in senders.iter() {
+            script.send(*sender, 3);
+        }
         script.wait(200_000);
         let who = script.client();
         let receiver = script.consumer(who, Q, 60);

@@ -280,7 +280,8 @@ fn a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone() {
     // This test uses 4,000 deliveries. The tests of `core/queue` use a million.
     worlds(5_550, 2, |script| {
         filled(script, Q, 4_000);
-        let (holder, other) = (script.client(), script.client());
+        let holder = script.client();
+        let other = script.client();
         let sender = script.producer(other, "other");
         let receiver = script.consumer(other, "other", 100);
         let holds = script.consumer(holder, Q, 4_000);
@@ -306,16 +307,13 @@ fn the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
     for (number, end) in ends.into_iter().enumerate() {
         worlds(5_560 + number as u64, 1, |script| {
             filled(script, Q, HALF);
-            let (control, other) = (script.manager(), script.client());
+            let control = script.manager();
+            let other = script.client();
             let holder = control.client();
-            let (sender, receiver) = (
-                script.producer(other, "other"),
-                script.consumer(other, "other", 100),
-            );
-            let (adds, holds) = (
-                script.producer(holder, Q),
-                script.consumer(holder, Q, HALF as u32),
-            );
+            let sender = script.producer(other, "other");
+            let receiver = script.consumer(other, "other", 100);
+            let adds = script.producer(holder, Q);
+            let holds = script.consumer(holder, Q, HALF as u32);
             let held = script.receive(holds, 0, HALF as usize);
             let x = script.branch();
             let tx = script.coordinator(control).begin(&x);

@@ -13,7 +13,8 @@ const PROTO: Option<i32> = Some(-6);
 fn a_branch_acknowledges_a_delivery_that_another_branch_holds() {
     deaths(3_400, |script, death| {
         let fixture = prepared(script);
-        let (who, m0) = (fixture.app.client(), fixture.got[0].delivery);
+        let who = fixture.app.client();
+        let m0 = fixture.got[0].delivery;
         // Settle the same delivery again, both in another branch and outside any branch.
         let y = script.branch();
         let tx = script.coordinator(fixture.app).begin(&y);
@@ -195,7 +196,8 @@ fn prepared_without_work_and_with_volatile_work_only() {
         let who = script.client();
         let control = script.control(who);
         let sender = script.producer(who, Q);
-        let (x, y) = (script.branch(), script.branch());
+        let x = script.branch();
+        let y = script.branch();
         script.coordinator(control).begin(&x);
         assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
         assert_eq!(
@@ -315,7 +317,8 @@ fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
 
 /// Creates a branch in the state named `case`, using a new client.
 fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
-    let (control, x) = (script.manager(), script.branch());
+    let control = script.manager();
+    let x = script.branch();
     let who = control.client();
     let verbs: &[&str] = match case {
         "none" => return (control, x),
@@ -452,7 +455,8 @@ fn each_verb_in_each_state() {
 #[test]
 fn xids_differ_by_format_and_have_length_limits() {
     worlds(3_910, 2, |script| {
-        let (one, two) = (script.manager(), script.manager());
+        let one = script.manager();
+        let two = script.manager();
         let names = [
             Branch::unrecorded(1, b"X", b"b"),
             Branch::unrecorded(2, b"X", b"b"),

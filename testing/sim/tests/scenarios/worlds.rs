@@ -28,10 +28,8 @@ fn settings(seed: u64, shards: u16) -> Settings {
 fn the_same_seed_gives_the_same_digest_in_two_processes() {
     for seed in [11, 12, 13, NETWORK_SEEDS + 1, CLUSTER_SEEDS + 1] {
         for shards in [1, 2] {
-            let (one, two) = (
-                run_in_subprocess(seed, shards),
-                run_in_subprocess(seed, shards),
-            );
+            let one = run_in_subprocess(seed, shards);
+            let two = run_in_subprocess(seed, shards);
             assert!(one.contains("digest"), "{one}");
             assert_eq!(one, two, "seed {seed}, {shards} shards");
             let here = format!("digest {:016x}", run(&settings(seed, shards)).digest);
@@ -136,8 +134,13 @@ fn a_world_has_thousands_of_messages_and_twenty_faults_in_flight() {
 
 #[test]
 fn worlds_cover_every_transaction_outcome() {
-    let (mut committed, mut unknown, mut other, mut prepared, mut decided) = (0, 0, 0, 0, 0);
-    let (mut resumed, mut shared) = (0, 0);
+    let mut committed = 0;
+    let mut unknown = 0;
+    let mut other = 0;
+    let mut prepared = 0;
+    let mut decided = 0;
+    let mut resumed = 0;
+    let mut shared = 0;
     for seed in [0, 1, 2, 9, 10, 11, 12, 13, 14] {
         let verdict = run(&Settings::new(seed));
         let sources = verdict

@@ -94,7 +94,8 @@ impl Work {
         script.close(writer);
         let who = script.client();
         let control = script.control(who);
-        let (receiver, sender) = (script.consumer(who, Q, 1), script.producer(who, OUT));
+        let receiver = script.consumer(who, Q, 1);
+        let sender = script.producer(who, OUT);
         script.receive(receiver, 0, 1);
         script.rest();
         Work {
@@ -109,7 +110,8 @@ impl Work {
 
     /// Sends the request of a step without waiting for the reply.
     fn post(&self, script: &mut Script, step: Step) {
-        let (control, x) = (self.control, &self.x);
+        let control = self.control;
+        let x = &self.x;
         match step {
             Step::Start => script.coordinator(control).post_start(x),
             Step::Work => self.work(script),
@@ -122,16 +124,15 @@ impl Work {
     }
 
     fn work(&self, script: &mut Script) {
-        let (tx, delivery) = (
-            script.coordinator(self.control).tx(),
-            script.got(self.receiver)[0].delivery,
-        );
+        let tx = script.coordinator(self.control).tx();
+        let delivery = script.got(self.receiver)[0].delivery;
         script.accept_in(&tx, self.receiver, delivery);
         script.send_in(&tx, self.sender, 1);
     }
 
     fn carry_out(&self, script: &mut Script, step: Step) {
-        let (control, x) = (self.control, &self.x);
+        let control = self.control;
+        let x = &self.x;
         let code = match step {
             Step::Start => script.coordinator(control).start(x, flags::NONE),
             Step::Work => {
@@ -219,7 +220,8 @@ impl Work {
 
     /// Resolves the branch from the manager's log over a new connection. Returns whether the branch committed.
     fn recover(&self, script: &mut Script, cell: Cell, found: &mut Found) -> bool {
-        let (manager, x) = (script.manager(), &self.x);
+        let manager = script.manager();
+        let x = &self.x;
         let listed = script.coordinator(manager).recover().contains(x);
         found.listed += u32::from(listed);
         found.unanswered += u32::from(matches!(
@@ -285,7 +287,8 @@ fn heuristic(commits: bool) -> i32 {
 #[test]
 fn a_branch_is_atomic_under_any_failure_at_any_step() {
     const TIMES: u64 = 20;
-    let (mut cells, mut found) = (0, Found::default());
+    let mut cells = 0;
+    let mut found = Found::default();
     for time in 0..TIMES {
         for step in STEPS {
             let seed = 12_000 + 10 * time + step as u64;
@@ -309,7 +312,8 @@ fn a_branch_is_atomic_under_any_failure_at_any_step() {
                     } else {
                         &mut found.rolled_back
                     }) += 1;
-                    let (there, sent) = (script.drain(Q), script.drain(OUT));
+                    let there = script.drain(Q);
+                    let sent = script.drain(OUT);
                     assert_eq!(
                         (there.len(), sent.len()),
                         (usize::from(!happened), usize::from(happened)),

@@ -119,7 +119,8 @@ impl Browser {
             consumer: self.number,
             queue: &self.queue.full,
         });
-        let (address, presettled) = (self.queue.name.as_str(), self.draw.chance(50));
+        let address = self.queue.name.as_str();
+        let presettled = self.draw.chance(50);
         let receiver = Receiver {
             address,
             credit: CREDIT,
@@ -132,7 +133,8 @@ impl Browser {
     }
 
     pub(super) fn lost(&mut self, around: &Around<'_>) {
-        (self.link, self.ending) = (None, false);
+        self.link = None;
+        self.ending = false;
         self.schedule_next_step(around);
     }
 

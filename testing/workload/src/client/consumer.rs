@@ -108,9 +108,9 @@ impl Consumer {
                 {
                     return Err("the broker ended a session".into());
                 }
-                self.receivers
-                    .iter_mut()
-                    .for_each(|input| input.on_ended(error.is_none(), around));
+                for input in self.receivers.iter_mut() {
+                    input.on_ended(error.is_none(), around);
+                }
                 self.first_session = false;
                 conn.amqp().begin_session()?;
             }
@@ -139,7 +139,8 @@ impl Consumer {
                 return Ok(0);
             }
         }
-        let (polls, poll_is_due) = (self.polls && !leaving, self.poll_at <= around.now_us);
+        let polls = self.polls && !leaving;
+        let poll_is_due = self.poll_at <= around.now_us;
         if polls && poll_is_due {
             self.poll_at = around.now_us + self.draw.range(2_000, 60_000);
         }
@@ -155,10 +156,9 @@ impl Consumer {
                                 .draw_terms(&mut self.draw)
                         })
                         .flatten();
-                    input
-                        .terms
-                        .iter_mut()
-                        .for_each(|terms| terms.exclusive &= conn.protocol != Protocol::Core);
+                    for terms in input.terms.iter_mut() {
+                        terms.exclusive &= conn.protocol != Protocol::Core;
+                    }
                     input.polls = polls;
                     input.attach(conn, token as u64, around)?;
                 }
@@ -213,10 +213,8 @@ impl Consumer {
         conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<Option<u64>, Lost> {
-        let (which, is_amqp) = (
-            self.draw.below(self.receivers.len()),
-            conn.protocol == Protocol::Amqp,
-        );
+        let which = self.draw.below(self.receivers.len());
+        let is_amqp = conn.protocol == Protocol::Amqp;
         let disruption = match self.draw.range(0, 11) {
             0 => Disruption::Close,
             1..=3 if self.roams => Disruption::Close,
@@ -234,9 +232,9 @@ impl Consumer {
                 conn.close(around)?;
             }
             Disruption::EndSession => {
-                self.receivers
-                    .iter_mut()
-                    .for_each(|input| input.end_with_session(true, around));
+                for input in self.receivers.iter_mut() {
+                    input.end_with_session(true, around);
+                }
                 conn.amqp().end_session()?;
             }
             Disruption::Drain(which) => self.receivers[which].drain(conn)?,

@@ -113,7 +113,8 @@ impl Controller {
     }
 
     pub(super) fn attach(&mut self, conn: &mut ClientConnection, xa: bool) -> Result<(), Lost> {
-        (self.is_attached, self.awaits_response) = (true, false);
+        self.is_attached = true;
+        self.awaits_response = false;
         conn.wire.open_coordinator(self.link(), xa)
     }
 
@@ -151,13 +152,15 @@ impl Controller {
 
     /// Resets the controller after the connection is lost.
     pub(super) fn lost(&mut self) {
-        (self.is_attached, self.awaits_response) = (false, false);
+        self.is_attached = false;
+        self.awaits_response = false;
     }
 }
 
 /// Records the start of a transaction in the history.
 pub(super) fn record_begin(tx: u64, branch: Option<&Branch>, host: usize, around: &mut Around<'_>) {
-    let (xid, broker) = (branch.map(Branch::name), host_name(host));
+    let xid = branch.map(Branch::name);
+    let broker = host_name(host);
     around.put(&Event::TxBegin {
         tx,
         xid: xid.as_deref(),

@@ -194,7 +194,8 @@ impl Helper {
                     return Ok(());
                 };
                 self.board.set(Stage::Taken);
-                (self.tx, self.state) = (offer.tx, State::Entering);
+                self.tx = offer.tx;
+                self.state = State::Entering;
                 self.record_xa(XaVerb::Start, None, around);
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();

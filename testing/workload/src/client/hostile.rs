@@ -68,19 +68,15 @@ impl Hostile {
         match draw.range(0, 9) {
             0 | 1 => {
                 // A disposition for the deliveries of other clients.
-                let (first, last) = (
-                    draw.range(0, 50) as u32,
-                    draw.range(50, u64::from(u32::MAX / 2)) as u32,
-                );
+                let first = draw.range(0, 50) as u32;
+                let last = draw.range(50, u64::from(u32::MAX / 2)) as u32;
                 let state = Some(DeliveryState::Accepted);
-                let (role, settled) = (
-                    if draw.chance(70) {
-                        Role::Receiver
-                    } else {
-                        Role::Sender
-                    },
-                    draw.chance(70),
-                );
+                let role = if draw.chance(70) {
+                    Role::Receiver
+                } else {
+                    Role::Sender
+                };
+                let settled = draw.chance(70);
                 let claim = Disposition {
                     role,
                     first,

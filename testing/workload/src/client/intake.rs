@@ -218,10 +218,8 @@ impl In {
         };
         conn.wire.open_receiver(link, &receiver)?;
         if self.purpose == Use::Consume {
-            let (presettled, filtered) = (
-                receiver.presettled,
-                around.press.matching(&self.queue.name).is_selective(),
-            );
+            let presettled = receiver.presettled;
+            let filtered = around.press.matching(&self.queue.name).is_selective();
             around.put(&Event::Attach {
                 consumer: self.number,
                 queue: &self.queue.full,
@@ -229,7 +227,8 @@ impl In {
                 filtered,
             });
         }
-        (self.link, self.state) = (Some(link), LinkState::Attaching);
+        self.link = Some(link);
+        self.state = LinkState::Attaching;
         if let Some(credit) = conn.wire.credit(link) {
             self.record_credit(credit, around);
         }
@@ -323,11 +322,9 @@ impl In {
             ));
         }
         if let Some(bytes) = delivery.amqp() {
-            let (queue, attached_ns, dead) = (
-                self.queue.full.as_str(),
-                self.attached_ns,
-                self.queue.name == DEAD_LETTERS,
-            );
+            let queue = self.queue.full.as_str();
+            let attached_ns = self.attached_ns;
+            let dead = self.queue.name == DEAD_LETTERS;
             around.books.contents.check(&Delivery {
                 message,
                 bytes,
@@ -346,14 +343,10 @@ impl In {
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> MessageId {
-        let ((message, crc_ok), queue) = (
-            around.press.identify(delivery.body()),
-            self.queue.full.as_str(),
-        );
-        let (delivery_count, redelivered) = (
-            delivery.count,
-            delivery.count > 0 || consumer != self.number,
-        );
+        let (message, crc_ok) = around.press.identify(delivery.body());
+        let queue = self.queue.full.as_str();
+        let delivery_count = delivery.count;
+        let redelivered = delivery.count > 0 || consumer != self.number;
         match self.purpose {
             Use::Consume => around.put(&Event::Recv {
                 message,
@@ -755,7 +748,8 @@ impl In {
             }
             _ => {}
         }
-        (self.state, self.link) = (LinkState::Detached, None);
+        self.state = LinkState::Detached;
+        self.link = None;
     }
 
     /// Ends the link with its session or connection, which the client is closing (`orderly`) or has lost.
@@ -789,9 +783,9 @@ impl In {
             });
         }
         let open: Vec<u32> = self.held.drain(..).map(|held| held.delivery).collect();
-        open.into_iter()
-            .take(4)
-            .for_each(|delivery| self.remember(delivery));
+        for delivery in open.into_iter().take(4) {
+            self.remember(delivery);
+        }
         self.unconfirmed.clear();
         self.returned.clear();
         self.has_partial_delivery = false;
@@ -819,7 +813,9 @@ mod tests {
 
     /// Returns the events that a link in the given state records when it ends.
     fn recorded_events(standing: LinkState, answered: bool) -> Vec<String> {
-        let (mut books, mut press, mut wrong) = (Books::default(), Press::default(), Vec::new());
+        let mut books = Books::default();
+        let mut press = Press::default();
+        let mut wrong = Vec::new();
         let book = books.open("client-0".into());
         let mut around = Around {
             now_us: 1,

@@ -296,7 +296,8 @@ impl Manager {
 
     /// Randomly offers the current branch for the helper to resume or join. Returns whether it was offered.
     fn offer(&mut self, suspended: bool) -> bool {
-        let (tx, percent) = (self.tx, if suspended { 60 } else { 40 });
+        let tx = self.tx;
+        let percent = if suspended { 60 } else { 40 };
         let Some(board) = self.board.as_ref().filter(|board| board.offer().is_none()) else {
             return false;
         };

@@ -307,8 +307,10 @@ impl Person {
 
     /// Starts the protocol on a new connection. `stream` must differ from that of each earlier one.
     pub fn connect(&mut self, now_us: u64, stream: usize) {
-        (self.connects_at, self.stream) = (None, Some(stream));
-        let (now_ms, idle_ms) = (now_us / 1000, self.idle_ms);
+        self.connects_at = None;
+        self.stream = Some(stream);
+        let now_ms = now_us / 1000;
+        let idle_ms = self.idle_ms;
         let client_id = match &self.role {
             Role::Subscribe(subscriber) => Some(subscriber.name()),
             Role::Visit(visitor) => visitor.routine.client_id.map(String::from),
@@ -410,8 +412,8 @@ impl Person {
         let Some(mut conn) = self.conn.take() else {
             return;
         };
-        (self.failover, self.missing_queues) =
-            (conn.wire.take_failover_state(), conn.wire.missing_queues());
+        self.failover = conn.wire.take_failover_state();
+        self.missing_queues = conn.wire.missing_queues();
         self.stream = None;
         self.asleep_until = 0;
         match &mut self.role {

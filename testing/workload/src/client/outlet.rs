@@ -76,9 +76,11 @@ impl Out {
     }
 
     fn with_resends(mut self, producer: [u8; 16], uses_duplicate_ids: bool) -> Out {
-        (self.habits.volatile, self.habits.settled) = (0, 0);
-        let (numbering, shapes, resend) =
-            (Numbering::new(producer), BTreeMap::new(), VecDeque::new());
+        self.habits.volatile = 0;
+        self.habits.settled = 0;
+        let numbering = Numbering::new(producer);
+        let shapes = BTreeMap::new();
+        let resend = VecDeque::new();
         self.resend_state = Some(Box::new(ResendState {
             numbering,
             uses_duplicate_ids,
@@ -108,7 +110,8 @@ impl Out {
         if self.resend_state.is_none() || self.next == 0 {
             self.producer = around.books.link();
         }
-        (self.link, self.protocol) = (Some(link), conn.protocol);
+        self.link = Some(link);
+        self.protocol = conn.protocol;
         conn.wire
             .open_sender(link, &self.queue.name, self.numbering())
     }
@@ -194,7 +197,8 @@ impl Out {
         shape: Shape,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let (id, now_ms) = (MessageId::new(self.producer, sequence), around.now_ms());
+        let id = MessageId::new(self.producer, sequence);
+        let now_ms = around.now_ms();
         let (message, crc) = around
             .press
             .make(id, shape, &self.queue.name, conn.protocol, now_ms);
@@ -292,10 +296,9 @@ impl Out {
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         if let Some(resend_state) = &mut self.resend_state {
             resend_state.resend = resend_state.numbering.unconfirmed().collect();
-            resend_state
-                .shapes
-                .values_mut()
-                .for_each(|(_, resend)| *resend = true);
+            for (_, resend) in resend_state.shapes.values_mut() {
+                *resend = true;
+            }
         }
         for (sequence, answered) in self.unconfirmed.drain(..) {
             if !answered {

@@ -123,7 +123,9 @@ impl Producer {
 
     /// Adds to the number of messages to send on each link.
     pub fn more(&mut self, messages: u64) {
-        self.senders.iter_mut().for_each(|out| out.more(messages));
+        for out in self.senders.iter_mut() {
+            out.more(messages);
+        }
     }
 
     pub(super) fn wind_down(&mut self) {

@@ -237,7 +237,9 @@ impl Publisher {
     }
 
     pub(super) fn lost(&mut self) {
-        (self.link, self.step, self.unconfirmed) = (None, Step::Idle, 0);
+        self.link = None;
+        self.step = Step::Idle;
+        self.unconfirmed = 0;
         self.controller.lost();
     }
 

@@ -140,7 +140,8 @@ impl Replier {
         let mut log = self.log.borrow_mut();
         let to = log.addresses.iter().nth_back(self.draw.below(4)).cloned();
         let Some(to) = to else { return Ok(()) };
-        let (subject, mut message) = (self.draw.number().to_string(), Vec::new());
+        let subject = self.draw.number().to_string();
+        let mut message = Vec::new();
         Properties {
             to: Some(&to),
             subject: Some(&subject),

@@ -195,10 +195,12 @@ impl Scripted {
                 return Err(format!("the broker ended link {link}: {error:?}"));
             }
             (None, SessionEnded { error } | Closed { error }) => {
-                self.receivers
-                    .iter_mut()
-                    .for_each(|input| input.on_ended(error.is_none(), around));
-                self.desks.iter_mut().for_each(|desk| desk.lost(around));
+                for input in self.receivers.iter_mut() {
+                    input.on_ended(error.is_none(), around);
+                }
+                for desk in self.desks.iter_mut() {
+                    desk.lost(around);
+                }
             }
             _ => {}
         }
@@ -212,14 +214,14 @@ impl Scripted {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         use connection::Event::*;
-        let (input, got) = (&mut self.receivers[at], &mut self.got[at]);
+        let input = &mut self.receivers[at];
+        let got = &mut self.got[at];
         match &event {
             Delivered(delivery) if input.is_receiving() => {
-                let ((id, whole), reason) = (
-                    around.press.identify(delivery.body()),
-                    dead_letter_reason(delivery),
-                );
-                let (deliveries, delivery) = (delivery.count, delivery.number);
+                let (id, whole) = around.press.identify(delivery.body());
+                let reason = dead_letter_reason(delivery);
+                let deliveries = delivery.count;
+                let delivery = delivery.number;
                 got.push(Got {
                     producer: id.producer,
                     number: id.sequence,
@@ -319,7 +321,8 @@ impl Scripted {
                 self.got.push(Vec::new());
             }
             Order::Browse(queue) => {
-                let (consumer, index) = (around.books.link(), self.shown.len() as u64);
+                let consumer = around.books.link();
+                let index = self.shown.len() as u64;
                 around.put(&Event::Browser {
                     consumer,
                     queue: &queue.full,
@@ -388,19 +391,23 @@ impl Scripted {
             }
             Order::Detach { input } => self.receivers[input].detach(conn, around)?,
             Order::EndSession => {
-                self.receivers
-                    .iter_mut()
-                    .for_each(|input| input.end_with_session(true, around));
-                self.senders.iter_mut().for_each(|out| out.lost(around));
+                for input in self.receivers.iter_mut() {
+                    input.end_with_session(true, around);
+                }
+                for out in self.senders.iter_mut() {
+                    out.lost(around);
+                }
                 conn.amqp().end_session()?;
                 // Later commands need a session.
                 conn.amqp().begin_session()?;
             }
             Order::Close => {
-                self.receivers
-                    .iter_mut()
-                    .for_each(|input| input.end_with_session(true, around));
-                self.senders.iter_mut().for_each(|out| out.lost(around));
+                for input in self.receivers.iter_mut() {
+                    input.end_with_session(true, around);
+                }
+                for out in self.senders.iter_mut() {
+                    out.lost(around);
+                }
                 conn.close(around)?;
             }
         }
@@ -408,11 +415,15 @@ impl Scripted {
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        self.senders.iter_mut().for_each(|out| out.lost(around));
-        self.receivers
-            .iter_mut()
-            .for_each(|input| input.end_with_session(false, around));
-        self.desks.iter_mut().for_each(|desk| desk.lost(around));
+        for out in self.senders.iter_mut() {
+            out.lost(around);
+        }
+        for input in self.receivers.iter_mut() {
+            input.end_with_session(false, around);
+        }
+        for desk in self.desks.iter_mut() {
+            desk.lost(around);
+        }
         self.orders.clear();
     }
 

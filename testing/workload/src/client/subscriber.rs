@@ -102,19 +102,15 @@ impl Subscriber {
         if std::mem::replace(&mut self.is_attached, true) {
             return Ok(());
         }
-        let (
-            name,
-            Listener {
-                address,
-                is_durable,
-                is_selective,
-                ..
-            },
-        ) = (self.name(), &around.books.topics.listeners[self.index]);
-        let (selector, subscription) = (
-            is_selective.then_some(FanOut::SELECTOR),
-            is_durable.then_some(name.as_str()),
-        );
+        let name = self.name();
+        let Listener {
+            address,
+            is_durable,
+            is_selective,
+            ..
+        } = &around.books.topics.listeners[self.index];
+        let selector = is_selective.then_some(FanOut::SELECTOR);
+        let subscription = is_durable.then_some(name.as_str());
         conn.wire.open_receiver(
             LINK,
             &Receiver {

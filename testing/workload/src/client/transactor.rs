@@ -126,9 +126,9 @@ impl Transactor {
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
-                self.returned
-                    .iter()
-                    .for_each(|one| one.on_committed(around));
+                for one in self.returned.iter() {
+                    one.on_committed(around);
+                }
             }
             (State::RollingBack, Said::Done) => around.put(&Event::RollbackOk { tx }),
             (State::Committing(_) | State::RollingBack, Said::Refused(condition)) => {
@@ -222,9 +222,9 @@ impl Transactor {
             0..=69 => {
                 around.put(&Event::CommitSent { tx: self.tx });
                 self.returned = self.work.take_returned();
-                self.returned
-                    .iter()
-                    .for_each(|one| one.on_commit_possible(around));
+                for one in self.returned.iter() {
+                    one.on_commit_possible(around);
+                }
                 let named = self.broker.filter(|_| self.draw.chance(70));
                 match named {
                     Some(broker) => {

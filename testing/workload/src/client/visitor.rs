@@ -89,8 +89,9 @@ impl Visitor {
         event: Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let (visit, Cluster { oracle, trace, .. }, now) =
-            (&mut self.visit, &mut around.books.cluster, around.now_us);
+        let visit = &mut self.visit;
+        let Cluster { oracle, trace, .. } = &mut around.books.cluster;
+        let now = around.now_us;
         let mut note = |verb, number| {
             trace
                 .iter_mut()
@@ -128,7 +129,8 @@ impl Visitor {
                     });
                 }
                 if self.routine.takes_one {
-                    (visit.steps_at, visit.leaves_at) = (now, now);
+                    visit.steps_at = now;
+                    visit.leaves_at = now;
                 }
             }
             Event::Confirmed { delivery, .. } => {
@@ -227,7 +229,8 @@ impl Visitor {
     }
 
     fn send(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
-        let (cluster, visit) = (&mut around.books.cluster, &mut self.visit);
+        let cluster = &mut around.books.cluster;
+        let visit = &mut self.visit;
         let Routine {
             queue,
             grouping,
@@ -254,7 +257,8 @@ impl Visitor {
                 group.or((grouping == Grouping::Exclusive).then_some("*")),
                 visit.id,
             );
-            let (id, body) = (MessageId::new(visit.id, number), number.to_be_bytes());
+            let id = MessageId::new(visit.id, number);
+            let body = number.to_be_bytes();
             let labels = Labels {
                 group,
                 ..Labels::default()

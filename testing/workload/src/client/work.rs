@@ -21,9 +21,9 @@ pub struct Work {
 impl Work {
     /// Returns the work on these links.
     pub fn new(senders: Vec<Out>, mut receivers: Vec<In>) -> Work {
-        receivers
-            .iter_mut()
-            .for_each(|input| input.transacted = true);
+        for input in receivers.iter_mut() {
+            input.transacted = true;
+        }
         Work {
             senders,
             receivers,
@@ -102,18 +102,20 @@ impl Work {
 
     /// Sets or clears the transaction for subsequent sends and settlements.
     pub(super) fn set_transaction(&mut self, tx: Option<&Tx>) {
-        self.senders.iter_mut().for_each(|out| out.tx = tx.cloned());
-        self.receivers
-            .iter_mut()
-            .for_each(|input| input.tx = tx.cloned());
+        for out in self.senders.iter_mut() {
+            out.tx = tx.cloned();
+        }
+        for input in self.receivers.iter_mut() {
+            input.tx = tx.cloned();
+        }
         self.tx = tx.cloned();
     }
 
     /// Leaves the current branch, which any connection may then complete at any time.
     pub(super) fn leave_branch(&mut self, around: &mut Around<'_>) {
-        self.take_returned()
-            .iter()
-            .for_each(|one| one.on_commit_possible(around));
+        for one in self.take_returned().iter() {
+            one.on_commit_possible(around);
+        }
         self.set_transaction(None);
     }
 
@@ -138,7 +140,8 @@ impl Work {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         if draw.chance(70) && !self.senders.is_empty() {
-            let (at, limit) = (draw.below(self.senders.len()), draw.range(1, 5));
+            let at = draw.below(self.senders.len());
+            let limit = draw.range(1, 5);
             self.senders[at].more(limit);
             self.senders[at].send(conn, limit, draw, around)?;
         }
@@ -217,7 +220,9 @@ impl Work {
             .iter()
             .all(|input| input.state == LinkState::Detached);
         if gone {
-            self.senders.iter_mut().for_each(|out| out.lost(around));
+            for out in self.senders.iter_mut() {
+                out.lost(around);
+            }
         }
         Ok(gone)
     }
@@ -228,16 +233,20 @@ impl Work {
         conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        self.senders.iter_mut().for_each(|out| out.lost(around));
-        self.receivers
-            .iter_mut()
-            .for_each(|input| input.end_with_session(true, around));
+        for out in self.senders.iter_mut() {
+            out.lost(around);
+        }
+        for input in self.receivers.iter_mut() {
+            input.end_with_session(true, around);
+        }
         conn.close(around)
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         self.set_transaction(None);
-        self.senders.iter_mut().for_each(|out| out.lost(around));
+        for out in self.senders.iter_mut() {
+            out.lost(around);
+        }
         for input in &mut self.receivers {
             input.end_with_session(false, around);
             input.state = LinkState::Detached;

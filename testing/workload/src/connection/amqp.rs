@@ -83,7 +83,9 @@ impl Amqp {
             (None, Outcome::Accepted) => DeliveryState::Accepted,
             (None, _) => DeliveryState::Released,
         };
-        let (role, last, state) = (Role::Receiver, Some(delivery), Some(state));
+        let role = Role::Receiver;
+        let last = Some(delivery);
+        let state = Some(state);
         let claim = Disposition {
             role,
             first: delivery,
@@ -121,7 +123,8 @@ impl Amqp {
         bytes: &[u8],
         tx: Option<&[u8]>,
     ) -> Result<bool, Lost> {
-        let (id, pieces) = (self.id(link)?, [Piece::Copy(bytes)]);
+        let id = self.id(link)?;
+        let pieces = [Piece::Copy(bytes)];
         if !self.client.sendable(id) || !self.client.fits(id, bytes.len()) {
             return Ok(false);
         }
@@ -401,8 +404,11 @@ impl Connection for Amqp {
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
         encode(message, &mut self.encoded);
-        let (id, sequence, settled) = (self.id(link)?, message.id.sequence, message.shape.settled);
-        let (client, pieces) = (&mut self.client, [Piece::Copy(&self.encoded)]);
+        let id = self.id(link)?;
+        let sequence = message.id.sequence;
+        let settled = message.shape.settled;
+        let client = &mut self.client;
+        let pieces = [Piece::Copy(&self.encoded)];
         let fits = client.fits(id, self.encoded.len());
         match (message.tx, message.numbering) {
             (None, Some(numbering)) if fits => client

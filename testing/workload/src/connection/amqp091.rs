@@ -611,9 +611,9 @@ impl Connection for Amqp091 {
     }
 
     fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {
-        self.consumers
-            .values_mut()
-            .for_each(|consumer| consumer.is_closing = true);
+        for consumer in self.consumers.values_mut() {
+            consumer.is_closing = true;
+        }
         self.write(
             0,
             Method::Close {

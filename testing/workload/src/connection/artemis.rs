@@ -100,8 +100,8 @@ impl Core {
                 confirmation_window: -1,
                 ..NewSession::default()
             };
-            (session.auto_commit_sends, session.auto_commit_acks) =
-                (channel != TRANSACTED, channel != TRANSACTED);
+            session.auto_commit_sends = channel != TRANSACTED;
+            session.auto_commit_acks = channel != TRANSACTED;
             session.pre_acknowledge = channel == PRE_ACKNOWLEDGED;
             core.write(
                 CONTROL_CHANNEL,
@@ -149,7 +149,8 @@ impl Core {
         };
         let asks = it.unacknowledged.len() < it.prefetch as usize
             && !std::mem::replace(&mut it.is_asking, true);
-        let (channel, bytes) = (it.channel, used as i32 + i32::from(asks));
+        let channel = it.channel;
+        let bytes = used as i32 + i32::from(asks);
         if bytes > 0 {
             self.write(
                 channel,
@@ -178,7 +179,8 @@ impl Core {
         }
         it.arriving.2.extend(bytes);
         if is_last {
-            (it.last_number, it.is_asking) = (it.last_number + 1, false);
+            it.last_number = it.last_number + 1;
+            it.is_asking = false;
             // The count includes this delivery, except for a browser.
             let earlier_deliveries = it.arriving.1 as u32 - u32::from(!it.browses);
             let mut delivery =
@@ -258,7 +260,9 @@ impl Core {
                     decision,
                     reason: error.clone().unwrap_or_default(),
                 });
-                error.into_iter().for_each(|error| self.finish(Some(error)));
+                for error in error {
+                    self.finish(Some(error));
+                }
             }
             (_, error @ Some(_)) => self.finish(error),
             (Pending::Nothing, _) => {}
@@ -289,7 +293,8 @@ impl Connection for Core {
         if !input.is_empty() {
             self.transport.received_ms = now_ms;
         }
-        let (mut bytes, mut used) = (std::mem::take(&mut self.input), 0);
+        let mut bytes = std::mem::take(&mut self.input);
+        let mut used = 0;
         bytes.extend(std::mem::take(input));
         // A broker that stops or stalls before it has read the handshake greets in OpenWire.
         if !self.is_open && !self.transport.is_finished && bytes.get(5..13) == Some(b"ActiveMQ") {
@@ -322,18 +327,16 @@ impl Connection for Core {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let (
-            Outgoing {
-                id,
-                shape,
-                labels,
-                times,
-                body,
-                ..
-            },
-            mut a,
-            mut b,
-        ) = (*message, Vec::new(), Vec::new());
+        let Outgoing {
+            id,
+            shape,
+            labels,
+            times,
+            body,
+            ..
+        } = *message;
+        let mut a = Vec::new();
+        let mut b = Vec::new();
         let (address, routing) = routed(self.senders.get(&link).ok_or_else(|| unknown_link(link))?);
         let mut properties = PropertyWriter::new(&mut a);
         properties.put(property::ROUTING_TYPE, Value::Byte(routing));
@@ -356,8 +359,9 @@ impl Connection for Core {
                 labels.closes_group.then(|| "-1".into()),
             ),
         ] {
-            text.into_iter()
-                .for_each(|text| properties.put_text(name, &[&text]));
+            for text in text {
+                properties.put_text(name, &[&text]);
+            }
         }
         let header = Header {
             address: Some(Text::new(address, &mut b)),
@@ -368,15 +372,13 @@ impl Connection for Core {
             properties: properties.finish(),
             ..Header::default()
         };
-        let (channel, responds, correlation) = (
-            if message.tx.is_some() {
-                TRANSACTED
-            } else {
-                PLAIN
-            },
-            !shape.settled,
-            0,
-        );
+        let channel = if message.tx.is_some() {
+            TRANSACTED
+        } else {
+            PLAIN
+        };
+        let responds = !shape.settled;
+        let correlation = 0;
         let last = if body.len() <= CHUNK_BYTES {
             Packet::Send {
                 message: Message { body, header },
@@ -421,11 +423,9 @@ impl Connection for Core {
             "a Core consumer cannot ask to be exclusive"
         );
         self.last_id += 1;
-        let ((address, routing), id, [a, b, c]) = (
-            routed(receiver.address),
-            self.last_id,
-            &mut <[Vec<u8>; 3]>::default(),
-        );
+        let (address, routing) = routed(receiver.address);
+        let id = self.last_id;
+        let [a, b, c] = &mut <[Vec<u8>; 3]>::default();
         let channel = if receiver.transacted {
             TRANSACTED
         } else if receiver.presettled {
@@ -443,10 +443,8 @@ impl Connection for Core {
             ),
             _ => (format!("{}-{id}", self.name), false),
         };
-        let (name, filter) = (
-            Text::new(&name, a),
-            receiver.selector.map(|text| Text::new(text, b)),
-        );
+        let name = Text::new(&name, a);
+        let filter = receiver.selector.map(|text| Text::new(text, b));
         let queue = NewQueue {
             address: Text::new(address, c),
             name,
@@ -532,7 +530,8 @@ impl Connection for Core {
             .unacknowledged
             .remove(&delivery)
             .ok_or("the delivery is already settled")?;
-        let (channel, responds) = (it.channel, it.confirms && tx.is_none());
+        let channel = it.channel;
+        let responds = it.confirms && tx.is_none();
         self.write(
             channel,
             &Packet::AcknowledgeOne {

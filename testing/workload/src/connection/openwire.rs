@@ -298,9 +298,9 @@ impl OpenWire {
             }
             (Pending::Login, _) => {
                 self.is_open = true;
-                self.failover
-                    .iter_mut()
-                    .for_each(|state| state.has_connected = true);
+                for state in self.failover.iter_mut() {
+                    state.has_connected = true;
+                }
                 let session_id = SessionId {
                     connection_id: self.id.as_str().into(),
                     value: SESSION,
@@ -337,10 +337,8 @@ impl OpenWire {
         };
         let pulls = consumer.prefetch == 0;
         if let Some(message) = &dispatch.message {
-            let (redeliveries, body) = (
-                message.redelivery_counter as u32,
-                message.content.unwrap_or_default(),
-            );
+            let redeliveries = message.redelivery_counter as u32;
+            let body = message.content.unwrap_or_default();
             let delivery = consumer.receive(link, &message.message_id, redeliveries, body);
             let is_retry = redeliveries > 0 && is_retried_by_broker(message);
             match self.present(delivery, is_retry, Event::Delivered) {
@@ -359,7 +357,8 @@ impl OpenWire {
         is_retry: bool,
         event: fn(Delivery) -> Event,
     ) -> Option<Poison> {
-        let (consumer, number) = (self.consumers.get_mut(&delivery.link)?, delivery.number);
+        let consumer = self.consumers.get_mut(&delivery.link)?;
+        let number = delivery.number;
         let poison = consumer.check(number, self.failover.as_ref().map(|state| &state.audit));
         let Some(poison) = poison.filter(|poison| !is_retry || *poison != Poison::RedeliveryLimit)
         else {
@@ -421,7 +420,8 @@ impl OpenWire {
         transaction.received[start..].sort_unstable();
         let transaction_id = Some(transaction.id(&self.id));
         for run in transaction.received[start..].chunk_by(|a, b| (a.0, a.1, a.2 + 1) == *b) {
-            let ((link, value, first), (.., last)) = (run[0], run[run.len() - 1]);
+            let (link, value, first) = run[0];
+            let (.., last) = run[run.len() - 1];
             let consumer = self
                 .consumers
                 .get_mut(&link)
@@ -491,10 +491,9 @@ impl OpenWire {
         if let Some(committed) = committed
             && let Some(transaction) = self.transactions.remove(tx)
         {
-            transaction
-                .received
-                .into_iter()
-                .for_each(|received| self.on_outcome(received, committed));
+            for received in transaction.received {
+                self.on_outcome(received, committed);
+            }
         }
     }
 
@@ -551,7 +550,8 @@ impl Connection for OpenWire {
     }
 
     fn open_sender(&mut self, link: u64, address: &str, _: Option<&Numbering>) -> Result<(), Lost> {
-        let (producer_id, destination) = (producer_id(&self.id, link), Some(destination(address)));
+        let producer_id = producer_id(&self.id, link);
+        let destination = Some(destination(address));
         self.commands.send(
             ProducerInfo {
                 producer_id,
@@ -660,8 +660,8 @@ impl Connection for OpenWire {
             .get_mut(&link)
             .ok_or_else(|| unknown_link(link))?;
         if std::mem::take(&mut consumer.wants_message) {
-            let (consumer_id, destination) =
-                (consumer.id(&self.id), Some(destination(&consumer.address)));
+            let consumer_id = consumer.id(&self.id);
+            let destination = Some(destination(&consumer.address));
             self.commands.send(
                 MessagePull {
                     consumer_id,
@@ -761,7 +761,8 @@ impl Connection for OpenWire {
                 return self.conclude(link, discharge.txn_id.to_vec(), operation);
             }
             Request::Recover(_) => {
-                let (operation, tx) = (Operation::Recover, Vec::new());
+                let operation = Operation::Recover;
+                let tx = Vec::new();
                 let info = TransactionInfo {
                     operation,
                     ..TransactionInfo::default()

@@ -82,8 +82,10 @@ impl Stomp {
     pub fn new(client_id: Option<&str>, idle_ms: u32, now_ms: u64) -> Stomp {
         let (frame, body, events, receipts, senders, subscriptions, transactions) =
             Default::default();
-        let (transport, mut decoder) = (Transport::new(idle_ms, now_ms), Decoder::default());
-        (decoder.version, decoder.limits.body_bytes) = (Version::V1_2, u64::MAX);
+        let transport = Transport::new(idle_ms, now_ms);
+        let mut decoder = Decoder::default();
+        decoder.version = Version::V1_2;
+        decoder.limits.body_bytes = u64::MAX;
         let mut stomp = Stomp {
             transport,
             decoder,
@@ -146,7 +148,8 @@ impl Stomp {
             Command::Error => {
                 let reason = self.frame.get("message").unwrap_or_default().to_owned();
                 if let Some(Pending::Send { link, sequence }) = pending {
-                    let (decision, reason) = (Decision::Rejected, reason.clone());
+                    let decision = Decision::Rejected;
+                    let reason = reason.clone();
                     self.events.push_back(Event::Outcome {
                         link,
                         sequence,
@@ -163,11 +166,10 @@ impl Stomp {
     }
 
     fn on_message(&mut self) {
-        let (id, count) = (
-            self.number("subscription"),
-            self.number("JMSXDeliveryCount")
-                .map_or(0, |count| count - 1),
-        );
+        let id = self.number("subscription");
+        let count = self
+            .number("JMSXDeliveryCount")
+            .map_or(0, |count| count - 1);
         let addressed = self
             .subscriptions
             .iter_mut()
@@ -321,15 +323,13 @@ impl Connection for Stomp {
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let (
-            id,
-            Receiver {
-                credit: prefetch,
-                presettled,
-                confirms,
-                ..
-            },
-        ) = (self.next_id(), *receiver);
+        let id = self.next_id();
+        let Receiver {
+            credit: prefetch,
+            presettled,
+            confirms,
+            ..
+        } = *receiver;
         let subscription = Subscription {
             id,
             prefetch,
@@ -396,7 +396,8 @@ impl Connection for Stomp {
             .unacknowledged
             .remove(&delivery)
             .ok_or("the delivery is already settled")?;
-        let (id, tx) = (subscription.id, tx.map(String::from_utf8_lossy));
+        let id = subscription.id;
+        let tx = tx.map(String::from_utf8_lossy);
         let pending = (subscription.confirms && tx.is_none()).then_some(Pending::Ack {
             link,
             subscription: id,
@@ -438,10 +439,8 @@ impl Connection for Stomp {
                 (Command::Begin, tx.clone(), Pending::Begin { link, tx })
             }
             Request::Discharge(discharge) => {
-                let (tx, commits) = (
-                    String::from_utf8_lossy(discharge.txn_id).into_owned(),
-                    !discharge.fail,
-                );
+                let tx = String::from_utf8_lossy(discharge.txn_id).into_owned();
+                let commits = !discharge.fail;
                 (
                     if commits {
                         Command::Commit

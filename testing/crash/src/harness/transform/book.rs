@@ -73,7 +73,8 @@ impl Book {
                     tx,
                     origins: origins.parse().ok()?,
                 };
-                (self.next, self.open) = (asked.counter + 1, Some(asked));
+                self.next = asked.counter + 1;
+                self.open = Some(asked);
             }
             ["yes"] => self.committed = self.open.take(),
             ["no"] => self.open = None,
@@ -97,7 +98,8 @@ impl Book {
         };
         let tx = tx.map_or("-".to_owned(), |tx| tx.to_string());
         self.put(&format!("ask {} {tx} {origins}\n", asked.counter))?;
-        (self.next, self.open) = (self.next + 1, Some(asked));
+        self.next += 1;
+        self.open = Some(asked);
         Ok(asked.counter)
     }
 

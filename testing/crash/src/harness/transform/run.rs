@@ -193,7 +193,8 @@ impl Run<'_> {
             let worker = self.spawn(role, number, 0)?;
             self.workers.push(worker);
         }
-        let (mut progress, mut seen) = (0, Instant::now());
+        let mut progress = 0;
+        let mut seen = Instant::now();
         loop {
             let life = 20 + self.random.number() % self.plan.life_ms;
             pause(Duration::from_millis(life));
@@ -205,7 +206,8 @@ impl Run<'_> {
                 }
                 self.all_alive()?;
                 if out >= progress + PROGRESS {
-                    (progress, seen) = (out, Instant::now());
+                    progress = out;
+                    seen = Instant::now();
                     break;
                 }
                 if seen.elapsed() > TIMEOUT {
@@ -274,7 +276,9 @@ impl Run<'_> {
             life,
             child,
         } = &mut self.workers[which];
-        let (role, number, life) = (*role, *number, *life + 1);
+        let role = *role;
+        let number = *number;
+        let life = *life + 1;
         if child.try_wait().is_ok_and(|ended| ended.is_some()) {
             return Ok(());
         }

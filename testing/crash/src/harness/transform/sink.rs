@@ -43,7 +43,9 @@ async fn drain(
         filtered: false,
     })?;
     let link = client::consumer(connection, OUT, client::exact_credit()).await?;
-    let (mut origins, mut confirmed, mut last_progress) = (HashMap::new(), 0, Instant::now());
+    let mut origins = HashMap::new();
+    let mut confirmed = 0;
+    let mut last_progress = Instant::now();
     while confirmed < depth {
         if last_progress.elapsed() > TIMEOUT {
             return Err(Broken::Refused(format!(
@@ -79,7 +81,8 @@ async fn drain(
                 confirmed: true,
                 tx: None,
             })?;
-            (confirmed, last_progress) = (confirmed + 1, Instant::now());
+            confirmed += 1;
+            last_progress = Instant::now();
         }
     }
     record(Event::Detach {

@@ -331,7 +331,8 @@ impl Worker<'_> {
             token: 1,
         };
         let out = wire.client.sender(session, &sender).map_err(misuse)?;
-        let (producer, control) = (self.link_number(), control.map_err(misuse)?);
+        let producer = self.link_number();
+        let control = control.map_err(misuse)?;
         let inbox = Inbox {
             run: self.options.run,
             ..Inbox::default()
@@ -364,7 +365,8 @@ impl Worker<'_> {
     /// Writes, and reads briefly. Flushes the history first, so that actions are recorded before their bytes are sent.
     fn turn(&mut self, open: &mut Open) -> Result<(), End> {
         self.writer.flush()?;
-        let (inbox, writer) = (&mut open.inbox, &mut self.writer);
+        let inbox = &mut open.inbox;
+        let writer = &mut self.writer;
         open.wire
             .turn(TURN, |client, event| inbox.take(client, event, writer))?;
         Ok(())
@@ -406,7 +408,8 @@ impl Worker<'_> {
         let Some(asked) = self.book.open else {
             return Ok(());
         };
-        let (broker, session) = (open.broker, self.session());
+        let broker = open.broker;
+        let session = self.session();
         let reply = self.ask(
             open,
             &Request::TxStatus(TxStatus {
@@ -504,7 +507,8 @@ impl Worker<'_> {
         if let Some(tx) = tx {
             self.writer.put(now_ns(), &Event::CommitSent { tx })?;
         }
-        let (broker, session) = (open.broker, self.session());
+        let broker = open.broker;
+        let session = self.session();
         match self.ask(
             open,
             &Request::TxCommit(TxCommit {

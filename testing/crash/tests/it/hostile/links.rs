@@ -126,7 +126,8 @@ pub(crate) fn too_many_links(run: &Run) {
 /// bound.
 pub(crate) fn storms_unread(run: &Run) {
     // Use enough channels and handles that none is reused within one turn of the broker, before it is free again.
-    let (mut sessions, mut links) = (Vec::new(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut links = Vec::new();
     let padding = ["x"; 100];
     for channel in 1..1000 {
         let begin = Begin {

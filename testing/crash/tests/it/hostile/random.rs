@@ -79,7 +79,8 @@ pub(crate) fn churn(run: &Run) {
     // Compare the minimum of three rounds at each end, to ignore fluctuations from the pair and the allocator. The test
     // detects leaks of 2 KiB per connection or more.
     let lowest = |rounds: &[u64]| rounds.iter().copied().min().unwrap_or(0);
-    let (first, last) = (lowest(&resident[..3]), lowest(&resident[ROUNDS - 3..]));
+    let first = lowest(&resident[..3]);
+    let last = lowest(&resident[ROUNDS - 3..]);
     let most = 2 * (EACH * (ROUNDS - 3)) as u64;
     assert!(
         last <= first + most,

@@ -6,7 +6,8 @@ use packhorse_postgres::Postgres;
 use std::time::Duration;
 
 fn campaign(database: Option<&Postgres>) {
-    let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
+    let dir = tempfile::tempdir().unwrap();
+    let (_, seed) = Random::from_environment(1);
     // The simulator checks the real limit, in virtual time.
     let figures = run(
         dir.path(),

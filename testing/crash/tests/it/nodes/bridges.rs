@@ -43,10 +43,8 @@ fn a_bridge_is_changed_live_and_kept_over_restarts() {
 #[test]
 fn a_reload_applies_the_bridges_of_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, b) = (
-        dir.path().join("a.toml"),
-        Node::new(dir.path(), "b").started(),
-    );
+    let file = dir.path().join("a.toml");
+    let b = Node::new(dir.path(), "b").started();
     let write = |rest| {
         std::fs::write(
             &file,
@@ -165,9 +163,9 @@ fn cuts_lose_and_double_nothing() {
         b.isolate();
     }
     b.heal();
-    ["q", "volatile", "large"]
-        .iter()
-        .for_each(|queue| a.await_depth(queue, 0));
+    for queue in ["q", "volatile", "large"].iter() {
+        a.await_depth(queue, 0);
+    }
     assert_eq!(judge([&sent], b.take("q", 5000)), NONE);
     assert_eq!(b.count("volatile", "depth"), 2000);
     assert!(

@@ -22,7 +22,8 @@ fn pair() -> (TempDir, Node, Node) {
 
 /// Runs a small version of `cargo xtask crash --nodes`.
 fn campaign(topology: Topology, nodes: usize) {
-    let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
+    let dir = tempfile::tempdir().unwrap();
+    let (_, seed) = Random::from_environment(1);
     let figures = run(
         dir.path(),
         Plan {

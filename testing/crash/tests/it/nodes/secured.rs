@@ -35,10 +35,8 @@ fn secured(dir: &Path, name: &str, authority: &Authority) -> Node {
 fn a_bridge_verifies_its_peer_and_has_the_permissions_of_its_user() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path());
-    let (mut a, b) = (
-        Node::new(dir.path(), "a").started(),
-        secured(dir.path(), "b", &authority).started(),
-    );
+    let mut a = Node::new(dir.path(), "a").started();
+    let b = secured(dir.path(), "b", &authority).started();
     b.cli("user add carrier --password-file ../password --allow open=send,create");
     a.cli("send open first");
     a.cli("send closed second");

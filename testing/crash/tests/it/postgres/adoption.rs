@@ -50,12 +50,11 @@ fn retry(at: &Process, mut request: impl FnMut() -> i32) -> i32 {
 #[ignore = "needs PostgreSQL"]
 fn a_node_that_dies_with_moving_messages_is_adopted_and_handed_back_on_postgres() {
     let site = Site::new();
-    let (mut a, b) = (
-        site.process("a")
-            .set("store.adopt_after_ms=0")
-            .started_as("ready"),
-        survivor(&site, "b"),
-    );
+    let mut a = site
+        .process("a")
+        .set("store.adopt_after_ms=0")
+        .started_as("ready");
+    let b = survivor(&site, "b");
     let load = is_full_size().then(|| site.load(&[&b]));
     // Node a cannot record that its messages have arrived, so they stay in state S.
     site.server.query(
@@ -81,7 +80,9 @@ fn a_node_that_dies_with_moving_messages_is_adopted_and_handed_back_on_postgres(
     received.extend(receive(&mut a.client(), 10));
     received.sort_unstable();
     assert_eq!(received, Vec::from_iter(0..40));
-    load.into_iter().for_each(|load| verify(load, &b));
+    for load in load {
+        verify(load, &b);
+    }
     site.server.until("SELECT count(*) = 0 FROM packhorse.ref");
 }
 
@@ -158,7 +159,9 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     );
     assert_eq!(in_doubt(), ["Z"]);
     assert_eq!(receive(&mut c.client(), 5), [2, 3, 10, 11, 30]);
-    load.into_iter().for_each(|load| verify(load, &c));
+    for load in load {
+        verify(load, &c);
+    }
 }
 
 #[test]
@@ -257,7 +260,8 @@ async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhor
             .xa_session()
             .await
     };
-    let (first, xid) = (session("ann", &a).await?, Xid::new(-7, "order", "")?);
+    let first = session("ann", &a).await?;
+    let xid = Xid::new(-7, "order", "")?;
     first.start(&xid).await?;
     first.producer(QUEUE).await?.send("text").await?;
     first.end(&xid).await?;

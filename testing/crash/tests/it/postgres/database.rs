@@ -28,7 +28,8 @@ pub(super) fn add_replica(site: &mut Site, synchronous_names: &str) -> Postgres 
 pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
     let [holder, _standby] =
         ["ready", "standby"].map(|state| site.process_at(url, "a").started_as(state));
-    let (load, mut client) = (site.load(&[&holder]), holder.client());
+    let load = site.load(&[&holder]);
+    let mut client = holder.client();
     let began = Instant::now();
     site.server.crash();
     // The restart takes the last second, or longer on a busy disk.
@@ -36,7 +37,8 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
     let outlasts_lease = seconds * 1000 > site.lease_ms;
     assert_eq!(holder.is("suspended"), outlasts_lease);
     site.server.launch();
-    let (lasted, is_closed) = (began.elapsed(), client.send(None, QUEUE, 0).is_err());
+    let lasted = began.elapsed();
+    let is_closed = client.send(None, QUEUE, 0).is_err();
     if is_closed && !outlasts_lease && lasted >= Duration::from_millis(site.lease_ms / 2) {
         verify(load, &holder);
         return false;
@@ -74,7 +76,8 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
         .process("a")
         .set("store.lease_ms=1h")
         .started_as("ready");
-    let (load, mut client) = (site.load(&[&holder]), holder.client());
+    let load = site.load(&[&holder]);
+    let mut client = holder.client();
     fill(&mut client, 0..1);
     replica.crash();
     let sending = std::thread::spawn(move || client.send(None, QUEUE, 1));
@@ -85,10 +88,8 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
             .query("SELECT block FROM packhorse.tip")
             .remove(0)
     };
-    let (mut visible, confirmed) = (
-        await_commit(),
-        holder.status()["store"]["last_durable_block"].take(),
-    );
+    let mut visible = await_commit();
+    let confirmed = holder.status()["store"]["last_durable_block"].take();
     for interruption in ["pg_cancel_backend", "pg_terminate_backend", "restart"] {
         if interruption == "restart" {
             site.server.crash();
@@ -138,8 +139,8 @@ fn a_synchronous_failover_loses_nothing_on_postgres() {
 fn a_rewound_database_stops_all_nodes_until_it_is_accepted_on_postgres() {
     let mut site = Site::new();
     let replica = add_replica(&mut site, "");
-    let ([mut holder, mut standby], mut other) =
-        (site.pair(), site.process("b").started_as("ready"));
+    let [mut holder, mut standby] = site.pair();
+    let mut other = site.process("b").started_as("ready");
     fill(&mut holder.client(), 0..3);
     await_replay(&site, &replica);
     replica.stop();

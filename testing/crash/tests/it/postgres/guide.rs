@@ -20,10 +20,8 @@ fn blocks(opening: &str) -> String {
 fn the_commands_of_the_guide_print_what_it_shows() {
     let site = Site::new();
     let curl = packhorse_postgres::find("curl").expect("needs curl");
-    let (psql, broker) = (
-        site.server.command("psql"),
-        packhorse_crash::serve(site.dir.path(), &[]),
-    );
+    let psql = site.server.command("psql");
+    let broker = packhorse_crash::serve(site.dir.path(), &[]);
     let folders = [&psql, &broker].map(|command| {
         std::path::absolute(Path::new(command.get_program()).parent().unwrap()).unwrap()
     });

@@ -23,10 +23,8 @@ fn site() -> Site {
 fn a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing_on_postgres() {
     let site = site();
     let proxy = site.server.proxy();
-    let (holder, standby) = (
-        site.process_at(&proxy.url(), "a").started_as("ready"),
-        site.process("a").started_as("standby"),
-    );
+    let holder = site.process_at(&proxy.url(), "a").started_as("ready");
+    let standby = site.process("a").started_as("standby");
     let mut load = site.load(&[&holder, &standby]);
     proxy.withhold(Withheld::Sync, BLOCK);
     holder.until("a block", |_| proxy.has_struck());
@@ -70,11 +68,10 @@ fn a_lost_or_late_block_or_claim_is_applied_once_on_postgres() {
 fn a_holder_without_its_database_closes_its_clients_before_the_claim_on_postgres() {
     let site = site();
     let proxy = site.server.proxy();
-    let (holder, standby) = (
-        site.process_at(&proxy.url(), "a").started_as("ready"),
-        site.process("a").started_as("standby"),
-    );
-    let (load, mut client) = (site.load(&[&holder, &standby]), holder.client());
+    let holder = site.process_at(&proxy.url(), "a").started_as("ready");
+    let standby = site.process("a").started_as("standby");
+    let load = site.load(&[&holder, &standby]);
+    let mut client = holder.client();
     proxy.set_cut(true);
     holder.until("the client is closed", |_| {
         client.turn(Duration::from_millis(10)).is_err()
@@ -228,7 +225,8 @@ fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
             node.client().recover().unwrap(),
             branches.iter().cloned().collect()
         );
-        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        let mut listed = Vec::new();
+        let mut after = Some(String::new());
         while let Some(cursor) = after {
             let page = node
                 .get(&format!("/api/v1/transactions?limit=40&after={cursor}"))

@@ -82,7 +82,8 @@ fn tls_is_verified_as_sslmode_says() {
     let site = Site::new();
     let [ours, other] =
         [(); 2].map(|()| Authority::new(tempfile::tempdir_in(&site.dir).unwrap().keep()));
-    let (server, client) = (ours.server(&["localhost"]), ours.client("packhorse"));
+    let server = ours.server(&["localhost"]);
+    let client = ours.client("packhorse");
     for (name, source) in [
         ("server.crt", &server.cert),
         ("server.key", &server.key),

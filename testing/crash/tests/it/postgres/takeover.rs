@@ -58,11 +58,9 @@ fn sigterm_hands_the_node_over_at_once_on_postgres() {
             .unwrap()
             .contains("failover can lose confirmed messages")
     );
-    let (load, port, id) = (
-        site.load(&[&holder, &standby]),
-        holder.amqp().port(),
-        holder.status()["broker_id"].take(),
-    );
+    let load = site.load(&[&holder, &standby]);
+    let port = holder.amqp().port();
+    let id = holder.status()["broker_id"].take();
 
     holder.signal(Signal::TERM);
     let stopped = Instant::now();

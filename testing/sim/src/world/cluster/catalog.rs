@@ -38,7 +38,8 @@ impl Operator {
     }
 
     pub(super) fn change(&mut self, world: &mut World, draw: &mut Draw) {
-        let (host, change) = (draw.below(world.hosts.len()), Change::draw(draw));
+        let host = draw.below(world.hosts.len());
+        let change = Change::draw(draw);
         let kept = if let Change::Keep(name) = &change {
             Some(name.clone())
         } else {
@@ -119,7 +120,8 @@ pub(super) fn difference(world: &mut World) -> Option<String> {
 }
 
 fn definitions(world: &mut World, host: usize) -> Option<Definitions> {
-    let (mut all, limit) = (Definitions::new(), 1_000);
+    let mut all = Definitions::new();
+    let limit = 1_000;
     for shard in 0..world.hosts[host].setup.shards {
         let Reply::Queues(page) =
             world.ask(host, shard, Command::QueueList { after: None, limit })?

@@ -40,7 +40,8 @@ impl Replacement {
 
     /// Takes the next step. Returns whether the new node is starting.
     pub(super) fn advance(&mut self, world: &mut World) -> bool {
-        let (host, count) = (self.host, world.hosts.len());
+        let host = self.host;
+        let count = world.hosts.len();
         match &self.step {
             Step::Waiting
                 if world.hosts[count - 1].setup.joins_at_us <= world.now_us && is_meshed(world) =>
@@ -107,18 +108,15 @@ fn retire(world: &mut World, host: usize) {
     world.note(|_| format!("node {host} is drained and loses its disk"));
     world.die(host, crate::seam::Death::Kill);
     let machine = &mut world.hosts[host];
-    (machine.starts_at, machine.disk) = (None, Some(SimDisk::new(world.draw.number())));
+    machine.starts_at = None;
+    machine.disk = Some(SimDisk::new(world.draw.number()));
     let seeds: Vec<_> = (0..count)
         .filter(|other| *other != host)
         .map(address_of)
         .collect();
-    machine
-        .setup
-        .node
-        .network
-        .cluster
-        .iter_mut()
-        .for_each(|cluster| cluster.seeds.clone_from(&seeds));
+    for cluster in machine.setup.node.network.cluster.iter_mut() {
+        cluster.seeds.clone_from(&seeds);
+    }
 }
 
 /// Asks for a drain, which a restart may have ended, and returns whether it is complete.

@@ -55,7 +55,8 @@ impl Script {
     pub fn branch(&mut self) -> Branch {
         let tx = self.world.books.tx();
         let name = Name::new(tx, self.host);
-        let (xid, broker) = (name.name(), host_name(self.host));
+        let xid = name.name();
+        let broker = host_name(self.host);
         let book = self.world.book;
         self.world.books.put(
             book,
@@ -128,7 +129,8 @@ impl Script {
 
     /// Acknowledges a delivery in a transaction.
     pub fn accept_in(&mut self, tx: &Tx, receiver: Receiver, delivery: u32) {
-        let (tx, verdict) = (Some(tx.clone()), Verdict::Accept);
+        let tx = Some(tx.clone());
+        let verdict = Verdict::Accept;
         self.order(
             receiver.who,
             Order::Decide {
@@ -191,11 +193,10 @@ impl Script {
     pub fn operate(&mut self, command: Command) -> Option<Reply> {
         // The reply arrives only once the command is durable.
         self.world.asked += 1;
-        let (id, now) = (
-            self.world.asked,
-            self.world.hosts[self.host].now(self.world.now_us),
-        );
-        let (mut effects, starts) = (Vec::new(), self.machine().starts());
+        let id = self.world.asked;
+        let now = self.world.hosts[self.host].now(self.world.now_us);
+        let mut effects = Vec::new();
+        let starts = self.machine().starts();
         let Some(process) = &mut self.world.hosts[self.host].process else {
             self.fail("the broker does not run")
         };
@@ -218,7 +219,8 @@ impl Script {
     /// Decides a branch heuristically, as an operator. Returns whether that succeeded, or `None` if the process ended
     /// before the reply.
     pub fn decide_by_operator(&mut self, branch: &Branch, commit: bool) -> Option<bool> {
-        let (xid, book) = (branch.0.name.name(), self.world.book);
+        let xid = branch.0.name.name();
+        let book = self.world.book;
         self.world.books.put(
             book,
             &Event::Decide {
@@ -258,11 +260,9 @@ impl Script {
     /// work in the queue. Returns the number of deleted messages, or the code of the refusal.
     pub fn delete(&mut self, queue: &str, by_force: bool) -> Result<u64, &'static str> {
         self.operations += 1;
-        let (operation, full, book) = (
-            self.operations,
-            queue_name(self.host, queue),
-            self.world.book,
-        );
+        let operation = self.operations;
+        let full = queue_name(self.host, queue);
+        let book = self.world.book;
         let event = |messages| Event::Purge {
             operation,
             queue: &full,

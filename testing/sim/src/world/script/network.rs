@@ -83,9 +83,9 @@ impl Script {
             !held.0.is_empty(),
             "broker {from} is not connected to broker {to}"
         );
-        held.0
-            .iter()
-            .for_each(|stream| self.world.net.pause(*stream, Way::ToClient, true));
+        for stream in held.0.iter() {
+            self.world.net.pause(*stream, Way::ToClient, true);
+        }
         held
     }
 
@@ -131,7 +131,8 @@ impl Script {
         };
         self.until("the broker dials", |script| newest(script).is_some());
         let (stream, _) = newest(self).expect("it has dialed");
-        let (net, now_us) = (&mut self.world.net, self.world.now_us);
+        let net = &mut self.world.net;
+        let now_us = self.world.now_us;
         let sent = net.send(now_us, stream, Way::ToBroker, bytes.to_vec());
         let ended = then_close
             .then(|| net.end(now_us, stream, Way::ToBroker))

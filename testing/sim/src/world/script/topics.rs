@@ -43,12 +43,9 @@ impl Script {
 
     /// Starts a publisher of probe messages, which the oracle ignores, until they reach all subscriptions.
     pub fn probe(&mut self) -> Who {
-        self.world
-            .books
-            .topics
-            .listeners
-            .iter_mut()
-            .for_each(|listener| listener.reached_from.clear());
+        for listener in self.world.books.topics.listeners.iter_mut() {
+            listener.reached_from.clear();
+        }
         self.publisher(1)
     }
 

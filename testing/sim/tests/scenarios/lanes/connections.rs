@@ -130,11 +130,9 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
     run(seed, &bridged(8), |script| {
         let sender = producer(script, Q);
         for cut in 0..cuts {
-            let (sent, stored) = (
-                traffic(script.at(A)).sent_total,
-                cut * PER_CUT + script.draw(0, PER_CUT - 1),
-            );
-            (0..PER_CUT).for_each(|_| {
+            let sent = traffic(script.at(A)).sent_total;
+            let stored = cut * PER_CUT + script.draw(0, PER_CUT - 1);
+            for _ in 0..PER_CUT {
                 script.send_shaped(
                     sender,
                     Shape {
@@ -142,7 +140,7 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
                         ..Shape::default()
                     },
                 )
-            });
+            }
             eventually(script, "the lane reaches the next cut", |script| {
                 counts(script.at(B), Q).0 >= stored && traffic(script.at(A)).sent_total > sent
             });
@@ -162,10 +160,8 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
             });
         }
         await_counts(script, Q, (0, 0));
-        let (connects, reclaimed) = (
-            bridge(script).connects_total,
-            traffic(script).reclaimed_total,
-        );
+        let connects = bridge(script).connects_total;
+        let reclaimed = traffic(script).reclaimed_total;
         println!("{connects} connections, {reclaimed} messages reclaimed and sent again");
         assert!(reclaimed >= cuts / 2, "the cuts hit transfers");
         assert_fresh(&script.at(B).drain(Q), 0..cuts * PER_CUT);

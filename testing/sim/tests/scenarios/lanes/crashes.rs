@@ -151,8 +151,8 @@ fn both_brokers_die_at_two_hundred_random_points() {
             let mut order = [A, B];
             script.shuffle(&mut order);
             for host in order {
-                let (delay_us, death) =
-                    (script.draw(0, MS), Death::ALL[script.draw(0, 4) as usize]);
+                let delay_us = script.draw(0, MS);
+                let death = Death::ALL[script.draw(0, 4) as usize];
                 script.wait(delay_us);
                 script.at(host).kill(death);
             }

@@ -53,7 +53,8 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
     const STAYS: usize = 1_200;
     run(14, &cluster(2), |script| {
         let sender = fill(script, Q, BACKLOG);
-        let (began_us, mut consumed) = (script.now_us(), [0; 2]);
+        let began_us = script.now_us();
+        let mut consumed = [0; 2];
         for stay in 0..STAYS {
             // The consumer prefetches more than it accepts, so each stay at B leaves messages that A could claim.
             let (who, receiver) = consumer(script.at(stay % 2), Q, 2 * PER_STAY as u32);
@@ -75,10 +76,8 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
             "no message returns while the consumer alternates"
         );
         script.wait(2 * SECOND);
-        let (sent, returned) = (
-            traffic(script.at(A)).sent_total,
-            traffic(script.at(B)).sent_total,
-        );
+        let sent = traffic(script.at(A)).sent_total;
+        let returned = traffic(script.at(B)).sent_total;
         println!("consumed at A and B: {consumed:?}; {sent} transfers to B, {returned} back");
         assert!(
             consumed
@@ -86,7 +85,8 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
                 .all(|count| *count >= STAYS / 2 * PER_STAY * 95 / 100),
             "{consumed:?}"
         );
-        let (at_a, at_b) = (counts(script.at(A), Q).0, counts(script.at(B), Q).0);
+        let at_a = counts(script.at(A), Q).0;
+        let at_b = counts(script.at(B), Q).0;
         assert_eq!(
             (at_a, at_b),
             (BACKLOG as u64, 0),
@@ -113,9 +113,9 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
 #[test]
 fn a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
     let mut nodes = cluster(2);
-    nodes
-        .iter_mut()
-        .for_each(|node| node.network.lanes.return_delay_ms = 0);
+    for node in nodes.iter_mut() {
+        node.network.lanes.return_delay_ms = 0;
+    }
     run(14, &nodes, |script| {
         fill(script, Q, 1);
         let max_bounces = usize::from(LaneOptions::default().max_bounces);
@@ -152,9 +152,9 @@ fn demand_does_not_outlive_its_consumer() {
 #[test]
 fn delivery_counts_and_attempts_travel_with_the_message() {
     run_on_demand(20, |script| {
-        [B, A]
-            .into_iter()
-            .for_each(|host| script.at(host).create(Q, 4));
+        for host in [B, A] {
+            script.at(host).create(Q, 4);
+        }
         fill(script, Q, 1);
         for (host, deliveries) in [A, A, B, B].into_iter().zip(0..) {
             let (who, receiver) = consumer(script.at(host), Q, 1);
@@ -240,15 +240,16 @@ fn demand_converges_after_a_storm_of_consumers() {
         script.wait(SECOND);
         let before = tables(script);
 
-        let (mut open, mut peak_credit) = (Vec::new(), 0);
+        let mut open = Vec::new();
+        let mut peak_credit = 0;
         for _ in 0..STORM_MS {
             // Each consumer leaves in the millisecond after its attach is answered.
             let attached: Vec<Receiver> = open
                 .extract_if(.., |receiver| script.is_attached(*receiver))
                 .collect();
-            attached
-                .into_iter()
-                .for_each(|receiver| script.detach(receiver));
+            for receiver in attached {
+                script.detach(receiver);
+            }
             open.extend(clients.iter().map(|who| script.at(B).consumer(*who, Q, 10)));
             assert!(
                 open.len() <= 100 * CONSUMERS_PER_MS,
@@ -262,8 +263,9 @@ fn demand_converges_after_a_storm_of_consumers() {
         script.until("the last consumers attach", |script| {
             open.iter().all(|receiver| script.is_attached(*receiver))
         });
-        open.into_iter()
-            .for_each(|receiver| script.detach(receiver));
+        for receiver in open {
+            script.detach(receiver);
+        }
 
         script.wait(SECOND);
         assert!(clients.iter().all(|who| script.is_there(*who)));
@@ -321,7 +323,8 @@ fn a_message_that_has_moved_before_blocks_no_fresh_ones() {
         let first = fill(script, Q, 5);
         pull(script.at(B), 5, 0);
         fill(script, Q, 20);
-        let (began_us, producer) = (script.now_us(), script.number_of(first));
+        let began_us = script.now_us();
+        let producer = script.number_of(first);
         let (moved, fresh): (Vec<_>, Vec<_>) = consume(script.at(C), Q, 25, 25)
             .into_iter()
             .partition(|got| got.producer == producer);

@@ -16,14 +16,12 @@ fn publish(
     (persistent, transacted): (bool, bool),
 ) {
     let session = u128::from(script.now_us()).to_be_bytes();
-    let (who, shape) = (
-        script.client_of(session, 1),
-        Shape {
-            size,
-            persistent,
-            ..Shape::default()
-        },
-    );
+    let who = script.client_of(session, 1);
+    let shape = Shape {
+        size,
+        persistent,
+        ..Shape::default()
+    };
     let senders: Vec<Sender> = queues
         .iter()
         .map(|queue| script.producer(who, queue))
@@ -36,16 +34,18 @@ fn publish(
             .zip(1..)
         {
             let tx = script.coordinator(control).declare();
-            batch
-                .iter()
-                .for_each(|sender| script.send_shaped_in(&tx, *sender, shape));
+            for sender in batch.iter() {
+                script.send_shaped_in(&tx, *sender, shape);
+            }
             assert_eq!(
                 script.coordinator(control).commit_as(&tx, number),
                 Some(true)
             );
         }
     } else {
-        messages.for_each(|sender| script.send_shaped(sender, shape));
+        for sender in messages {
+            script.send_shaped(sender, shape);
+        }
         eventually(script, "all is confirmed", |script| {
             senders
                 .iter()
@@ -56,10 +56,9 @@ fn publish(
 
 /// Limits the queues at even positions to half of `count` at B.
 fn limit_half(script: &mut Script, queues: &[&str], count: u64) {
-    queues
-        .iter()
-        .step_by(2)
-        .for_each(|queue| limit(script.at(B), queue, max_messages(count / 2)));
+    for queue in queues.iter().step_by(2) {
+        limit(script.at(B), queue, max_messages(count / 2));
+    }
 }
 
 /// Waits until A has sent all but `kept` messages of a queue.
@@ -84,10 +83,9 @@ fn assert_half_are_full(script: &mut Script, queues: &[&str], count: u64, window
         );
         assert_eq!(counts(script.at(B), queue), (count - kept, 0));
     }
-    queues
-        .iter()
-        .rev()
-        .for_each(|queue| assert_fresh(&consume(script, queue, count as usize, 10), 0..count));
+    for queue in queues.iter().rev() {
+        assert_fresh(&consume(script, queue, count as usize, 10), 0..count);
+    }
 }
 
 fn half_are_full(
@@ -117,9 +115,9 @@ fn for_each_setting(mut scenario: impl FnMut(u64, &[&str], (bool, bool), u32)) {
     let settings = KINDS
         .into_iter()
         .flat_map(|kind| [1, 10, 1_000].map(|window| (kind, window)));
-    settings
-        .zip(660..)
-        .for_each(|((kind, window), seed)| scenario(seed, &queues, kind, window));
+    for ((kind, window), seed) in settings.zip(660..) {
+        scenario(seed, &queues, kind, window);
+    }
 }
 
 /// Fault scenario FS-66.
@@ -138,8 +136,10 @@ fn a_slow_consumer_does_not_slow_another_queue() {
     for kind in KINDS {
         run(67, &bridged(1), |script| {
             limit(script.at(B), OTHER, max_messages(5));
-            let ((_, fast), (_, slow)) = (consumer(script, Q, 100), consumer(script, OTHER, 1));
-            let (began_us, mut fast_us) = (script.now_us(), None);
+            let (_, fast) = consumer(script, Q, 100);
+            let (_, slow) = consumer(script, OTHER, 1);
+            let began_us = script.now_us();
+            let mut fast_us = None;
             publish(script.at(A), &[Q, OTHER], 100, 5 << 10, kind);
             for taken in 1..=100 {
                 script.wait(100 * MS);
@@ -217,7 +217,8 @@ fn producers_are_blocked_only_by_their_own_broker() {
         limit(script.at(B), Q, max_messages(10));
         limit(script.at(A), Q, max_messages(100));
         let who = script.client();
-        let (limited, free) = (script.producer(who, Q), script.producer(who, OTHER));
+        let limited = script.producer(who, Q);
+        let free = script.producer(who, OTHER);
         send(script, limited, 110);
         await_counts(script, Q, (100, 0));
         send(script, free, 50);
@@ -285,7 +286,8 @@ fn a_backlog_twenty_times_the_memory_moves_in_order() {
 fn data_flows_within_its_credit_while_control_frames_are_not_read() {
     run(82, &bridged(1_000), |script| {
         let (sender, _, receiver) = open_lane(script, 200);
-        let (held, began_us) = (script.hold(B, A), script.now_us());
+        let held = script.hold(B, A);
+        let began_us = script.now_us();
         let mut longest_us = 0;
         for number in 1..=100 {
             let due_us = began_us + (number as u64 - 1) * 100 * MS;
@@ -329,14 +331,12 @@ mod long {
         kind: (bool, bool),
         window: u32,
     ) -> u64 {
-        let (queues, began_us) = (
-            Vec::from_iter(queues.iter().copied().step_by(2)),
-            script.now_us(),
-        );
+        let queues = Vec::from_iter(queues.iter().copied().step_by(2));
+        let began_us = script.now_us();
         publish(script.at(A), &queues, COUNT, SIZE, kind);
-        queues
-            .iter()
-            .for_each(|queue| await_lane(script, queue, kept, window));
+        for queue in queues.iter() {
+            await_lane(script, queue, kept, window);
+        }
         script.now_us() - began_us
     }
 
@@ -345,10 +345,12 @@ mod long {
     fn fast_lanes_keep_ninety_percent_of_their_throughput_beside_fifty_full_queues() {
         let mut percentages = Vec::new();
         for_each_setting(|seed, queues, kind, window| {
-            let (mut alone_us, mut beside_full_us, mut nodes) = (0, 0, bridged(window));
-            nodes
-                .iter_mut()
-                .for_each(|node| node.memory_bytes = Some(MEMORY_BYTES));
+            let mut alone_us = 0;
+            let mut beside_full_us = 0;
+            let mut nodes = bridged(window);
+            for node in nodes.iter_mut() {
+                node.memory_bytes = Some(MEMORY_BYTES);
+            }
             // A few slow flushes distort a short run, so it is repeated with other seeds.
             for run in 0.. {
                 if alone_us >= 3 * SECOND {

@@ -23,10 +23,8 @@ fn sent(script: &mut Script) -> [u64; 2] {
 fn each_broker_gets_the_half_that_its_consumer_selects() {
     run_on_demand(16, |script| {
         script.color_messages(false);
-        let (remote, local) = (
-            selecting(script.at(B), "green"),
-            selecting(script.at(A), "red"),
-        );
+        let remote = selecting(script.at(B), "green");
+        let local = selecting(script.at(A), "red");
         // The local half does not wait for the peer.
         let held = script.hold(B, A);
         fill(script, Q, 200);

@@ -47,7 +47,8 @@ fn a_message_that_the_target_never_takes_stays_and_delays_no_other() {
     run(2, &nodes, |script| {
         let sender = producer(script, Q);
         send_all(script, sender, mixed(300, |n| n == 7));
-        let (began_us, (_, receiver)) = (script.now_us(), consumer(script.at(B), Q, 400));
+        let began_us = script.now_us();
+        let (_, receiver) = consumer(script.at(B), Q, 400);
         assert_fresh(&accept(script, receiver, 299), (0..300).filter(|n| *n != 7));
         assert!(script.now_us() - began_us < 200 * MS);
         await_counts(script.at(A), Q, (1, 0));
@@ -87,9 +88,9 @@ fn a_refused_lane_keeps_its_messages_while_others_go_on() {
     let mut nodes = bridged(1);
     nodes[B].auto_create = false;
     run(73, &nodes, |script| {
-        ["DLQ", OTHER]
-            .into_iter()
-            .for_each(|queue| script.at(B).create(queue, 0));
+        for queue in ["DLQ", OTHER] {
+            script.at(B).create(queue, 0);
+        }
         [Q, OTHER]
             .into_iter()
             .for_each(|queue| _ = fill(script.at(A), queue, 10));
@@ -110,9 +111,9 @@ fn the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
     let mut nodes = bridged(100);
     nodes[B].auto_create = false;
     run(74, &nodes, |script| {
-        ["DLQ", Q, OTHER]
-            .into_iter()
-            .for_each(|queue| script.at(B).create(queue, 0));
+        for queue in ["DLQ", Q, OTHER] {
+            script.at(B).create(queue, 0);
+        }
         let (sender, who, receiver) = open_lane(script, 10);
         script.hold(B, A);
         send(script, sender, 10);

@@ -74,11 +74,10 @@ fn a_rolled_back_message_returns_to_its_position_after_the_delay() {
         run(59, std::slice::from_ref(&setup), |script| {
             fill(script, Q, 5);
             let (who, receiver) = consumer(script, Q, 1);
-            let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (
-                script.coordinator(control).begin(&branch),
-                script.receive(receiver, 0, 1),
-            );
+            let control = script.control(who);
+            let branch = script.branch();
+            let tx = script.coordinator(control).begin(&branch);
+            let first = script.receive(receiver, 0, 1);
             script.accept_in(&tx, receiver, first[0].delivery);
             script
                 .coordinator(control)
@@ -136,11 +135,10 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             let due = script.now_us() + 10 * SECOND;
             fill(script, Q, 1);
             let (who, receiver) = consumer(script, Q, 1);
-            let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (
-                script.coordinator(control).begin(&branch),
-                script.receive(receiver, 0, 1),
-            );
+            let control = script.control(who);
+            let branch = script.branch();
+            let tx = script.coordinator(control).begin(&branch);
+            let first = script.receive(receiver, 0, 1);
             script.accept_in(&tx, receiver, first[0].delivery);
             script
                 .coordinator(control)

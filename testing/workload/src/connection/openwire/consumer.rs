@@ -291,7 +291,9 @@ mod tests {
 
     #[test]
     fn the_audit_suppresses_only_what_was_consumed() {
-        let (mut audit, mut before, mut after) = (Audit::new(), consumer(false), consumer(false));
+        let mut audit = Audit::new();
+        let mut before = consumer(false);
+        let mut after = consumer(false);
         let consumed = receive(&mut before, 1, 0);
         receive(&mut before, 2, 0);
         before.remove(consumed, Some(&mut audit));
