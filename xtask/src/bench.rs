@@ -159,6 +159,7 @@ fn build(root: &Path, wanted: &Wanted) -> Result<PathBuf, String> {
     if wanted.program == "packhorse-bench" {
         build.args(["--package", "packhorse"]);
     }
+
     command::watch(&mut build)?;
     Ok(workspace::Metadata::read(root)?
         .target

@@ -162,6 +162,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         }
         return Ok(());
     }
+
     let done = parts.iter().map(|(name, line)| {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let run = || crate::run_task(&words[0], &words[1..]).map(|()| Outcome::one());
@@ -179,6 +180,7 @@ fn select(mut arguments: Vec<String>) -> Result<Vec<(&'static str, String)>, Str
     {
         return Err(format!("there is no part `{unknown}`\n\n{USAGE}"));
     }
+
     let parts = PARTS
         .iter()
         .filter(|(name, ..)| arguments.is_empty() || arguments.iter().any(|word| word == name));

@@ -139,6 +139,7 @@ fn affected(metadata: &Metadata, file: &str) -> Vec<String> {
             .map(|package| package.name.clone())
             .collect();
     }
+
     let enclosing = metadata
         .members()
         .filter(|package| Path::new(file).starts_with(&package.folder));

@@ -108,6 +108,7 @@ pub(crate) fn run(command: &mut Command, logs: &Path, name: &str) -> Result<Fini
         .stderr(err)
         .status()
         .map_err(|error| format!("`{program}` does not start: {error}"))?;
+
     let bytes =
         fs::read(&log).map_err(|error| format!("cannot read {}: {error}", log.display()))?;
     let output = String::from_utf8_lossy(&bytes).into_owned();
@@ -184,6 +185,7 @@ mod tests {
             output,
             log: PathBuf::from("x.log"),
         };
+
         let tail = finished.tail();
         assert!(
             tail.starts_with("(5 lines more in x.log)\nline 5\n"),

@@ -62,6 +62,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if !verifies {
         return Ok(());
     }
+
     let mut report = verify::Report::default();
     report.packages(&packages);
     report.sources(&root, &target, &profile);

@@ -79,6 +79,7 @@ pub(crate) fn watch(kind: &str, report: &Path, program: &mut Command) -> Result<
         fs::create_dir_all(folder)
             .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     }
+
     let _ = fs::remove_file(report);
     let ended = command::watch(program.arg("--report").arg(report));
     // One that found something is kept as well; one that never came to a verdict has nothing to keep.

@@ -62,10 +62,12 @@ fn main() -> ExitCode {
         eprint!("{USAGE}");
         return ExitCode::from(2);
     };
+
     if matches!(rest, [flag] if flag == "--help" || flag == "-h") {
         print!("{}", usage(task));
         return ExitCode::SUCCESS;
     }
+
     let run = if rustc_wrapper::is_current_process() {
         rustc_wrapper::run
     } else {

@@ -53,6 +53,7 @@ fn words(line: &str) -> Vec<String> {
             c => word.get_or_insert_default().push(c),
         }
     }
+
     words.extend(word);
     words
 }

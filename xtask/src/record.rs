@@ -41,10 +41,12 @@ impl Record {
         for (name, tests) in object("members") {
             record.members.insert(name, tests.as_u64().unwrap_or(0));
         }
+
         if let Some(started) = value["started"].as_array() {
             let names = started.iter().filter_map(Value::as_str);
             record.started = names.map(str::to_owned).collect();
         }
+
         for (name, status) in object("clients") {
             let status = status.as_str().unwrap_or_default();
             record.clients.insert(name, status.to_owned());

@@ -82,6 +82,7 @@ pub(crate) fn run(rustc: &str, arguments: &[String]) -> Result<(), String> {
             .iter()
             .flatten()
             .any(|name| OPTIMIZED.contains(&name.as_str()));
+
     // A lint fails the step `clippy`, and must not keep the tests from running.
     let (program, linting) = if is_named(LINTING) {
         ("clippy-driver", &[rustc, "--cap-lints=warn"][..])

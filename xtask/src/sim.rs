@@ -78,6 +78,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         let state_folder = selection.map_or(FOLDER, |(_, folder)| folder);
         sim.arg("--dir").arg(target.join(state_folder));
     }
+
     sim.args(&rest).current_dir(&root);
     if !(is_campaign && record) {
         return command::watch(&mut sim);

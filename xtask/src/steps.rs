@@ -400,6 +400,7 @@ fn tidy_rules(context: &mut Context) -> Result<Outcome, String> {
             ..Outcome::default()
         });
     }
+
     let report = tidy::check(&context.root, &context.metadata)?;
     let failed = report.failed();
     Ok(Outcome {
@@ -621,6 +622,7 @@ mod tests {
                 .failed,
             1
         );
+
         summary(finished(false, "12 passed, 0 failed")).expect_err("it ended with a failure");
         summary(finished(true, "11 passed, 1 failed")).expect_err("it claims success");
         summary(finished(true, "0 passed, 0 failed")).expect_err("nothing ran");
@@ -669,6 +671,7 @@ mod tests {
                 })
             },
         };
+
         let metadata = Metadata {
             packages: Vec::new(),
             target: PathBuf::new(),

@@ -239,6 +239,7 @@ fn print_table(done: &[Done], total: Duration) -> u64 {
                 "FAILED".to_owned()
             }
         };
+
         println!(
             "{:<14}{:>9.1}  {result}",
             step.name,
@@ -320,6 +321,7 @@ mod tests {
             took: Duration::ZERO,
             result,
         };
+
         assert_eq!(
             print_table(
                 &[step(Ok(outcome)), step(Err("no".to_owned()))],

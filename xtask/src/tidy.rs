@@ -155,11 +155,13 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Report, String> 
         metadata,
     };
     let mut results = Vec::new();
+
     for (rule, check) in RULES {
         let findings = check(&tree)
             .unwrap_or_else(|error| vec![Finding::new("tidy", error, "Mend that first.")]);
         results.push((*rule, findings));
     }
+
     Ok(Report {
         results,
         notes: String::new(),
@@ -182,6 +184,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             "note: no complete run of `cargo xtask test` yet, so it is not known what it covers\n",
         ),
     }
+
     print!("{}", report.text());
     match report.failed() {
         0 => Ok(()),

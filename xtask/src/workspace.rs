@@ -38,6 +38,7 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
             String::from_utf8_lossy(&output.stderr).trim()
         ));
     }
+
     Ok(String::from_utf8_lossy(&output.stdout)
         .trim_end()
         .to_owned())
@@ -173,6 +174,7 @@ impl Metadata {
             self.packages.iter().map(|p| (p.id.as_str(), p)).collect();
         let mut names = BTreeSet::new();
         let mut open = vec![package];
+
         while let Some(package) = open.pop() {
             for linked in package
                 .linked

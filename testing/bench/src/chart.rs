@@ -43,6 +43,7 @@ fn render(panels: &[Panel<'_>]) -> String {
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}' \
          font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
+
     for (index, panel) in panels.iter().enumerate() {
         let x = index % COLUMNS * PANEL_WIDTH + 10;
         let y = index / COLUMNS * panel_height + ROW_HEIGHT;
@@ -62,6 +63,7 @@ fn render_panel(Panel { title, bars }: &Panel<'_>) -> String {
         .map(|(_, value)| *value)
         .fold(f64::MIN_POSITIVE, f64::max);
     let mut svg = format!("<text font-weight='bold'>{}</text>\n", escape(title));
+
     for (row, &(name, value)) in bars.iter().enumerate() {
         let y = (row + 1) * ROW_HEIGHT;
         let width = (value / largest * BAR_WIDTH).max(1.0);

@@ -56,6 +56,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             rows.push(format!("| {mode}, {size} B | {cells} |"));
         }
     }
+
     println!(
         "\n| Case | msg/s | fe2o3 msg/s | Ratio (target ≥ 2) | CPU µs/msg | fe2o3 CPU µs/msg | Ratio (target ≤ 0.5) |"
     );
@@ -94,12 +95,14 @@ fn run_round(
         arguments: Vec::new(),
     }
     .start(dir.path(), &[])?;
+
     let numbers = [
         size.to_string(),
         options.seconds.to_string(),
         options.workers.to_string(),
     ];
     let mut by_mode = [Samples::default(); MODES.len()];
+
     for (index, library) in LIBRARIES
         .into_iter()
         .enumerate()
@@ -150,6 +153,7 @@ fn cells(rounds: impl Iterator<Item = Samples> + Clone) -> Option<String> {
             most,
             ..
         } = Range::of(pairs.clone().map(|(ours, theirs)| ours / theirs).collect())?;
+
         let (ours, theirs) = pairs.unzip();
         let ours = Range::of(ours)?.median;
         let theirs = Range::of(theirs)?.median;
@@ -157,6 +161,7 @@ fn cells(rounds: impl Iterator<Item = Samples> + Clone) -> Option<String> {
             "{ours:.digits$} | {theirs:.digits$} | {median:.2} ({least:.2} to {most:.2})"
         ))
     };
+
     Some(
         [
             compare(0, |sample| sample.per_second, f64::max)?,

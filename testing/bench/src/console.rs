@@ -62,6 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         );
         ratios.push(rates[1] / rates[0]);
     }
+
     print_target(
         "B2 keeps 0.95 of its rate",
         report("B2 with the console open / alone", ratios) >= 0.95,
@@ -87,6 +88,7 @@ fn compare_sizes(options: &Options) -> Result<(), String> {
             .map_err(|error| format!("cannot create queues: {error}"))?;
         fill(options, broker, queues / 10, 1)?;
     }
+
     for path in WATCHED {
         let mut means = [0.0; 2];
         for _ in 0..REFRESHES {
@@ -95,6 +97,7 @@ fn compare_sizes(options: &Options) -> Result<(), String> {
                 *mean += fetch_ms(broker, path)? / f64::from(REFRESHES);
             }
         }
+
         let [small, large] = means;
         let [few, many] = sizes;
         println!(
@@ -159,6 +162,7 @@ fn fill(options: &Options, broker: &Running, queues: usize, depth: usize) -> Res
             &Vec::from_iter(line.split(' ').map(Into::into)),
         )?;
     }
+
     match &broker.status()?.unwrap_or_default()["totals"]["depth"] {
         stored if *stored == queues * depth => Ok(()),
         stored => Err(format!(

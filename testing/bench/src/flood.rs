@@ -40,6 +40,7 @@ impl Flood {
                 )
                 .map(drop)
         };
+
         // A handshake waits for the broker, so one thread would fall behind.
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..GUESSERS)
@@ -70,6 +71,7 @@ impl Flood {
         let started = Instant::now();
         let mut open = VecDeque::new();
         let mut count = 0;
+
         while per_second > 0 && !self.stop.load(Ordering::Relaxed) {
             let connection = ClientConnection::new(Arc::clone(&self.tls), name.clone())
                 .map_err(io::Error::other)?;
@@ -97,6 +99,7 @@ fn plain_login(user: &str, password: &str) -> Vec<u8> {
         response.as_bytes(),
     ]
     .concat();
+
     let body = [
         &[0, 0x53, 0x41, 0xc0, fields.len() as u8 + 1, 2],
         &fields[..],

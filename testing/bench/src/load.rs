@@ -36,12 +36,14 @@ impl Load {
             .args(["--control", "--role", who])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
+
         let mut child = command
             .spawn()
             .map_err(|e| format!("{}: {e}", binary.display()))?;
         let (Some(orders), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("a load process without pipes".into());
         };
+
         let mut load = Load {
             who,
             child,
@@ -108,6 +110,7 @@ impl Load {
         let status = self.child.wait().map_err(|e| e.to_string())?;
         let figures = serde_json::from_str(&line)
             .map_err(|e| format!("the {} said `{line}`: {e}", self.who))?;
+
         match status.code() {
             Some(0) => Ok(Ended {
                 figures,

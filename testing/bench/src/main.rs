@@ -102,6 +102,7 @@ fn main() -> ExitCode {
         Verb::Tls(options) => tls::run(&options),
         Verb::Run(options) => run::run(&options),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {

@@ -43,6 +43,7 @@ pub(crate) fn load(
     let to_ns = from_ns + (times.measured * 1e9) as u64;
     mover.begin(start_ns)?;
     slot::pause_until(from_ns);
+
     let begun = Reading::take(settings, &broker)?;
     slot::pause_until(to_ns);
     let ended = Reading::take(settings, &broker)?;
@@ -61,6 +62,7 @@ fn set_figures(row: &mut Row, ended: &Ended) {
     row.set("units_per_second", number("per_second"));
     row.set("messages", number("messages"));
     row.set("message_bytes", number("message_bytes"));
+
     for (prefix, latencies) in [
         ("confirm", &mover["confirm_us"]),
         ("whole", &mover["whole_us"]),
@@ -72,6 +74,7 @@ fn set_figures(row: &mut Row, ended: &Ended) {
             }
         }
     }
+
     if let Some(count) = mover["confirm_us"]["count"].as_f64() {
         row.set("confirm_count", count);
     }
@@ -108,6 +111,7 @@ pub(crate) fn recover(
         ]);
         words
     };
+
     let (broker, addresses) = settings.start(system, dir, &queues(case))?;
     let prepared = Load::at_once(settings.binary, &broker, &addresses, &arguments("prepare"))?;
     let mover = &prepared.figures["mover"];
@@ -121,6 +125,7 @@ pub(crate) fn recover(
     let (broker, addresses) = settings.start(system, dir, &queues(case))?;
     let ready_ns = monotonic_ns();
     row.set("rss_mib", usage::rss_mib(&[broker.pid]));
+
     let found = Load::at_once(settings.binary, &broker, &addresses, &arguments("recover"))?;
     let answer = &found.figures["recover"];
     let complete_ns = answer["complete_ns"].as_u64().unwrap_or(0);
@@ -133,6 +138,7 @@ pub(crate) fn recover(
     for kind in ["missing", "unexpected"] {
         row.set(kind, answer[kind].as_f64().unwrap_or(0.0));
     }
+
     set_wrong(row, answer, prepared.violated || found.violated);
     if number("total") != f64::from(branches) {
         row.make_void(&format!(
@@ -162,6 +168,7 @@ mod tests {
                 violated: true,
             },
         );
+
         let figures = [
             "per_second",
             "units_per_second",

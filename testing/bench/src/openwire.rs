@@ -63,6 +63,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     for name in &options.with {
         systems.push(System::peer(Path::new(PEERS), name)?);
     }
+
     let is_chosen =
         |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
     for (name, workers, batch) in CASES
@@ -87,12 +88,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
                 );
             }
         }
+
         for (index, system) in systems.iter().enumerate() {
             report(
                 &format!("{name}, {}, msg/s", system.name()),
                 rounds.iter().map(|rates| rates[index]),
             );
         }
+
         if systems.len() > 1 {
             let ratios = rounds
                 .iter()

@@ -87,6 +87,7 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
                     .parse()
                     .ok()
             });
+
             let each: Vec<f64> = each
                 .skip(options.warm_up.into())
                 .take(options.seconds.into())
@@ -94,6 +95,7 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
             if each.is_empty() {
                 return Err(format!("PerfTest has reported no rates:\n{output}").into());
             }
+
             rates[index] = each.iter().sum::<f64>() / each.len() as f64;
             println!(
                 "round {}, {case}, {} {kind}: {:.0} msg/s",
@@ -103,12 +105,14 @@ fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box
             );
         }
     }
+
     for (index, (system, kind)) in systems.iter().enumerate() {
         report(
             &format!("{case}, {} {kind}, msg/s", system.name()),
             rounds.iter().map(|rates| rates[index]),
         );
     }
+
     for (index, target) in [(1, 3.0), (2, 1.0)] {
         let kind = systems[index].1;
         let ratios = rounds.iter().map(|rates| rates[0] / rates[index]);
@@ -130,6 +134,7 @@ fn compare_bindings(options: &Options, ours: &System) -> Result<(), Box<dyn Erro
         );
         ratios.push(many / few);
     }
+
     print_target(
         "at most 2",
         report("bindings, ratio of CPU time", ratios) <= 2.0,
@@ -149,6 +154,7 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
         .cycle()
         .zip(0..bindings)
         .map(|(key, n)| key.replace('N', &n.to_string()));
+
     let tables = keys.map(|key| {
         format!("[[binding]]\nsource = 'amq.topic'\ndestination = 'bench'\nkey = '{key}'\n")
     });
@@ -168,6 +174,7 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
             ])
             .arg(file),
     )?;
+
     let before = Snapshot::take()?;
     let route =
         "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new";
@@ -177,6 +184,7 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
             "{B2} {route} --pmessages {ROUTED_MESSAGES} --cmessages {ROUTED_MESSAGES} --time 120"
         ),
     )?;
+
     let cpu_us = Snapshot::take()?.cpu_us(&before, broker.pid);
     Ok(cpu_us
         / broker.get("queues/bench")?["enqueued_total"]

@@ -23,6 +23,7 @@ pub(crate) fn measure(
     };
     let mut arguments = scenario::cases(&[case.into()])?[0].arguments(None, monotonic_ns(), &times);
     arguments.extend_from_slice(flags);
+
     let start = |who| Load::start(binary, who, broker, &["bench".into()], &arguments);
     let mut consumer = start("consumer")?;
     let mut producer = start("producer")?;
@@ -32,6 +33,7 @@ pub(crate) fn measure(
     while monotonic_ns() < start_ns + ((times.warm_up + times.measured) * 1e9) as u64 {
         meanwhile()?;
     }
+
     let produced = producer.end()?;
     consumer.expect(produced.figures["producer"]["total"].as_u64().unwrap_or(0))?;
     let consumed = consumer.end()?;
@@ -41,6 +43,7 @@ pub(crate) fn measure(
             produced.figures, consumed.figures
         ));
     }
+
     let rate = |side: &Value| side["per_second"].as_f64().unwrap_or(0.0);
     Ok(rate(&produced.figures["producer"]).min(rate(&consumed.figures["consumer"])))
 }

@@ -130,6 +130,7 @@ fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f6
     let mut ours = Vec::new();
     let mut raw = Vec::new();
     let mut artemis = Vec::new();
+
     for _ in 0..options.rounds {
         ours.push(options.throughput(&options.packhorse(&options.server()?), &case, &times)?);
         if to_raw.is_some() {
@@ -139,6 +140,7 @@ fn compare(options: &Options, (name, to_raw, to_artemis): (&str, Option<f64>, f6
             artemis.push(artemis_throughput(options, &case)?);
         }
     }
+
     report("Packhorse, messages/s", ours.clone());
     for (other, rates, target) in [
         ("raw SQL", raw, to_raw),
@@ -169,6 +171,7 @@ fn artemis_throughput(options: &Options, case: &Case) -> Result<f64> {
         name: "artemis".into(),
         settings: vec![("ARTEMIS_JDBC_URL", url)],
     };
+
     let times = Times {
         warm_up: options.seconds * 1.2,
         ..options.times()
@@ -187,6 +190,7 @@ fn artemis_throughput(options: &Options, case: &Case) -> Result<f64> {
             times.measured,
         ]
         .map(|number: f64| number.to_string());
+
         let output = system::text(
             Command::new(script)
                 .args(["xa", &broker.amqp])

@@ -77,6 +77,7 @@ pub(crate) fn flushes(
     for at in 0..FILE_BYTES / block_bytes as u64 {
         file.write_all_at(&block, at * block_bytes as u64)?;
     }
+
     file.sync_all()?;
     let start = Instant::now();
     let mut times = std::thread::scope(|scope| {
@@ -86,6 +87,7 @@ pub(crate) fn flushes(
             .map(|number| scope.spawn(move || one(file, block, number, in_flight, time)))
             .collect();
         let mut all = Vec::new();
+
         for thread in threads {
             all.extend(
                 thread
@@ -95,6 +97,7 @@ pub(crate) fn flushes(
         }
         Ok::<_, io::Error>(all)
     })?;
+
     let seconds = start.elapsed().as_secs_f64();
     std::fs::remove_file(&path)?;
     times.sort_unstable();

@@ -73,6 +73,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         }
         rounds.push(round);
     }
+
     let median = |name: &str| {
         let all = rounds
             .iter()
@@ -80,6 +81,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             .collect();
         Range::of(all).map(|range| range.median)
     };
+
     let names = [
         "per_second",
         "cpu_us",
@@ -89,6 +91,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         "raw_flush_us",
         "rss_mib",
     ];
+
     let medians: Value = names
         .iter()
         .map(|name| (name.to_string(), json!(median(name))))
@@ -198,6 +201,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
         format!("--credit={}", options.window),
         "--run=1".to_string(),
     ];
+
     let load = |who| Load::start(&options.broker, who, &broker, &addresses, &arguments);
     let mut consumer = load("consumer")?;
     let mut producer = load("producer")?;
@@ -208,6 +212,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
     let start = monotonic_ns();
     consumer.begin(start)?;
     producer.begin(start)?;
+
     let produced = producer.end()?;
     let consumed = consumer.end()?;
     let seconds = (monotonic_ns() - start) as f64 / 1e9;
@@ -219,6 +224,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
             produced.figures, consumed.figures
         ));
     }
+
     if flushed == 0 {
         return Err("the broker confirmed without a single flush: the run is void".into());
     }

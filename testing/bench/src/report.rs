@@ -131,6 +131,7 @@ pub(crate) fn write(run: &Run<'_>) -> Result<(), String> {
         } else {
             ("Confirm p99.9, µs", "confirm_p99_9_us")
         };
+
         let figures = [first, second, ("Broker CPU per message, µs", "cpu_us")];
         chart::write(
             &run.chart_name(case.name),
@@ -162,6 +163,7 @@ fn put(text: &str, place: &Place<'_>, report: &str) -> Result<String, String> {
             "the report goes between `{first}` and `{last}`, and they are not there"
         ));
     };
+
     if end < begin {
         return Err(format!("`{last}` stands before `{first}`"));
     }
@@ -184,6 +186,7 @@ fn render(run: &Run<'_>) -> Result<String, String> {
             Work::Recover { .. } => recovered(run, case, &mut out),
         }
     }
+
     if place(run.cases, run.proton).table == PIPES.table {
         durability(run, &mut out);
     }
@@ -204,6 +207,7 @@ pub(crate) fn provenance(dir: &Path) -> Result<String, String> {
         .find_map(|line| line.strip_prefix("model name"))
         .unwrap_or("unknown")
         .trim_start_matches([':', '\t', ' ']);
+
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = told("uname", &["-sr"])?;
     let words: Vec<String> = std::env::args().skip(2).collect();
@@ -225,6 +229,7 @@ fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
         run.rounds,
         run.seed
     );
+
     let Noise {
         foreign_percent,
         apart_percent,
@@ -243,10 +248,12 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
     if !rows.iter().any(|row| row.case == case.name) {
         return;
     }
+
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     if run.has_chart(case) {
         let _ = writeln!(out, "{}\n", chart::link(&run.chart_name(case.name)));
     }
+
     let mut columns = vec![
         ("messages/s", "per_second", 0),
         ("broker CPU µs", "cpu_us", 2),
@@ -264,6 +271,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
         rows.iter()
             .any(|row| row.case == case.name && row.get(name).is_some())
     });
+
     let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
     let _ = writeln!(
         out,
@@ -271,6 +279,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
         titles.join(" | "),
         "---|".repeat(titles.len())
     );
+
     for system in &run.systems {
         let figure =
             |&(_, name, digits)| cell(stats::figure(rows, case.name, system, name), digits);
@@ -282,6 +291,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
             cells.join(" | ")
         );
     }
+
     out.push('\n');
     if run.systems.len() > 1 {
         ratios(run, case, out);
@@ -298,6 +308,7 @@ fn reached(run: &Run<'_>, out: &mut String) {
     if targets.is_empty() {
         return;
     }
+
     out.push_str("| measure | target | result | status |\n|---|---|---|---|\n");
     for target in targets {
         let met = if target.met { "met" } else { "not met" };
@@ -320,6 +331,7 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     out.push_str("| system | rounds | messages/s | transactions/s | broker CPU µs/message | client CPU µs/message | commit p50 µs | p99 | p99.9 | transaction p50 µs | p99 | flushes /1,000 messages | RSS MiB |\n");
     out.push_str("|---|---|---|---|---|---|---|---|---|---|---|---|---|\n");
+
     for system in run
         .systems
         .iter()
@@ -336,6 +348,7 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
                 ..
             }
         );
+
         let cells = [
             system.clone(),
             counting(run, case, system),
@@ -357,6 +370,7 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
         ];
         let _ = writeln!(out, "| {} |", cells.join(" | "));
     }
+
     out.push('\n');
     voids(run, case, out);
 }
@@ -372,6 +386,7 @@ fn recovered(run: &Run<'_>, case: &Case, out: &mut String) {
             digits,
         )
     };
+
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
     out.push_str("| rounds | prepared | recovered | ready after ms | recover complete after ms | RSS MiB |\n|---|---|---|---|---|---|\n");
     let _ = writeln!(
@@ -448,6 +463,7 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
             );
             any = true;
         }
+
         if let Some(why) = &row.void {
             let _ = writeln!(
                 out,
@@ -459,6 +475,7 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
             any = true;
         }
     }
+
     if any {
         out.push('\n');
     }
@@ -475,6 +492,7 @@ fn durability(run: &Run<'_>, out: &mut String) {
                 .map_or("", |(_, value)| value)
                 .replace('|', "/")
         };
+
         let seen = cell(
             stats::figure(run.rows, "B1", system, "sliced_flushes_per_1000"),
             0,
@@ -567,6 +585,7 @@ mod tests {
             }
             row
         };
+
         let rows = [
             row("B5-plain", &[("per_second", 100_000.0)]),
             row(
@@ -578,6 +597,7 @@ mod tests {
                 &[("recover_ms", 120.0), ("recovered", 1000.0)],
             ),
         ];
+
         let run = Run {
             rows: &rows,
             cases: &cases,
@@ -592,6 +612,7 @@ mod tests {
                 apart_percent: 40.0,
             },
         };
+
         let out = render(&run).unwrap();
         for wanted in [
             "| at least 0.9 | 0.95 | met |",
@@ -617,12 +638,14 @@ mod tests {
             }
             row
         };
+
         let mut rows = [
             row("packhorse", 123_456.0, false),
             row("artemis", 61_728.0, false),
             row("ramqp", 70_000.0, true),
         ];
         rows[1].set("reordered", 1234.0);
+
         let facts = vec![(
             "artemis".to_string(),
             vec![("confirm".to_string(), "written and flushed".to_string())],
@@ -641,6 +664,7 @@ mod tests {
                 apart_percent: 40.0,
             },
         };
+
         let mut out = String::new();
         one_case(&run, &cases[0], &mut out);
         durability(&run, &mut out);

@@ -147,6 +147,7 @@ impl Row {
         figure("confirm_p99_us", "µs p99", 0);
         figure("confirm_p99_9_us", "µs p99.9", 0);
         figure("raw_4k_p50_us", "µs raw", 0);
+
         // Of peers only those counted in the slice after the measured time are known.
         let flushes = if self.get("flushes_per_1000").is_some() {
             "flushes_per_1000"

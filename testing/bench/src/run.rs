@@ -96,6 +96,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if options.proton && cases.iter().any(Case::transacted) {
         return Err("--proton supports only B1 to B4".into());
     }
+
     let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
     let generator = if options.proton {
         proton::build(scratch.path())?
@@ -122,6 +123,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     for system in &systems {
         system.install()?;
     }
+
     let facts = systems
         .iter()
         .map(|s| Ok((s.name().to_string(), s.facts()?)))
@@ -139,6 +141,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let mut rows = Vec::new();
     let mut order = Order::new(seed);
     let mut share = None;
+
     for round in 1..=options.rounds {
         // Every other round goes the other way, so that a machine that becomes slower or faster favors no case. The first does not: some
         // cases take their rate from an earlier one.
@@ -146,6 +149,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         if round % 2 == 0 {
             turn.reverse();
         }
+
         for case in turn {
             let Some(rate) = rate(case, &rows, &systems, &mut share) else {
                 if round == 1 {
@@ -156,10 +160,12 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
                 }
                 continue;
             };
+
             // Peers have no words for XA over AMQP.
             let takes_part = |system: &&System| !case.ours_only() || !system.is_peer();
             let mut turn: Vec<&System> = systems.iter().filter(takes_part).collect();
             order.arrange(&mut turn, round);
+
             for system in turn {
                 rows.push(one(
                     options, &settings, system, case, rate, round, &mut csv,
@@ -172,6 +178,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     for case in &cases {
         println!("{}", summary::render(&rows, case.name, &names));
     }
+
     for target in targets::targets(&rows) {
         let reached = report::cell(target.reached, target.digits);
         let met = if target.met { "met" } else { "NOT MET" };
@@ -180,6 +187,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             target.what, target.wanted
         );
     }
+
     if options.report {
         let run = Run {
             rows: &rows,
@@ -222,6 +230,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
             arguments: arguments(options.baseline_serve.as_ref().unwrap_or(&options.serve)),
         });
     }
+
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
@@ -244,6 +253,7 @@ fn one(
         cooldown: options.cooldown,
     };
     let mut left = options.again;
+
     loop {
         let row =
             slot::measure(settings, system, case, rate, &times, round).unwrap_or_else(|why| {
@@ -383,6 +393,7 @@ fn verdict(rows: &[Row], cases: &[Case]) -> Result<(), String> {
         let why = row.void.as_deref().unwrap_or("");
         return Err(format!("{} in round {}: {why}", row.case, row.round));
     }
+
     let measured = cases
         .iter()
         .filter(|case| ours().any(|row| row.case == case.name));
@@ -443,6 +454,7 @@ mod tests {
             name: "artemis".into(),
             settings: Vec::new(),
         };
+
         let mut rows = vec![
             row(PIPE_1K, "packhorse", 100.0),
             row(PIPE_1K, "artemis", 40.0),
@@ -451,6 +463,7 @@ mod tests {
         let both = [ours, peer];
         assert_eq!(rate(half, &[], &both, &mut None), None);
         assert_eq!(rate(half, &rows, &alone, &mut None), Some(Some(50.0)));
+
         let mut share = None;
         assert_eq!(rate(half, &rows, &both, &mut share), Some(Some(20.0)));
         rows.push(row(PIPE_1K, "artemis", 400.0));
@@ -463,6 +476,7 @@ mod tests {
         let good = row("B1", "packhorse", 5.0);
         let mut void = good.clone();
         void.make_void("noise");
+
         let mut wrong = void.clone();
         wrong.set("duplicated", 1.0);
         let mut theirs = wrong.clone();

@@ -229,6 +229,7 @@ pub(crate) fn cases(wanted: &[String]) -> Result<Vec<Case>, String> {
             all.join(", ")
         ));
     }
+
     Ok(CASES
         .iter()
         .filter(|case| wanted.iter().any(|word| names(case, word)))
@@ -296,6 +297,7 @@ impl Case {
             words.extend(times.arguments());
             return words;
         }
+
         let mut words = vec![
             format!("--connections={}", self.connections),
             format!("--consumers={}", self.queues),

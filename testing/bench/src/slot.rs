@@ -112,6 +112,7 @@ pub(crate) fn measure(
     let probe = || Probe::take(dir.path(), settings.probe).map_err(|e| format!("probe: {e}"));
     let mut row = Row::new(round, case.name, system.name());
     let before = probe()?;
+
     match case.work {
         Work::Pipe => load(settings, system, case, rate, times, dir.path(), &mut row)?,
         Work::Move { .. } => moving::load(settings, system, case, times, dir.path(), &mut row)?,
@@ -126,6 +127,7 @@ pub(crate) fn measure(
             )?;
         }
     }
+
     let after = probe()?;
     set_probes(&mut row, &before, &after);
     judge(&mut row, settings.noise);
@@ -180,6 +182,7 @@ pub(crate) fn load_running(
     {
         load.begin(start_ns)?;
     }
+
     pause_until(from_ns);
     let begun = Reading::take(settings, broker)?;
     pause_until(to_ns);
@@ -198,6 +201,7 @@ pub(crate) fn load_running(
             late
         }
     };
+
     consumer.expect(count)?;
     let consumed = consumer.end()?;
     set_figures(row, case, rate, &produced, &consumed);
@@ -218,6 +222,7 @@ pub(crate) fn slice(
     let before = producer.count()?;
     let calls = usage::calls(family, Duration::from_secs_f64(times.cooldown * 0.6))?;
     let count = producer.count()?.saturating_sub(before);
+
     if let (Some(calls), true) = (calls, count > 0) {
         row.set(
             "sliced_flushes_per_1000",
@@ -240,6 +245,7 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
     row.set("message_bytes", number(producer, "message_bytes"));
     row.set("messages", number(producer, "counted"));
     row.set("generator_late_us", number(producer, "generator_late_us"));
+
     // What counts is done at both ends; a queue that only grows is no throughput.
     let received = number(consumer, "per_second");
     row.set(
@@ -256,6 +262,7 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
     if let Some(rate) = rate {
         row.set("rate", rate);
     }
+
     for (prefix, latencies) in [
         ("confirm", &producer["confirm_us"]),
         ("end_to_end", &consumer["end_to_end_us"]),
@@ -269,6 +276,7 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
             row.set(&format!("{prefix}_count"), count);
         }
     }
+
     for kind in [
         "lost",
         "duplicated",
@@ -282,6 +290,7 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
             number(&producer["violations"], kind) + number(&consumer["violations"], kind),
         );
     }
+
     if (produced.violated || consumed.violated) && !only_reordered(row) {
         let told = [producer, consumer]
             .iter()
@@ -380,6 +389,7 @@ fn judge(row: &mut Row, noise: Noise) {
     if figure(row, "messages") == 0.0 {
         row.make_void("no message was confirmed in the measured time");
     }
+
     // Either count proves that flushes happened; a zero in any that was taken proves the contrary.
     for name in ["flushes_per_1000", "sliced_flushes_per_1000"] {
         if row.get(name) == Some(0.0) {
@@ -387,10 +397,12 @@ fn judge(row: &mut Row, noise: Noise) {
             break;
         }
     }
+
     let foreign = figure(row, "foreign_cpu_percent");
     if foreign > noise.foreign_percent {
         row.make_void(&format!("{foreign:.0} % of the machine was used by others"));
     }
+
     let apart = figure(row, "raw_apart_percent");
     if apart > noise.apart_percent {
         row.make_void(&format!(
@@ -431,6 +443,7 @@ mod tests {
         let mut row = sound();
         judge(&mut row, NOISE);
         assert_eq!(row.void, None);
+
         for (name, value) in [
             ("messages", 0.0),
             ("flushes_per_1000", 0.0),

@@ -25,6 +25,7 @@ impl Range {
         } else {
             (values[half - 1] + values[half]) / 2.0
         };
+
         Some(Range {
             median,
             least,
@@ -161,6 +162,7 @@ mod tests {
             row(3, "artemis", 1.0, false),
             row(4, "packhorse", 999.0, false),
         ];
+
         let ratio = ratio(&rows, "B2-1k", "per_second", "packhorse", "artemis");
         assert_eq!(
             ratio,

@@ -194,6 +194,7 @@ impl System {
                     &data_name,
                     &port.to_string(),
                 ]))?;
+
                 let pid = told
                     .trim()
                     .parse()
@@ -235,6 +236,7 @@ impl Running {
         let End::Peer { script, data } = &self.end else {
             return Ok(queues.to_vec());
         };
+
         for chunk in queues.chunks(10_000) {
             text(
                 Command::new(script)
@@ -244,6 +246,7 @@ impl Running {
                     .args(chunk),
             )?;
         }
+
         let pattern = text(Command::new(script).args(["address", "QUEUE"]))?;
         Ok(queues
             .iter()
@@ -362,6 +365,7 @@ pub(crate) fn text(command: &mut Command) -> Result<String, String> {
         .stdin(Stdio::null())
         .output()
         .map_err(|e| format!("{name}: {e}"))?;
+
     if !output.status.success() {
         return Err(format!(
             "`{name} {}` ended with {}",

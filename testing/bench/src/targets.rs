@@ -33,11 +33,13 @@ pub(crate) fn targets(rows: &[Row]) -> Vec<Target> {
             met: reached.is_some_and(|range| met(range.median)),
         });
     };
+
     if measured(MOVE_PLAIN) && measured(MOVE_TX) {
         let ratio = stats::between(rows, OURS, "per_second", MOVE_TX, MOVE_PLAIN);
         let what = "throughput with local transactions relative to none";
         add(what, "at least 0.9", ratio, 2, |ratio| ratio >= 0.9);
     }
+
     if measured(BRANCHES) {
         let rate = stats::figure(rows, BRANCHES, OURS, "units_per_second");
         add(
@@ -48,6 +50,7 @@ pub(crate) fn targets(rows: &[Row]) -> Vec<Target> {
             |rate| rate >= 8000.0,
         );
     }
+
     if measured(RECOVER) {
         let time = stats::figure(rows, RECOVER, OURS, "recover_ms")
             .map(|range| range.map(|ms| ms / 1000.0));
@@ -74,6 +77,7 @@ mod tests {
             row(1, BRANCHES, "units_per_second", 8000.0),
             row(1, RECOVER, "recover_ms", 2000.1),
         ];
+
         let met = |rows: &[Row]| {
             targets(rows)
                 .iter()
@@ -81,12 +85,15 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(met(&rows), [false, true, false]);
+
         rows[1].set("per_second", 900.0);
         rows[3].set("recover_ms", 2000.0);
         assert_eq!(met(&rows), [true; 3]);
+
         for row in &mut rows {
             row.make_void("noise");
         }
+
         assert_eq!(met(&rows), [false; 3]);
         assert_eq!(targets(&rows[2..3]).len(), 1);
     }

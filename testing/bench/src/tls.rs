@@ -72,6 +72,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         },
     )
     .map_err(|error| error.to_string())?;
+
     let mut rounds = Vec::new();
     let mut modes = [Mode::Plain, Mode::Tls, Mode::Flood];
     for round in 1..=options.rounds {
@@ -87,6 +88,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         rounds.push(samples);
         modes.rotate_left(1);
     }
+
     let print = |what: &str, figure: fn(&[Sample; 3]) -> f64| {
         if let Some(Range {
             median,
@@ -98,6 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             println!("{what}: {median:.2} ({least:.2} to {most:.2})");
         }
     };
+
     print("TLS / plain, target 0.70", |[plain, tls, _]| {
         tls.per_second / plain.per_second
     });
@@ -122,6 +125,7 @@ fn measure(options: &Options, mode: Mode) -> Result<Sample, Box<dyn Error>> {
         format!("--tls-key={}", files.key.display()),
         format!("--set=auth.admin_password={PASSWORD}"),
     ];
+
     let (mut broker, _) = System::Ours {
         binary: options.broker.clone(),
         arguments,
@@ -135,6 +139,7 @@ fn measure(options: &Options, mode: Mode) -> Result<Sample, Box<dyn Error>> {
     if mode != Mode::Plain {
         broker.amqp = format!("amqps://{address}");
     }
+
     let load = || load(options, &broker, &ca.cert);
     if mode == Mode::Flood {
         during_flood(options, address, &ca.cert, load)
@@ -153,6 +158,7 @@ fn during_flood(
     files.ca_file = Some(ca.into());
     let mut tls = files.load()?;
     Arc::make_mut(&mut tls).resumption = Resumption::disabled();
+
     let flood = Flood {
         address: address.into(),
         tls,
@@ -164,6 +170,7 @@ fn during_flood(
             scope.spawn(|| flood.stalled_handshakes(options.stalled)),
         ];
         pause(Duration::from_secs(1));
+
         let sample = load();
         flood.stop.store(true, Ordering::Relaxed);
         let [wrong, stalled] =

@@ -54,6 +54,7 @@ impl Snapshot {
             else {
                 continue;
             };
+
             // It may have ended since it was listed.
             if let Some(stat) = fs::read_to_string(entry.path().join("stat"))
                 .ok()
@@ -62,6 +63,7 @@ impl Snapshot {
                 processes.insert(pid, stat);
             }
         }
+
         let text = fs::read_to_string("/proc/stat").map_err(|e| format!("/proc/stat: {e}"))?;
         Ok(Snapshot {
             processes,
@@ -180,6 +182,7 @@ pub(crate) fn calls(pids: &[u32], time: Duration) -> Result<Option<Calls>, Strin
         "sleep",
         &time.as_secs_f64().to_string(),
     ]);
+
     // perf counts on standard error, and what `sleep` says is of no use.
     if let Ok(output) = perf
         .stdin(Stdio::null())
@@ -210,6 +213,7 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     else {
         return Ok(None);
     };
+
     pause(time);
     let pid = child.id().to_string();
     // strace lets go and writes its table when it is interrupted.
@@ -248,6 +252,7 @@ fn parse_strace(table: &str) -> Option<Calls> {
         ) else {
             continue;
         };
+
         if *name == "total" {
             continue;
         }
@@ -296,6 +301,7 @@ mod tests {
             .into(),
             busy,
         };
+
         let before = snapshot(100, 0, 0, 50, 1000);
         let after = snapshot(130, 20, 40, 60, 1110);
         assert_eq!(after.cpu_us(&before, 10), us(50));
@@ -325,6 +331,7 @@ mod tests {
             parse_perf("<not supported>;;syscalls:sys_enter_fsync;0;100.00;;\n"),
             None
         );
+
         let strace = "% time     seconds  usecs/call     calls    errors syscall\n------ ----------- ----------- --------- --------- ------\n 90.00    0.900000         100      9000           fdatasync\n 10.00    0.100000          10       100        10 epoll_wait\n------ ----------- ----------- --------- --------- ------\n100.00    1.000000         109      9100        10 total\n";
         assert_eq!(
             parse_strace(strace),

@@ -109,12 +109,14 @@ pub(crate) async fn run(names: &[String]) -> ExitCode {
                 .expect("a peer needs three ports")
                 .to_string(),
         });
+
         let cases = [specific, COMMON].concat();
         peer.run("start", &[&peer.port]);
         peer.run(
             "queue",
             &Vec::from_iter(cases.iter().map(|(case, _)| *case).chain(["replies"])),
         );
+
         let options = ConnectOptions::new(format!("amqp://guest:guest@127.0.0.1:{}", peer.port))
             .expect("a valid URL");
         for (case, run) in cases {
@@ -133,6 +135,7 @@ pub(crate) async fn run(names: &[String]) -> ExitCode {
             println!("{name:<10}{case:<20}{verdict}");
         }
     }
+
     println!("{passed} passed, {failed} failed");
     if failed == 0 && passed > 0 {
         ExitCode::SUCCESS

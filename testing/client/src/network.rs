@@ -150,10 +150,12 @@ impl Network {
             let mut frame = size.to_be_bytes().to_vec();
             frame.resize(if frame == b"AMQP" { 8 } else { size as usize }, 0);
             from.read_exact(&mut frame[4..]).await?;
+
             let frames = match &mut self.filters.borrow_mut()[direction as usize] {
                 Some(filter) => filter(Frame(frame)),
                 None => vec![Frame(frame)],
             };
+
             for Frame(bytes) in frames {
                 let pause_at = self
                     .jitter

@@ -62,6 +62,7 @@ impl Simulated {
             let mut server = self.0.borrow_mut();
             server.task = cx.waker().clone();
             server.exchange(cx, &mut buffer);
+
             // The paused clock advances only while every task sleeps, so even a turn that is due waits for a tick.
             let now_us = server.now_us();
             let at_us = server

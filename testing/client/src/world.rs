@@ -77,6 +77,7 @@ impl Setup {
                         self.delivery_limit,
                     ))
                 };
+
                 let brokers: Vec<_> = (0..=u64::from(self.has_second)).map(start).collect();
                 let hosts = brokers.iter().cloned().map(Host::Simulated).collect();
                 scenario(&World {
@@ -85,6 +86,7 @@ impl Setup {
                     seed,
                 })
                 .await?;
+
                 // The scenario has dropped its handles, which must free everything at the broker.
                 sleep(Duration::from_secs(15)).await;
                 for broker in brokers.iter() {
@@ -107,6 +109,7 @@ impl Setup {
             host.start();
             host
         };
+
         let hosts = (0..=u8::from(self.has_second)).map(start).collect();
         block_on(
             false,
@@ -221,6 +224,7 @@ impl World {
                 spawn_local(async move { hosts[index].serve(&network, stream).await });
             }
         });
+
         // The timer rounds every jitter of 1 ms up again, so that a seed always gives the same run.
         let options = ConnectOptions::new(url)
             .expect("a valid URL")

@@ -67,6 +67,7 @@ fn xa_verbs_whose_reply_is_lost_are_repeated() {
             tokio::join!(session.prepare(&xid), world.revive()).0?,
             Vote::Prepared
         );
+
         world.kill_at(
             "xa.decide.after_apply_before_reply",
             BatchKind::Decide,

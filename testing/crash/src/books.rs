@@ -31,6 +31,7 @@ pub(crate) fn read_body(body: &[u8]) -> Result<(u32, u64), String> {
             &body[..4]
         ));
     }
+
     let producer = u32::from_be_bytes(body[8..12].try_into().expect("four bytes"));
     let number = u64::from_be_bytes(body[12..20].try_into().expect("eight bytes"));
     Ok((producer, number))
@@ -86,12 +87,14 @@ impl Books {
                 life,
                 ..
             } = *receipt;
+
             let sent = self.sent.get(&producer).map_or(0, Vec::len) as u64;
             if number >= sent {
                 wrong.push(format!(
                     "phantom: message {number} of producer {producer}, which sent {sent}"
                 ));
             }
+
             if let Some(before) = seen.insert((producer, number), *receipt) {
                 let returned = life > before.life && self.orderly.contains(&before.life);
                 if before.acknowledged {
@@ -103,6 +106,7 @@ impl Books {
                 }
                 continue;
             }
+
             if let Some(before) = last.insert(producer, number)
                 && before > number
             {
@@ -111,6 +115,7 @@ impl Books {
                 ));
             }
         }
+
         for (producer, sent) in &self.sent {
             for (number, confirmed) in sent.iter().enumerate() {
                 if *confirmed && !seen.contains_key(&(*producer, number as u64)) {
@@ -160,6 +165,7 @@ mod tests {
             books(&[true, false, true, true], fine.clone()),
             Vec::<String>::new()
         );
+
         for (confirmed, received, word) in [
             (vec![true, true], vec![receipt(0, 0, 0)], "lost"),
             (
@@ -195,6 +201,7 @@ mod tests {
                 "{word}: {wrong:?}"
             );
         }
+
         // A delivery that a graceful shutdown returned may be redelivered without the flag.
         assert_eq!(
             books(&[true], vec![receipt(0, 0, 5), receipt(0, 0, 6)]),

@@ -229,9 +229,11 @@ pub fn connection_cases() -> Vec<Case> {
         ),
         ("an empty frame", raw(8, 2, &[]), Owed::Fine),
     ];
+
     for size in 0..8 {
         cases.push(("frame of size 0 to 7", raw(size, 2, &[]), FRAMING));
     }
+
     for doff in [0, 1, 3, 255] {
         cases.push((
             "data offset 0, 1, 3, 255 of 8 bytes",
@@ -239,6 +241,7 @@ pub fn connection_cases() -> Vec<Case> {
             FRAMING,
         ));
     }
+
     cases
         .into_iter()
         .map(|(name, bytes, owed)| Case { name, bytes, owed })

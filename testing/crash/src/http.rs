@@ -27,6 +27,7 @@ pub(crate) fn request(
         } else {
             "text/plain"
         };
+
         let request = Request::builder()
             .method(method)
             .uri(format!("http://{to}{path}"))

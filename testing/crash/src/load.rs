@@ -98,15 +98,18 @@ impl Producer {
                 .next()
                 .map_or(next, |number| number as usize);
         }
+
         let producer = connection
             .session()
             .await?
             .producer_with(self.queue, options)
             .await?;
+
         loop {
             let status = producer.status();
             let is_stopped = stop.load(Ordering::Relaxed);
             let is_sending = !is_stopped && next < self.most.max(self.sent.len());
+
             // On a failed link the send returns the reason.
             let has_credit =
                 status.queued < status.credit as usize || !status.is_attached && pending.is_empty();
@@ -219,6 +222,7 @@ impl Consumer {
             .prefetch(self.window);
         let consumer = client::consumer(connection, self.queue, options).await?;
         let mut pending = VecDeque::<(usize, _)>::new();
+
         while !stop.load(Ordering::Relaxed) || !pending.is_empty() {
             tokio::select! {
                 biased;

@@ -278,6 +278,7 @@ fn main() -> ExitCode {
         Verb::Transactor(options) => harness::run_client(Kind::Transactor, &options).map(|()| true),
         Verb::Manager(options) => harness::run_client(Kind::Manager, &options).map(|()| true),
     };
+
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -309,6 +310,7 @@ fn branches(
     let dir = options.dir.join(format!("{verb}-{seed}"));
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
+
     // A run panics if the broker has exited or does not respond. The panic message is already printed.
     let figures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&dir, count, seed)));
     let figures = figures.unwrap_or_else(|_| {
@@ -322,6 +324,7 @@ fn branches(
     if let Some(path) = &options.report {
         figures.write_report(path)?;
     }
+
     if figures.is_clean() {
         std::fs::remove_dir_all(&dir)
             .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
@@ -338,6 +341,7 @@ fn network(options: &Nodes) -> Result<bool, String> {
             options.run.count
         ));
     }
+
     let topology = if options.bridges {
         Topology::Bridges
     } else {
@@ -437,6 +441,7 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
             kills_broker: true,
         })
     });
+
     ran.unwrap_or_else(|why| {
         let mut broken = Figures::new(seed);
         broken.found.push(why);
@@ -472,6 +477,7 @@ fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
             bin.display()
         ));
     }
+
     let seed = options.seed.unwrap_or_else(another_seed);
     let foreign = if options.only_ours {
         None
@@ -561,6 +567,7 @@ fn foreign(program: &Path) -> Result<Option<Vec<String>>, String> {
             driver.display()
         ),
     };
+
     if std::env::var("CI").is_ok_and(|value| value == "true") {
         return Err(format!("no foreign clients: {missing}"));
     }

@@ -23,6 +23,7 @@ fn session() -> Vec<Vec<u8>> {
         ..Draft::new(Body::Text("mutation"))
     }
     .encode(&mut message);
+
     let part = |aborted: bool, more: bool, id: u32| {
         frame(0, |out| {
             Transfer {
@@ -37,6 +38,7 @@ fn session() -> Vec<Vec<u8>> {
             out.extend_from_slice(&message);
         })
     };
+
     let settle = |first: u32, last: u32, state| {
         let disposition = Disposition {
             role: Role::Receiver,
@@ -48,6 +50,7 @@ fn session() -> Vec<Vec<u8>> {
         };
         frame(0, |out| disposition.encode(out))
     };
+
     vec![
         log_in(),
         frame(0, |out| OPEN.encode(out)),
@@ -98,6 +101,7 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
     let other = random.below(units.len());
     let length = units[at].len();
     let place = random.below(length.max(1));
+
     match random.below(10) {
         0 | 1 if length > 0 => units[at][place] ^= 1 << random.below(8),
         2 | 3 if length > 0 => units[at][place] = *random.pick(SIGNIFICANT_BYTES),

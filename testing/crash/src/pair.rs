@@ -39,6 +39,7 @@ impl Pair {
                 (producer, end)
             })
         };
+
         let consumer = {
             let done = Arc::clone(&done);
             let received = Arc::clone(&received);
@@ -65,6 +66,7 @@ impl Pair {
             self.received.load(Ordering::Relaxed),
         );
         let until = Instant::now() + STALL_TIMEOUT;
+
         loop {
             let now = (
                 self.confirmed.load(Ordering::Relaxed),
@@ -98,12 +100,14 @@ impl Pair {
         let (producer, end) = self.producer.join().map_err(|_| "the producer panicked")?;
         end.map_err(|broken| format!("producer: {broken:?}"))?;
         let until = Instant::now() + STALL_TIMEOUT;
+
         while self.received.load(Ordering::Relaxed) < producer.sent.len() as u64
             && !self.consumer.is_finished()
             && Instant::now() < until
         {
             pause(Duration::from_millis(1));
         }
+
         self.done.store(true, Ordering::Relaxed);
         let (consumer, end) = self.consumer.join().map_err(|_| "the consumer panicked")?;
         end.map_err(|broken| format!("consumer: {broken:?}"))?;

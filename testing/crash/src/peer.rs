@@ -117,6 +117,7 @@ impl Peer {
             .set_write_timeout(Some(BLOCKED))
             .expect("not zero");
         let mut taken = 0;
+
         'all: for _ in 0..most {
             let mut at = 0;
             while at < bytes.len() {
@@ -131,6 +132,7 @@ impl Peer {
             }
             taken += at;
         }
+
         self.stream
             .set_write_timeout(Some(TIMEOUT))
             .expect("not zero");
@@ -250,6 +252,7 @@ impl Peer {
                 let frame: Vec<u8> = self.held.drain(..size).collect();
                 return Some(summarize(&frame));
             }
+
             if self.ended {
                 assert!(
                     self.held.is_empty(),
@@ -258,6 +261,7 @@ impl Peer {
                 );
                 return None;
             }
+
             if self.read().is_none() {
                 panic!(
                     "the broker says nothing for {} s and does not end the connection",
@@ -462,12 +466,14 @@ fn summarize(frame: &[u8]) -> Heard {
             ..Heard::default()
         };
     }
+
     let limits = Limits {
         frame_bytes: u32::MAX,
         ..Limits::default()
     };
     let channel = u16::from_be_bytes([frame[6], frame[7]]);
     let body = &frame[usize::from(frame[4]) * 4..];
+
     if frame[5] == 1 {
         let sasl = SaslPerformative::decode(body, &limits).expect("the broker's frames decode");
         let state = match sasl {
@@ -480,6 +486,7 @@ fn summarize(frame: &[u8]) -> Heard {
             ..Heard::default()
         };
     }
+
     let decoded = Performative::decode(body, &limits).expect("the broker's frames decode");
     let Some((performative, _)) = decoded else {
         return Heard {
@@ -488,6 +495,7 @@ fn summarize(frame: &[u8]) -> Heard {
             ..Heard::default()
         };
     };
+
     let mut heard = Heard {
         what: performative.name(),
         channel,
@@ -501,6 +509,7 @@ fn summarize(frame: &[u8]) -> Heard {
             )
         })
     };
+
     match performative {
         Performative::Attach(attach) => heard.handle = Some(attach.handle),
         Performative::Flow(flow) => (heard.handle, heard.credit) = (flow.handle, flow.link_credit),

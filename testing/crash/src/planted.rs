@@ -71,6 +71,7 @@ impl fmt::Display for Row {
             evidence,
             ..
         } = self;
+
         let number = format!("{made} {word}{}", if *made == 1 { "" } else { "s" });
         let bad = if self.good { "" } else { "NOT AS IT MUST BE: " };
         write!(
@@ -98,6 +99,7 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
             pattern.bin.display()
         ));
     }
+
     let mut rows = vec![run_fault(pattern, None, &mut KillNine)?];
     let mut skipped = Vec::new();
     for fault in REQUIRED_FAULTS {
@@ -111,6 +113,7 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
             rows.push(run_fault(pattern, Some(fault), &mut PowerCut::default())?);
         }
     }
+
     println!(
         "\n{:<24}{:<16}{:<14}{:>7}  evidence",
         "planted fault", "invariants", "it took", ""
@@ -118,9 +121,11 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
     for row in rows.iter() {
         println!("{row}");
     }
+
     for line in skipped.iter() {
         println!("{line}");
     }
+
     let passed = rows.iter().filter(|row| row.good).count();
     let blind = std::env::var("CI").is_ok_and(|value| value == "true") && !skipped.is_empty();
     let failed = rows.len() - passed + usize::from(blind);
@@ -164,6 +169,7 @@ fn run_fault(
         Some(fault) if NEED_POWER_CUTS.contains(&fault) => CUTS,
         Some(_) => KILLS,
     };
+
     let mut campaign = Campaign {
         environment: fault
             .map(|fault| (VARIABLE.to_owned(), fault.to_owned()))
@@ -174,6 +180,7 @@ fn run_fault(
         kills_per_run: if fault.is_none() { most as u32 } else { 1 },
         ..pattern.clone()
     };
+
     let begin = Instant::now();
     let mut made = 0;
     let mut broken = Vec::new();
@@ -192,6 +199,7 @@ fn run_fault(
             break verdict;
         }
     };
+
     let codes: Vec<&str> = verdict
         .violated
         .iter()
@@ -205,6 +213,7 @@ fn run_fault(
         ([], None) => ("–".to_owned(), fault.is_none() && verdict.is_clean()),
         (codes, _) => (codes.join(" "), fault.is_some()),
     };
+
     let evidence = match codes.as_slice() {
         [] => broken
             .iter()
@@ -212,6 +221,7 @@ fn run_fault(
             .find(|line| line.contains(" ERROR ")),
         _ => None,
     };
+
     let evidence = evidence.or(verdict
         .evidence
         .as_ref()
@@ -221,6 +231,7 @@ fn run_fault(
         fs::remove_dir_all(&campaign.dir)
             .map_err(|e| format!("cannot remove {}: {e}", campaign.dir.display()))?;
     }
+
     Ok(Row {
         fault: name.to_owned(),
         found,

@@ -51,6 +51,7 @@ impl Reader {
             credit,
             token: 0,
         };
+
         let link = wire
             .client
             .careful_receiver(session, &options)
@@ -112,6 +113,7 @@ impl Reader {
                     self.open
                 )));
             }
+
             let Reader {
                 wire,
                 joiner,

@@ -42,6 +42,7 @@ impl Segments {
                 blocks.push((number, (path.clone(), at)));
             }
         }
+
         blocks.sort();
         blocks.into_iter().map(|(_, place)| place).collect()
     }

@@ -55,6 +55,7 @@ impl Short {
             session.producer_with(self.queue, ProducerOptions::new().link_name("short-out")),
         )?;
         consumer.set_credit(1)?;
+
         let sent = self.books.sent.entry(self.id).or_default();
         let received = &mut self.books.received;
         let number = sent.len();
@@ -64,6 +65,7 @@ impl Short {
             .send(books::body(self.id, number as u64, BODY_BYTES))
             .await?;
         sent[number] = true;
+
         let delivery = consumer.receive().await?;
         received.push(receipt(&delivery, self.sessions)?);
         delivery.settle_confirmed(Outcome::Accept)?.await?;

@@ -59,6 +59,7 @@ impl Wire {
         socket.set_nodelay(true).map_err(lost)?;
         // A full broker stops reading, so writes need a timeout too.
         socket.set_write_timeout(Some(TIMEOUT)).map_err(lost)?;
+
         let client = Client::new(options, 0);
         let mut wire = Wire {
             client,
@@ -67,6 +68,7 @@ impl Wire {
             buffer: vec![0; READ_BYTES],
             start: Instant::now(),
         };
+
         let mut open = false;
         while !open {
             if wire.start.elapsed() > TIMEOUT {
@@ -80,6 +82,7 @@ impl Wire {
                 Ok(())
             })?;
         }
+
         let session = wire
             .client
             .begin(0)
@@ -102,6 +105,7 @@ impl Wire {
         self.socket
             .set_read_timeout(Some(timeout.max(Duration::from_millis(1))))
             .map_err(lost)?;
+
         let read = match self.socket.read(&mut self.buffer) {
             Ok(0) => return Err(Broken::Lost("the broker closed the socket".into())),
             Ok(read) => read,
@@ -117,6 +121,7 @@ impl Wire {
             Err(e) if e.kind() == io::ErrorKind::Interrupted => return Ok(()),
             Err(e) => return Err(lost(e)),
         };
+
         let now_ms = self.now_ms();
         let Wire {
             client,
@@ -124,11 +129,13 @@ impl Wire {
             buffer,
             ..
         } = self;
+
         let mut input = Input {
             partial: held,
             fresh: &buffer[..read],
         };
         let mut end = Ok(());
+
         while let Some(event) = client.next(&mut input, now_ms).map_err(failed)? {
             let done = match event {
                 Event::LinkLost(link) => Err(Broken::Refused(format!(
@@ -144,6 +151,7 @@ impl Wire {
                 }),
                 event => on(client, event),
             };
+
             // Prefer the error of a closed connection to those of the links that ended with it.
             if let Err(broken) = done
                 && (end.is_ok() || matches!(broken, Broken::Closed { .. }))
@@ -178,6 +186,7 @@ impl Wire {
         self.client
             .close(now_ms)
             .map_err(|e| Broken::Refused(e.to_string()))?;
+
         let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
             match self.turn(Duration::from_secs(1), |_, _| Ok(())) {

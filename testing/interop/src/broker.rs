@@ -219,6 +219,7 @@ impl Broker {
         else {
             return Err("the program of the broker is not known".into());
         };
+
         let output = Command::new(binary)
             .args(arguments)
             .args(["--url", &format!("http://{http}")])
@@ -228,6 +229,7 @@ impl Broker {
         if output.status.success() {
             return Ok(());
         }
+
         Err(format!(
             "packhorse {}: {}",
             arguments.join(" "),
@@ -362,6 +364,7 @@ impl Broker {
         let Some(address) = self.http else {
             return Ok(None);
         };
+
         let config = ureq::Agent::config_builder()
             .proxy(None)
             .http_status_as_error(false);
@@ -376,6 +379,7 @@ impl Broker {
         } else {
             String::new()
         };
+
         let mut response = agent
             .get(format!("http://{login}{address}{path}"))
             .call()

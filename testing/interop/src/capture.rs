@@ -28,6 +28,7 @@ pub(crate) fn session(
         .into_iter()
         .next()
         .ok_or("nothing was recorded")?;
+
     let folder = folder.join(kind.name());
     fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     for (name, bytes) in [
@@ -48,6 +49,7 @@ fn talk(kind: Kind, client: &mut Client, port: u16) -> Result<(), String> {
     )?;
     call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     call(json!({"do": "sender", "session": "s", "link": "out", "address": queue}))?;
+
     let messages = messages(kind);
     call(json!({"do": "send_specs", "link": "out", "messages": messages}))?;
     call(json!({"do": "send", "link": "out", "count": 6, "size": 300, "durable": false}))?;
@@ -57,15 +59,18 @@ fn talk(kind: Kind, client: &mut Client, port: u16) -> Result<(), String> {
     if kind.grants_credit() {
         call(json!({"do": "credit", "link": "in", "count": messages.len() + 10}))?;
     }
+
     let receive = |count: usize, outcome: &str| json!({"do": "receive", "link": "in", "count": count, "settle": outcome, "timeout_ms": 5000});
     call(receive(messages.len(), "accept"))?;
     if kind.grants_credit() {
         call(json!({"do": "drain", "link": "in"}))?;
         call(json!({"do": "credit", "link": "in", "count": 10}))?;
     }
+
     for outcome in ["reject", "release", "fail", "undeliverable"] {
         call(receive(1, outcome))?;
     }
+
     call(receive(4, "accept"))?;
     call(json!({"do": "detach", "link": "in"}))?;
     call(json!({"do": "detach", "link": "out"}))?;

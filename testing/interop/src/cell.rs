@@ -232,6 +232,7 @@ impl Cell<'_> {
             let Some((status, facts)) = self.broker.queue(queue)? else {
                 return Ok(());
             };
+
             let differing: Vec<String> = wanted
                 .iter()
                 // A message that moves is enqueued on each node, and a browser is a consumer on each.
@@ -242,6 +243,7 @@ impl Cell<'_> {
                 .filter(|(name, value)| facts[*name].as_u64() != Some(*value))
                 .map(|(name, value)| format!("{name} is {}, wanted {value}", facts[*name]))
                 .collect();
+
             if status == 200 && differing.is_empty() {
                 return Ok(());
             }
@@ -251,6 +253,7 @@ impl Cell<'_> {
                     differing.join(", ")
                 ));
             }
+
             // Settlements without a reply show up when the broker has read them; it tells nobody.
             packhorse_test_support::pause(pause);
             pause = (pause * 2).min(Duration::from_millis(100));
@@ -338,6 +341,7 @@ pub(crate) fn arrived(told: &Json) -> Check<Arrived> {
     ) else {
         return Err(format!("not a message: {told}"));
     };
+
     let redelivered = told["redelivered"].as_bool();
     Ok(Arrived {
         number,
@@ -371,6 +375,7 @@ pub(crate) fn same_body(message: &Arrived, size: u64) -> Check {
             message.number, message.size
         ));
     }
+
     if message.sha != body_sha(message.number as u64, size) {
         return Err(format!(
             "message {}: the body of {size} bytes is not what was sent",
@@ -412,15 +417,18 @@ fn body_sha(number: u64, size: u64) -> String {
             let block: Vec<u8> = (0..251)
                 .map(|j| (((j + 31 * number) * 7 + 13) % 251) as u8)
                 .collect();
+
             // Hashed in strides of whole blocks, for 100 MiB of blocks of 251 bytes would be slow.
             let stride = block.repeat(64);
             let mut hash = Sha256::new();
             let mut left = size as usize;
+
             while left > 0 {
                 let part = left.min(stride.len());
                 hash.update(&stride[..part]);
                 left -= part;
             }
+
             hash.finalize()
                 .iter()
                 .map(|byte| format!("{byte:02x}"))

@@ -52,6 +52,7 @@ impl Client {
         ) else {
             return Err("no pipes to the client".into());
         };
+
         let (sender, answers) = channel();
         thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -60,6 +61,7 @@ impl Client {
                 }
             }
         });
+
         let complaints = Arc::new(Mutex::new(VecDeque::new()));
         let kept = Arc::clone(&complaints);
         thread::spawn(move || {
@@ -101,6 +103,7 @@ impl Client {
         writeln!(self.input, "{command}")
             .and_then(|()| self.input.flush())
             .map_err(|_| self.ended(&verb))?;
+
         let end = Instant::now() + self.answer_limit;
         loop {
             let line = match self
@@ -113,6 +116,7 @@ impl Client {
                 }
                 Err(RecvTimeoutError::Disconnected) => return Err(self.ended(&verb)),
             };
+
             let answer: Json = serde_json::from_str(&line)
                 .map_err(|_| format!("{verb}: not an answer: {line}"))?;
             if answer.get("event").is_some() {

@@ -150,6 +150,7 @@ impl Cluster {
                 settings,
             )?);
         }
+
         await_formation(&nodes)?;
         if let Some(slowness) = &slowness {
             slowness.impose();
@@ -165,6 +166,7 @@ impl Cluster {
                 Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?,
             ));
         }
+
         Ok((
             Cluster {
                 balancers,

@@ -356,27 +356,32 @@ fn print_results(suite: &Suite, results: &Results) {
         "{}: {} scripts agree in every observation",
         suite.name, results.agreed
     );
+
     for (name, count) in &results.explained {
         println!(
             "{}: {count} meet the intended difference \"{name}\"",
             suite.name
         );
     }
+
     for (kind, count) in &results.reported {
         println!(
             "{}: {count} differ as the import reported: {kind}",
             suite.name
         );
     }
+
     for (feature, count) in &results.coverage {
         println!("{}: covered {count} times: {feature}", suite.name);
     }
+
     for (label, difference) in &results.unstable {
         println!(
             "{}: {label} passed only when repeated slowly: {difference}",
             suite.name
         );
     }
+
     println!(
         "{}: {} unexplained differences",
         suite.name,

@@ -28,6 +28,7 @@ pub(crate) fn prepare(kind: Kind, cache: &Path, sources: &Path) -> Result<Recipe
     if kind == Kind::Fe2o3 && !has_headers("openssl") {
         return Err(Missing::Tool("libssl-dev or pkg-config"));
     }
+
     let from = sources.join(kind.folder());
     let to = cache.join(kind.folder());
     fs::create_dir_all(&to).map_err(|error| Missing::Broken(error.to_string()))?;
@@ -53,6 +54,7 @@ pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recip
             ..client.clone()
         })
     };
+
     match kind {
         Kind::Proton => script("example.py"),
         Kind::Rhea => script("example.js"),
@@ -171,6 +173,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
+
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     let lines: Vec<&str> = said.lines().collect();
@@ -193,11 +196,13 @@ fn once(
             .map_err(|error| format!("{}: {error}", file.display()))?
             .hash(&mut hash);
     }
+
     let sum = hash.finish().to_string();
     let mark = to.join("prepared");
     if fs::read_to_string(&mark).is_ok_and(|before| before == sum) {
         return Ok(());
     }
+
     let _ = fs::remove_file(&mark);
     work()?;
     fs::write(&mark, sum).map_err(|error| error.to_string())
@@ -264,6 +269,7 @@ fn java(
         let entries = fs::read_dir(from.join(folder)).map_err(|error| error.to_string())?;
         sources.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
     }
+
     sources.sort(); // in the order of names, for the sum over them
     let pom = from.join("pom.xml");
     let list = to.join("classpath");
@@ -280,6 +286,7 @@ fn java(
             ))
             .arg(CLASS_PATH)
             .arg(format!("-Dmdep.outputFile={}", text(&list))))?;
+
         let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
         let _ = fs::remove_dir_all(&classes);
         run(Command::new("javac")
@@ -288,6 +295,7 @@ fn java(
             .arg(&classes)
             .args(&sources))
     })?;
+
     let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
     // 100 MiB bodies are held whole, several times over, by this client.
     let arguments = vec![
@@ -302,6 +310,7 @@ fn java(
         ),
         main.into(),
     ];
+
     Ok(Recipe {
         program: "java".into(),
         arguments,

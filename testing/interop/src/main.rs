@@ -125,6 +125,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let cache = home.join(".cache");
     let sources = home.join("clients");
+
     if let Some(name) = &arguments.prepare {
         let names = std::slice::from_ref(name);
         for kind in chosen(
@@ -143,6 +144,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         return Ok(true);
     }
+
     if arguments.differential {
         return differential::run(
             &arguments.differential_options,
@@ -151,6 +153,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
             strict,
         );
     }
+
     if arguments.selectors || arguments.openwire {
         let java = if arguments.openwire {
             install::openwire(&cache, &sources)
@@ -169,6 +172,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
             Err(missing) => Err(describe(Kind::QpidJms, missing)),
         };
     }
+
     let kinds = chosen(
         &table::CLIENTS,
         &arguments.client,
@@ -184,6 +188,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         return Ok(true);
     }
+
     let plan = Plan {
         source: source(arguments)?,
         kinds,
@@ -201,6 +206,7 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         sources: &sources,
         strict,
     };
+
     if let Some(folder) = &arguments.capture {
         return capture_all(&plan, folder).map(|()| true);
     }
@@ -224,6 +230,7 @@ fn run_openwire(arguments: &Arguments, java: Recipe, cache: &Path) -> Result<boo
     } else {
         openwire::Size::Full
     };
+
     checks.retain(|(_, size, _)| *size <= largest || !arguments.feature.is_empty());
     Ok(openwire::Rig {
         source: source(arguments)?,
@@ -255,6 +262,7 @@ fn install_all(kinds: &[Kind], cache: &Path, sources: &Path) -> Result<(), Strin
             (client, None) => install::example(kind, &client, cache),
             (client, Some(_)) => Ok(client),
         };
+
         let threads: Vec<_> = kinds
             .iter()
             .map(|kind| scope.spawn(move || install(*kind)))
@@ -286,10 +294,12 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
             restart: arguments.restart.clone(),
         });
     }
+
     let binary = match &arguments.broker {
         Some(binary) => binary.clone(),
         None => packhorse_test_support::binary_path(),
     };
+
     if binary.is_file() {
         let conditions = arguments.conditions;
         Ok(match arguments.cluster {

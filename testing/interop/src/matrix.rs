@@ -83,6 +83,7 @@ pub(crate) fn run(plan: &Plan<'_>) -> Result<Report, String> {
             " (no HTTP: its counters are not compared)"
         }
     );
+
     let shared = Shared {
         plan,
         broker: Mutex::new(broker),
@@ -118,6 +119,7 @@ fn column(shared: &Shared<'_>, kind: Kind) {
             report.cells.insert((kind, feature.name), verdict.clone());
         }
     };
+
     let recipe = match install::prepare(kind, plan.cache, plan.sources) {
         Ok(recipe) => recipe,
         Err(Missing::Tool(tool)) if !plan.strict => {
@@ -145,6 +147,7 @@ fn column(shared: &Shared<'_>, kind: Kind) {
             return all(Verdict::Failed(format!("not prepared: {reason}")));
         }
     };
+
     let prepared = begin.elapsed();
     let mut client = None;
     for feature in plan.rows(kind) {
@@ -162,6 +165,7 @@ fn column(shared: &Shared<'_>, kind: Kind) {
                 Err(reason) => Verdict::Failed(reason),
             },
         };
+
         let took = start.elapsed().as_secs_f64();
         let sign = verdict.sign();
         println!("{:>8} {:<22} {sign} {took:.1} s", kind.name(), feature.name);
@@ -169,6 +173,7 @@ fn column(shared: &Shared<'_>, kind: Kind) {
         report.slowest.push((took, kind, feature.name));
         report.cells.insert((kind, feature.name), verdict);
     }
+
     let mut report = lock(&shared.report);
     report.seconds.insert(
         kind,
@@ -196,10 +201,12 @@ fn cell(
         }
         broker.view()
     };
+
     let mut client = match slot.take() {
         Some(client) => client,
         None => Client::start(recipe)?,
     };
+
     // A broker that kept its data from an earlier run would fill the counters, so a name is used once.
     let moment = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
@@ -213,6 +220,7 @@ fn cell(
         queue,
         dead_letters: &shared.dead_letters,
     };
+
     let outcome = (feature.run)(&mut cell);
     match outcome {
         Ok(()) => {
@@ -259,12 +267,14 @@ impl Report {
             .map(|feature| feature.name.len())
             .max()
             .unwrap_or(0);
+
         let head: Vec<String> = plan
             .kinds
             .iter()
             .map(|kind| format!("{:^9}", kind.name()))
             .collect();
         println!("{:width$} {}", "", head.join(" "));
+
         for feature in &plan.features {
             let signs: Vec<String> = plan
                 .kinds
@@ -280,6 +290,7 @@ impl Report {
                 .collect();
             println!("{:width$} {}", feature.name, signs.join(" "));
         }
+
         for (name, which) in [("seconds", 1), ("to prepare", 0)] {
             let times: Vec<String> = plan
                 .kinds
@@ -295,10 +306,12 @@ impl Report {
                 .collect();
             println!("{name:width$} {}", times.join(" "));
         }
+
         println!();
         self.print_reasons(plan);
         let mut slowest = self.slowest.clone();
         slowest.sort_by(|one, other| other.0.total_cmp(&one.0));
+
         let slowest: Vec<String> = slowest
             .iter()
             .take(5)
@@ -309,6 +322,7 @@ impl Report {
             slowest.join(", "),
             took.as_secs_f64()
         );
+
         let count = |wanted: fn(&Verdict) -> bool| {
             self.cells
                 .values()
@@ -344,6 +358,7 @@ impl Report {
                 _ => "run".to_owned(),
             }
         };
+
         let clients: serde_json::Map<String, Json> = plan
             .kinds
             .iter()
@@ -366,12 +381,15 @@ impl Report {
                 Verdict::Passed => {}
             }
         }
+
         for ((kind, reason), rows) in &skipped {
             println!("SKIPPED: {rows} rows of {}: {reason}", kind.name());
         }
+
         for ((kind, reason), features) in &not_applicable {
             println!("n/a {} {}: {reason}", kind.name(), features.join(", "));
         }
+
         // What the content rows leave out of a client's list of messages is told too.
         if plan
             .features

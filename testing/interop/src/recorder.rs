@@ -91,6 +91,7 @@ fn record(client: TcpStream, server: TcpStream, kept: &Arc<Mutex<Vec<Recording>>
         kept.push(Recording::default());
         kept.len() - 1
     };
+
     for (from, to, is_client) in [
         (client.try_clone(), server.try_clone(), true),
         (Ok(server), Ok(client), false),
@@ -98,6 +99,7 @@ fn record(client: TcpStream, server: TcpStream, kept: &Arc<Mutex<Vec<Recording>>
         let (Ok(mut from), Ok(mut to)) = (from, to) else {
             return;
         };
+
         let kept = Arc::clone(kept);
         thread::spawn(move || {
             let mut buffer = vec![0; 64 * 1024];
@@ -115,6 +117,7 @@ fn record(client: TcpStream, server: TcpStream, kept: &Arc<Mutex<Vec<Recording>>
                     break;
                 }
             }
+
             // A half-closed side is passed on as such.
             let _ = to.shutdown(Shutdown::Write);
         });

@@ -76,26 +76,31 @@ pub(crate) fn sections() -> Vec<Spec> {
             json!({"header": {"durable": durable}, "body": text_body()}),
         ));
     }
+
     for priority in [0, 3, 4, 9] {
         out.push(spec(
             &[],
             json!({"header": {"durable": true, "priority": priority}, "body": text_body()}),
         ));
     }
+
     out.push(spec(
         &[],
         json!({"header": {"durable": true, "ttl": 3_600_000}, "body": text_body()}),
     ));
+
     let delivery = json!({"x-opt-hop": {"string": "one hop only"}, "x-opt-number": {"ulong": "7"}});
     out.push(spec(
         &["delivery annotations"],
         json!({"delivery_annotations": delivery, "body": text_body()}),
     ));
+
     let annotations = json!({"x-opt-a": {"symbol": "kept"}, "x-opt-b": {"list": [{"int": "1"}, {"string": "two"}]}, "x-other": {"boolean": "true"}});
     out.push(spec(
         &["message annotations"],
         json!({"message_annotations": annotations, "body": text_body()}),
     ));
+
     for (name, value) in [
         ("message_id", typed("string", "id-1")),
         ("message_id", typed("ulong", "12345678901")),
@@ -133,11 +138,13 @@ pub(crate) fn sections() -> Vec<Spec> {
             json!({"properties": {name: value}, "body": text_body()}),
         ));
     }
+
     let group = json!({"group_id": {"string": "group"}, "group_sequence": {"uint": "7"}});
     out.push(spec(
         &["property group_id string"],
         json!({"properties": group, "body": text_body()}),
     ));
+
     let application =
         json!({"text": {"string": "text"}, "number": {"long": "-5"}, "flag": {"boolean": "true"}});
     out.push(spec(
@@ -150,6 +157,7 @@ pub(crate) fn sections() -> Vec<Spec> {
         &["several body sections"],
         json!({"body": {"data": ["00", "0102", "ff"]}}),
     ));
+
     let list = json!([{"string": "s"}, {"int": "-5"}, {"boolean": "true"}, {"double": "3fe0000000000000"}]);
     out.push(spec(
         &["body sequence"],
@@ -163,6 +171,7 @@ pub(crate) fn sections() -> Vec<Spec> {
         &["footer"],
         json!({"body": {"data": ["0011"]}, "footer": {"x-opt-sum": {"binary": "cafe"}}}),
     ));
+
     let all = json!({
         "header": {"durable": true, "priority": 4},
         "delivery_annotations": {"x-opt-hop": {"string": "gone"}},
@@ -190,6 +199,7 @@ pub(crate) fn types() -> Vec<Spec> {
         &["body null"],
         json!({"body": {"value": {"null": ""}}}),
     )];
+
     for (kind, samples) in SIMPLE {
         for sample in *samples {
             out.push(spec(
@@ -197,6 +207,7 @@ pub(crate) fn types() -> Vec<Spec> {
                 json!({"body": {"value": typed(kind, sample)}}),
             ));
         }
+
         let keyed = |prefix: &str| -> Map<String, Json> {
             samples
                 .iter()
@@ -204,17 +215,20 @@ pub(crate) fn types() -> Vec<Spec> {
                 .map(|(at, sample)| (format!("{prefix}{at}"), typed(kind, sample)))
                 .collect()
         };
+
         let need = format!("application property {kind}");
         out.push(spec(
             &[&need],
             json!({"application_properties": keyed("k"), "body": text_body()}),
         ));
+
         let need = format!("annotation {kind}");
         out.push(spec(
             &["message annotations", &need],
             json!({"message_annotations": keyed("x-opt-k"), "body": text_body()}),
         ));
     }
+
     let nested = json!([{"string": "s"}, {"int": "-5"}, {"boolean": "true"}, {"list": [{"ulong": "7"}]}, {"map": [[{"string": "k"}, {"double": "3fe0000000000000"}]]}]);
     let pairs: Vec<Json> = nested
         .as_array()
@@ -236,6 +250,7 @@ pub(crate) fn types() -> Vec<Spec> {
         &["body map"],
         json!({"body": {"value": {"map": pairs}}}),
     ));
+
     for (of, items) in [
         ("boolean", ["true", "false"]),
         ("int", ["-1", "2147483647"]),
@@ -317,6 +332,7 @@ fn can(kind: Kind, need: &str) -> bool {
         "body list",
         "body map",
     ];
+
     let jms_properties = [
         "boolean", "byte", "short", "int", "long", "float", "double", "string",
     ];
@@ -343,6 +359,7 @@ pub(crate) fn same_view(sent: &Json, seen: &Json) -> Result<(), String> {
     let Some(sections) = seen.as_object() else {
         return Err(format!("not a message: {seen}"));
     };
+
     for (section, seen) in sections {
         match section.as_str() {
             "header" => {
@@ -354,6 +371,7 @@ pub(crate) fn same_view(sent: &Json, seen: &Json) -> Result<(), String> {
                 {
                     return Err(format!("durable {} came as {}", durable, seen["durable"]));
                 }
+
                 if seen["priority"] != sent("priority", json!(4)) {
                     return Err(format!(
                         "priority {} came as {}",
@@ -361,12 +379,14 @@ pub(crate) fn same_view(sent: &Json, seen: &Json) -> Result<(), String> {
                         seen["priority"]
                     ));
                 }
+
                 if let (Some(sent), Some(seen)) =
                     (sent("ttl", json!(0)).as_u64(), seen["ttl"].as_u64())
                     && (seen > sent || (sent > 0 && seen == 0))
                 {
                     return Err(format!("ttl {sent} came as {seen}"));
                 }
+
                 if seen["delivery_count"] != json!(0) {
                     return Err(format!(
                         "delivery-count is {} at first",
@@ -421,11 +441,13 @@ fn same_value(sent: &Json, seen: &Json) -> bool {
     let (Some((kind, sent)), Some((seen_kind, seen))) = (first(sent), first(seen)) else {
         return false;
     };
+
     if seen_kind == "?" {
         return seen
             .as_str()
             .is_some_and(|text| untyped(kind, sent.as_str().unwrap_or(""), text));
     }
+
     let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     match (kind, seen_kind) {
         ("list", "list") => {

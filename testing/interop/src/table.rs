@@ -346,10 +346,12 @@ pub(crate) fn in_sample(kind: Kind, feature: &str) -> bool {
     if feature == "body-100MiB" {
         return kind == Kind::GoAmqp;
     }
+
     // Each client has another TLS implementation, and its own example.
     if feature == "tls-password" || feature == "guide" {
         return true;
     }
+
     let row = FEATURES
         .iter()
         .position(|known| known.name == feature)
@@ -394,6 +396,7 @@ mod tests {
                 feature.name
             );
         }
+
         for kind in CLIENTS {
             assert!(
                 FEATURES

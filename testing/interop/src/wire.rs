@@ -44,11 +44,13 @@ pub(crate) fn pieces(mut stream: &[u8]) -> Vec<Piece<'_>> {
             stream = &stream[8..];
             continue;
         }
+
         let size = u32::from_be_bytes([stream[0], stream[1], stream[2], stream[3]]) as usize;
         let start = usize::from(stream[4]) * 4;
         if size < 8 || stream.len() < size || start > size {
             break;
         }
+
         let channel = u16::from_be_bytes([stream[6], stream[7]]);
         out.push(Piece::Frame {
             kind: stream[5],
@@ -104,6 +106,7 @@ pub(crate) fn value(bytes: &[u8], at: &mut usize) -> Parsed<Value> {
             let items = (0..count)
                 .map(|_| value(bytes, at))
                 .collect::<Parsed<Vec<_>>>()?;
+
             if code & 1 == 0 {
                 Value::List(items)
             } else {
@@ -220,6 +223,7 @@ pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
         else {
             continue;
         };
+
         if body.is_empty() {
             continue;
         }
@@ -228,6 +232,7 @@ pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
         if performative.code() != Some(0x14) {
             continue;
         }
+
         let handle = performative
             .field(0)
             .as_number()
@@ -331,6 +336,7 @@ mod tests {
         samples.push(vec![0xe0, 3, 1, 0x54, 7]);
         samples.push(vec![0xc1, 4, 2, 0x54, 1, 0x40]);
         samples.push(vec![0xd0, 0, 0, 0, 5, 0, 0, 0, 1, 0x41]);
+
         for sample in samples {
             let mut at = 0;
             value(&sample, &mut at).unwrap();

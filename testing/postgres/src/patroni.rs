@@ -40,6 +40,7 @@ impl Patroni {
             .map(find)
             .collect::<Option<Vec<_>>>()?;
         path.insert(0, std::path::absolute(packhorse).unwrap().parent()?.into());
+
         let machines = std::array::from_fn(|_| (Sandbox::new(crate::TEMP.as_ref()), Vec::new()));
         let mut site = Patroni {
             machines,
@@ -49,6 +50,7 @@ impl Patroni {
         for machine in 0..3 {
             site.boot(machine);
         }
+
         site.await_leader();
         site.run(0, "Create the store");
         Some(site)
@@ -71,6 +73,7 @@ impl Patroni {
             text.replace(&format!("10.0.0.{}", n + 1), &self.host(n))
         });
         let sandbox = &self.machines[machine].0;
+
         // The database's user may be unable to reach the broker's binary.
         let mut shell = if commands.contains("packhorse ") {
             Command::new("/bin/bash")
@@ -86,6 +89,7 @@ impl Patroni {
             script = script.replace(&port.to_string(), &format!("${{PORT_{port}}}"));
             shell.env(format!("PORT_{port}"), free.address().port().to_string());
         }
+
         shell
             .env("PATH", std::env::join_paths(&self.path).unwrap())
             .args(["-ec", &script])

@@ -24,6 +24,7 @@ impl Postgres {
             self.port(),
             sandbox.port()
         );
+
         let process = sandbox
             .command(program)
             .arg("--quiet")

@@ -112,6 +112,7 @@ fn carry(mut client: TcpStream, mut server: TcpStream, state: &Mutex<State>) -> 
         {}
         to.shutdown(Shutdown::Both)
     });
+
     while let Some(mut request) = read(&mut client) {
         let mut state = state.lock().unwrap();
         let matches = |text: &str| {
@@ -135,6 +136,7 @@ fn carry(mut client: TcpStream, mut server: TcpStream, state: &Mutex<State>) -> 
             state.withheld.push((server, rest));
             return Ok(());
         }
+
         drop(state);
         server.write_all(&request)?;
     }

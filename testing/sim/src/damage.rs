@@ -240,10 +240,12 @@ fn damage_large_file(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     if files.is_empty() {
         return None;
     }
+
     let name = files[draw.below(files.len())];
     let mut ids = Vec::new();
     bodies_in(disk, name, 0, 0, &mut ids);
     let content = disk.content(name)?.to_vec();
+
     // A file that is still being written has no complete body. Its message is unconfirmed, so it is left alone.
     let id = *ids.first()?;
     match draw.range(0, 2) {

@@ -273,6 +273,7 @@ impl Host {
             wall_ms: self.wall_ms(now_us),
         };
         disk.set_now_us(opened.mono_us);
+
         let options = self.setup.options(self.seed ^ u64::from(self.starts) << 32);
         let exit = if self.setup.kills_are_crashes {
             UncleanExit::Crash
@@ -281,6 +282,7 @@ impl Host {
         };
         let mut safeguards = Safeguards::default();
         safeguards.paged = true;
+
         let sim = match Sim::open_with(disk, &options, safeguards, opened, exit) {
             Ok((sim, _)) => sim,
             Err((error, disk)) => {
@@ -288,6 +290,7 @@ impl Host {
                 return Err(error);
             }
         };
+
         let handles = (0..self.setup.shards)
             .map(|shard| SeamStore::new(sim.handle(ShardId(shard)), self.seam.clone()));
         let seed = Seed::fixed(self.seed ^ u64::from(self.starts));
@@ -297,6 +300,7 @@ impl Host {
         options.window = self.setup.window;
         options.moved_connections_per_queue = self.setup.moved_connections;
         options.network = self.setup.node.network.clone();
+
         let config = Config {
             broker_name: self.name.clone(),
             ..self.setup.config()
@@ -310,6 +314,7 @@ impl Host {
                 _ => waiting,
             });
         }
+
         self.process = Some(Process {
             node,
             sim,
@@ -343,10 +348,12 @@ impl Host {
         let Some(process) = self.process.take() else {
             return 0;
         };
+
         drop(process.node);
         // A full disk may have no space for the last block. The event that frees space cannot run during this call.
         let freed_us = process.sim.now().mono_us + MAX_DISK_FULL_US;
         process.sim.with_log(|log| log.close());
+
         while !process.sim.with_log(|log| log.settled()) {
             assert!(
                 process.sim.step(&mut |_, _, _| {}),
@@ -356,6 +363,7 @@ impl Host {
                 process.sim.with_disk(|disk| disk.set_free_bytes(None));
             }
         }
+
         self.disk = Some(process.sim.disk().crash(CrashMode::Kill, 0));
         process.boot_us + process.sim.now().mono_us
     }
@@ -387,6 +395,7 @@ impl Host {
         let Some(process) = &self.process else {
             return false;
         };
+
         if process.paused {
             return false;
         }
@@ -405,6 +414,7 @@ impl Host {
                 .sim
                 .with_disk(|disk| disk.crash_on(a_block, 1, When::During));
         }
+
         process.sim.advance(now_us - process.boot_us);
         scratch.clear();
         process.sim.take_wakes(scratch);

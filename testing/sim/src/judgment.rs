@@ -37,6 +37,7 @@ pub(crate) fn judge(books: Books, brokers: usize, digest: &mut Digest) -> Judgme
     for (_, bytes) in files.iter() {
         digest.add(bytes);
     }
+
     let options = Options {
         // Virtual time is exact, so the checker needs no tolerance.
         slack_ns: 0,
@@ -51,6 +52,7 @@ pub(crate) fn judge(books: Books, brokers: usize, digest: &mut Digest) -> Judgme
             network_stuck_ns
         },
     };
+
     let sources = files
         .iter()
         .map(|(name, bytes)| (name.clone(), bytes.as_slice()));

@@ -86,6 +86,7 @@ fn main() -> ExitCode {
             }
         };
     }
+
     #[cfg(feature = "planted")]
     if arguments
         .0
@@ -94,12 +95,14 @@ fn main() -> ExitCode {
     {
         return exit_code(planted(arguments));
     }
+
     let mut selected = vec![
         ("--network", NETWORK_SEEDS),
         ("--topics", TOPIC_SEEDS),
         ("--cluster", CLUSTER_SEEDS),
     ];
     selected.retain(|(flag, _)| arguments.flag(flag));
+
     let mut offset = match selected[..] {
         [] => 0,
         [(_, offset)] => offset,
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
             return exit_code(Err(format!("{one} and {other} exclude each other")));
         }
     };
+
     for (flag, seeds) in [
         ("--amqp091", packhorse_sim::AMQP091_SEEDS),
         ("--retention", packhorse_sim::RETENTION_SEEDS),
@@ -183,11 +187,13 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
             ));
         }
     };
+
     let about = arguments.text("--about")?;
     #[cfg(feature = "planted")]
     if let Some(name) = arguments.text("--planted")? {
         packhorse_sim::plant(&name)?;
     }
+
     let operators = !arguments.flag("--no-operators");
     arguments.end()?;
     let verdict = trial(&Settings {
@@ -201,6 +207,7 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
         "seed {seed} digest {:016x} {:?}",
         verdict.digest, verdict.totals
     );
+
     for fault in &verdict.faults {
         println!(
             "  {:>6} {:>10} µs {} {}",
@@ -210,6 +217,7 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
             fault.kind.name()
         );
     }
+
     let hits = Kind::ALL
         .iter()
         .map(|kind| (kind.name(), verdict.hits[*kind as usize]))
@@ -219,6 +227,7 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
     for breach in &verdict.breaches {
         println!("  BREACH {breach}");
     }
+
     match about {
         Some(about) => print_timeline(&verdict, &about),
         None if verdict.breaches.is_empty() => {}

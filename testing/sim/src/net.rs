@@ -261,6 +261,7 @@ impl Net {
             self.keep(bytes);
             return None;
         }
+
         direction.held += bytes.len();
         // Most writes arrive in one piece; some are split.
         let most = match direction.single {
@@ -271,6 +272,7 @@ impl Net {
         if most >= bytes.len() {
             return self.put(now_us, stream, way, Piece::Bytes(bytes));
         }
+
         let mut first = None;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
@@ -283,6 +285,7 @@ impl Net {
             } else {
                 usize::MAX
             };
+
             let (piece, others) = rest.split_at(n.min(rest.len()));
             rest = others;
             let mut copy = self.buffer();
@@ -290,6 +293,7 @@ impl Net {
             let at = self.put(now_us, stream, way, Piece::Bytes(copy));
             first = first.or(at);
         }
+
         self.keep(bytes);
         first
     }
@@ -312,6 +316,7 @@ impl Net {
             fixed_latency_us,
             ..
         } = self;
+
         let direction = &mut directions[streams[stream].direction(way)];
         let mut delay = fixed_latency_us.unwrap_or_else(|| {
             if draw.chance(4) {
@@ -323,6 +328,7 @@ impl Net {
         if now_us < direction.slow_until {
             delay += direction.slow_by;
         }
+
         let at = (now_us + delay)
             .max(direction.last_at)
             .max(direction.hole_until);
@@ -343,6 +349,7 @@ impl Net {
                 Some((at, _)) if (*at).max(hole) <= now_us => {}
                 other => return (other.map(|(at, _)| (*at).max(hole)), some),
             }
+
             some = true;
             match direction.in_transit.pop_front() {
                 Some((_, Piece::Bytes(bytes))) => {

@@ -64,6 +64,7 @@ pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
             drops: false,
         }
     }));
+
     for _ in 0..Topology::of(seed).map_or(0, |_| draw.range(0, 2)) {
         let host = draw.below(hosts.len());
         let at_us = draw.range(100_000, work_us);
@@ -83,6 +84,7 @@ pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
             },
         ]);
     }
+
     actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
     actions
 }
@@ -104,6 +106,7 @@ fn queue_actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
                 16..=18 => ActionKind::LimitDeadLetters,
                 _ => ActionKind::Create,
             };
+
             let host = draw.below(hosts.len());
             let at_us = draw.range(60_000, work_us);
             Action {

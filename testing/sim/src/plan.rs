@@ -168,6 +168,7 @@ impl Plan {
             Some(_) => (2 + draw.below(3), MESSAGES),
             None => ([1, 1, 1, 2, 2, 3, 4][draw.below(7)], MESSAGES),
         };
+
         let shards = settings.shards.unwrap_or(if is_for_topics {
             4
         } else {
@@ -523,6 +524,7 @@ fn add_transactors(
             let transactor = Transactor::new(work, host, client_draw, transactions, beat_us);
             Role::Transact(Box::new(transactor))
         };
+
         clients.push(PlannedClient {
             host,
             role,

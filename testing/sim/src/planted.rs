@@ -160,6 +160,7 @@ impl fmt::Display for Row {
             (None, "", first) => first,
             (None, first_expected, _) => first_expected,
         };
+
         let wanted = self.expected.join("/");
         let bad = match self.passed() {
             true => String::new(),
@@ -169,6 +170,7 @@ impl fmt::Display for Row {
                 self.fault
             ),
         };
+
         let took = self.took.as_secs_f64();
         write!(
             f,
@@ -206,6 +208,7 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
             });
         }
     });
+
     let mut rows = rows
         .into_inner()
         .map_err(|_| "a process was not waited for".to_owned())?;
@@ -217,6 +220,7 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     for row in rows.iter() {
         println!("{row}");
     }
+
     let passed = rows.iter().filter(|row| row.passed()).count();
     println!(
         "{passed} passed, {} failed, 0 skipped",
@@ -233,10 +237,12 @@ fn in_a_process(name: &str, seeds: Option<u64>) -> Row {
         expected,
         ..Row::default()
     };
+
     let most = seeds.unwrap_or(if name == NONE { CONTROL_SEEDS } else { SEEDS });
     if let Err(why) = run_child(name, most, &mut row) {
         row.failed = Some(why);
     }
+
     row.took = begin.elapsed();
     row
 }
@@ -248,6 +254,7 @@ fn run_child(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
     command
         .args([ONE, name, "--seeds", &seeds.to_string()])
         .stdout(Stdio::piped());
+
     let mut process = command
         .spawn()
         .map_err(|error| format!("it does not start: {error}"))?;
@@ -255,6 +262,7 @@ fn run_child(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
     for line in BufReader::new(output).lines() {
         row.take(&line.map_err(|error| format!("it cannot be heard: {error}"))?);
     }
+
     let status = process
         .wait()
         .map_err(|error| format!("it cannot be waited for: {error}"))?;
@@ -290,6 +298,7 @@ pub fn one(name: &str, seeds: u64) -> Result<bool, String> {
         // Reset the fault for each world, so that a single seed reproduces the result.
         plant(name)?;
         let breaches = trial(&Settings::new(seed_offset(name) + seed)).breaches;
+
         for breach in &breaches {
             println!(
                 "breach {} {}",
@@ -297,6 +306,7 @@ pub fn one(name: &str, seeds: u64) -> Result<bool, String> {
                 breach.to_string().replace('\n', " ")
             );
         }
+
         if breaches
             .iter()
             .any(|breach| wanted.contains(&breach.code.as_str()))
@@ -364,6 +374,7 @@ mod tests {
         assert!(!row("swap-messages", &["seed 1"]).passed());
         assert!(row(NONE, &["seed 10"]).passed());
         assert!(!row(NONE, &["seed 1", "breach I1 gone"]).passed());
+
         let mut died = row("swap-messages", &["seed 1", "breach I5 later first"]);
         died.failed = Some("it ended".to_owned());
         assert!(!died.passed());

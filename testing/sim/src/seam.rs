@@ -191,11 +191,13 @@ impl Seam {
         else {
             return false;
         };
+
         armed.passes -= 1;
         if armed.passes > 0 {
             self.armed.set(Some(armed));
             return false;
         }
+
         self.armed.set(None);
         match point {
             Point::DuringSync => {
@@ -251,6 +253,7 @@ impl Store for SeamStore {
         else {
             return self.inner.submit(batch);
         };
+
         if self.seam.pass(kind, Point::BeforeSync) {
             return self.inner.next_ticket();
         }
@@ -288,6 +291,7 @@ impl Store for SeamStore {
         }
         let mut events = std::mem::take(&mut self.events);
         self.inner.poll(&mut events);
+
         for event in events.drain(..) {
             let mut hit = None;
             while let Event::Durable { up_to } = event
@@ -297,6 +301,7 @@ impl Store for SeamStore {
                 self.in_flight.pop_front();
                 hit = Some(kind);
             }
+
             if let Some(kind) = hit {
                 self.seam.pass(kind, Point::AfterSync);
                 self.seam.pass(kind, Point::BeforeFrames);

@@ -110,6 +110,7 @@ impl Standalone {
         else {
             return;
         };
+
         if bytes.is_empty() {
             self.connections.remove(&number);
         }
@@ -131,6 +132,7 @@ impl Standalone {
         else {
             return;
         };
+
         let shard = process.node.shard_mut(*shard);
         loop {
             let Some(count @ 1..) = shard.output(ConnectionId(number)).next().map(&mut write)
@@ -173,6 +175,7 @@ impl Standalone {
         let Some(process) = &mut self.host.process else {
             return;
         };
+
         process.node.turn(input, now, &mut effects);
         for (_, effect) in effects {
             let (connection, interest) = match effect {
@@ -200,6 +203,7 @@ impl Standalone {
                 .entry(connection.0)
                 .and_modify(|entry| entry.1 = interest);
         }
+
         if self.host.seam.take_termination().is_some() {
             self.kill();
         }

@@ -10,6 +10,7 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
         let Ok(Some(mut source)) = Source::open(name.clone(), bytes.as_slice()) else {
             continue;
         };
+
         while let Ok(true) = source.advance() {
             let Ok(event) = source.event() else { break };
             let concerns = match event {
@@ -24,6 +25,7 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
                 Event::Attach { .. } | Event::Detach { .. } => about.is_some(),
                 _ => about.is_some() && message_of(&event) == about,
             };
+
             if concerns {
                 let at = source.at_ns();
                 let line = source.line();
@@ -34,6 +36,7 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
             }
         }
     }
+
     lines.sort();
     lines.into_iter().map(|(_, line)| line).collect()
 }

@@ -40,22 +40,27 @@ pub(crate) fn draw(
     if hosts[0].kills_are_crashes || !draw.chance(70) && seed <= TOPIC_SEEDS {
         return topics;
     }
+
     let mut unlimited = PolicyPatch::default();
     unlimited
         .set("max_deliveries", "0")
         .expect("the setting exists");
+
     let rule = AddressRule::new("net.topics.#".parse().expect("a valid pattern"), unlimited);
     for setup in hosts.iter_mut() {
         setup.node.addresses.push(rule.clone());
     }
+
     if matches!(topology, Some(Topology::Static | Topology::Dynamic)) {
         topics.oracle.allow_any_order();
     }
     let is_two_way = matches!(topology, Some(Topology::Dynamic | Topology::Cluster));
+
     // A node that joins late gets no grace period: its clients publish as soon as the other nodes have acknowledged the
     // subscriptions.
     let newcomer = (hosts[last].joins_at_us > 0).then_some(last);
     let kinds = [(TOPIC, false), (TOPIC, true), (WILDCARD, false)];
+
     for (address, is_selective) in
         kinds
             .into_iter()
@@ -76,6 +81,7 @@ pub(crate) fn draw(
             reached_from,
             ..Listener::default()
         });
+
         let role = Role::Subscribe(Subscriber::new(index, [1, 10, 200][draw.below(3)]));
         clients.push(PlannedClient {
             host,
@@ -83,6 +89,7 @@ pub(crate) fn draw(
             connects_at: draw.range(0, 10_000),
         });
     }
+
     for stream in [65, 66] {
         let host = if topology.is_some() {
             draw.below(hosts.len())
@@ -97,6 +104,7 @@ pub(crate) fn draw(
             40,
             4 * work_us / MESSAGES,
         );
+
         clients.push(PlannedClient {
             host,
             role: Role::Publish(Box::new(publisher)),

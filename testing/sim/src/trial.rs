@@ -33,6 +33,7 @@ pub fn trial(settings: &Settings) -> Verdict {
         }));
     });
     PANIC_MESSAGE.set(Some(String::new()));
+
     // Unwinding is safe, because a panic drops the whole world.
     let verdict = catch_unwind(AssertUnwindSafe(|| crate::world::run(settings)));
     let message = PANIC_MESSAGE.take().unwrap_or_default();

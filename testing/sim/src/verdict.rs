@@ -79,6 +79,7 @@ impl Totals {
             dead_letters,
             ..
         } = self;
+
         let Totals {
             starts,
             connections,

@@ -613,6 +613,7 @@ impl World {
         if self.hosts[host].advance(self.now_us, &mut wakes) {
             self.want_turn(host, 2);
         }
+
         self.wakes = wakes;
         self.collect_disk_faults(host);
         let next = self.hosts[host].disk_next();
@@ -624,6 +625,7 @@ impl World {
                 self.at(at, Due::Disk(host));
             }
         }
+
         if let Some(at) = self.hosts[host].turn_next() {
             self.want_turn(host, at.saturating_sub(self.now_us).max(1));
         }
@@ -686,6 +688,7 @@ impl World {
                         },
                     ));
                 }
+
                 if self.net.is_ended(stream, Way::ToBroker) {
                     inputs.push((
                         shard,
@@ -929,6 +932,7 @@ impl World {
             wrong,
             ..
         } = self;
+
         let person = &mut people[client];
         let mut around = Around {
             now_us: *now_us,
@@ -955,6 +959,7 @@ impl World {
                 end_reason = Some("the stream has ended".into());
             }
         }
+
         if end_reason.is_none()
             && let Err(why) = person.act(&mut around)
         {
@@ -1005,6 +1010,7 @@ impl World {
             wrong,
             ..
         } = self;
+
         let person = &mut people[client];
         let mut around = Around {
             now_us: *now_us,

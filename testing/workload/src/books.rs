@@ -124,6 +124,7 @@ impl Books {
             Event::Dlq { .. } => self.dead_letters += 1,
             _ => {}
         }
+
         self.files[who]
             .1
             .put(at_ns, event)

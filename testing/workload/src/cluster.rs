@@ -65,6 +65,7 @@ impl Rule {
             Rule::Brief => ("net.brief", Grouping::None),
             Rule::ClientId => ("net.rivals", Grouping::None),
         };
+
         let step_us = 200_000;
         let stay_us = 500_000;
         Routine {
@@ -101,6 +102,7 @@ impl Rule {
             step_us: 120_000,
             ..base
         };
+
         let rival = Routine {
             client_id: Some("rival"),
             backlog: 50,
@@ -211,6 +213,7 @@ pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
         huge: 0,
         huge_percent: 0,
     };
+
     let outs = |messages| vec![Out::new(Queue::new(0, QUEUE), habits, 20, messages)];
     let ins = |careful| {
         let manner = Manner {
@@ -223,6 +226,7 @@ pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
         };
         vec![In::new(Queue::new(0, QUEUE), Use::Consume, manner)]
     };
+
     let mut consumer = Consumer::new(ins(true), Use::Consume, fork(draw), 400_000);
     consumer.roams = true;
     let work = || Work::new(outs(0), ins(false));

@@ -124,6 +124,7 @@ impl Contents {
             dead,
             attached_ns,
         } = delivery;
+
         let none = Expected::default();
         let expected = self.expected.get(&message).unwrap_or(&none);
         if expected.added.is_empty()
@@ -133,9 +134,11 @@ impl Contents {
         {
             return;
         }
+
         let Ok(view) = MessageView::parse(bytes, &Limits::default()) else {
             return;
         };
+
         let annotation = |key: &str| view.message_annotations().and_then(|map| map.get(key));
         let mut wrong = Vec::new();
         for (_, number) in expected.added.iter().filter(|(at, _)| *at < attached_ns) {
@@ -146,6 +149,7 @@ impl Contents {
                 ));
             }
         }
+
         let failed = expected
             .failed
             .iter()
@@ -156,12 +160,14 @@ impl Contents {
             .iter()
             .filter(|(at, of)| *at < attached_ns && of == queue)
             .count() as u64;
+
         if !dead && self.limit > 0 && here >= u64::from(self.limit) {
             wrong.push(format!(
                 "it was given back as failed {here} times, and gets {} attempts",
                 self.limit
             ));
         }
+
         // An operator may have moved the message back from the dead-letter queue, in which case it has a reason
         // annotation.
         let again = expected
@@ -174,6 +180,7 @@ impl Contents {
                     .to_owned(),
             );
         }
+
         if dead {
             let reason = annotation("x-opt-packhorse-reason")
                 .and_then(|value| value.as_str())
@@ -193,6 +200,7 @@ impl Contents {
                 "broker-crash" => (0, self.kills_are_crashes),
                 _ => (0, false),
             };
+
             let deliveries = annotation("x-opt-packhorse-deliveries")
                 .and_then(|value| value.as_u32())
                 .map(u64::from);
@@ -206,6 +214,7 @@ impl Contents {
                 ));
             }
         }
+
         self.wrong.extend(
             wrong
                 .into_iter()

@@ -70,6 +70,7 @@ impl Matching {
                 closes_group: false,
             };
         }
+
         if self != Matching::Selective {
             return Labels::default();
         }

@@ -61,6 +61,7 @@ impl Habits {
             }
             _ => 40,
         };
+
         Shape {
             size: size as usize,
             persistent: !draw.chance(self.volatile),
@@ -132,6 +133,7 @@ impl Press {
         if protocol == Protocol::Amqp091 {
             times.delay_ms = 0;
         }
+
         // Both the time and the offset are rounded down.
         let expires_ms = (now_ms + u64::from(times.ttl_ms) + 2) as i64;
         let expires_wall_ms = self

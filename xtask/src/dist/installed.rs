@@ -75,6 +75,7 @@ impl Installed<'_> {
             "--log-level",
             "error",
         ];
+
         let (broker, ready) = Process::start(self.command().args(self.serve).args(flags))?;
         let address = ready
             .split(' ')

@@ -132,6 +132,7 @@ fn debian(
         sources.join("copyright"),
         tree.join("usr/share/doc/packhorse/copyright"),
     )?;
+
     for script in ["postinst", "prerm", "postrm"] {
         fs::copy(
             sources.join(format!("{script}.sh")),

@@ -143,6 +143,7 @@ fn train(binary: &Path, workload: &Workload, dir: &Path) -> io::Result<()> {
     };
     let mut serve = vec!["serve"];
     serve.extend(workload.broker.split(' '));
+
     let installed = Installed {
         program: &program,
         serve: &serve,

@@ -47,6 +47,7 @@ impl Report {
         } else {
             self.skip("checking the unit needs systemd-analyze");
         }
+
         self.check("Debian package: a purge keeps the data", |_| {
             purge(&sandbox)
         });
@@ -131,6 +132,7 @@ fn tarball(archive: &Path, dir: &Path) -> io::Result<()> {
             .arg(archive)
             .current_dir(dir),
     )?;
+
     for page in [
         "packhorse.1.gz",
         "packhorse-serve.1.gz",
@@ -237,6 +239,7 @@ fn use_client(root: &Path, url: &str, dir: &Path) -> io::Result<()> {
             format!("the client depends on {name}"),
         )?;
     }
+
     let (_broker, address) = Installed {
         program: &|| program_in(dir),
         serve: &["serve"],

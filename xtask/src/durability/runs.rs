@@ -232,6 +232,7 @@ mod tests {
             found: Vec::new(),
             ..sample("2026-01-01", 0)
         };
+
         let text = render(&[
             Run {
                 dirty: true,

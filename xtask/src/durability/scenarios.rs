@@ -310,6 +310,7 @@ mod tests {
         for total in ["1 covered", "3 partly covered", "95 open", "1 wait"] {
             assert!(text.contains(total), "{total}: {text}");
         }
+
         for line in [
             "| FS-01 | title 1 | covered | simulator |",
             "| FS-02 | title 2 | partly (not on the real binary) | queue, simulator |",
@@ -330,6 +331,7 @@ mod tests {
                 .expect_err("no such scenario")
                 .contains("FS-101")
         );
+
         let mut few = titles(&[]);
         few.section[0].scenarios.remove("77");
         assert!(

@@ -14,12 +14,14 @@ pub(super) fn browser(context: &mut Context) -> Result<Outcome, String> {
     let Some(chromium) = find_chromium().filter(|_| command::is_installed("npm")) else {
         return context.missing("Chromium or npm", "apt-get install chromium npm");
     };
+
     install_packages(context)?;
     run(
         context,
         Command::new("npm").args(["run", "lint"]),
         "console-lint",
     )?;
+
     let mut node = Command::new("node");
     if !context.sample {
         let screenshots = context.metadata.target.join("xtask/screenshots");
@@ -118,6 +120,7 @@ fn install_packages(context: &Context) -> Result<(), String> {
     if modified("node_modules/.package-lock.json") >= modified("package-lock.json") {
         return Ok(());
     }
+
     run(
         context,
         Command::new("npm").args(["ci", "--no-fund", "--no-audit"]),

@@ -70,12 +70,14 @@ impl Accepted {
         let Some(word) = words.get(*position) else {
             return false;
         };
+
         *position += 1;
         if *word == "(" {
             let allowed = self.any(words, position);
             *position += 1;
             return allowed;
         }
+
         let mut name = (*word).to_owned();
         if words.get(*position) == Some(&"WITH") {
             name = format!("{word} WITH {}", words.get(*position + 1).unwrap_or(&""));
@@ -108,6 +110,7 @@ fn judge(accepted: &Accepted, packages: &[Package]) -> Vec<Finding> {
             )),
         }
     }
+
     for (name, versions) in versions.iter().filter(|(_, versions)| versions.len() > 1) {
         if !accepted.duplicates.contains_key(*name) {
             let list = versions.iter().copied().collect::<Vec<_>>().join(" and ");
@@ -118,6 +121,7 @@ fn judge(accepted: &Accepted, packages: &[Package]) -> Vec<Finding> {
             findings.push(Finding::new(*name, what, remedy));
         }
     }
+
     for (name, reason) in &accepted.duplicates {
         if versions
             .get(name.as_str())
@@ -161,6 +165,7 @@ mod tests {
         ] {
             assert!(accepted.allows(good), "{good}");
         }
+
         for bad in [
             "GPL-3.0",
             "MIT AND GPL-3.0",
@@ -185,6 +190,7 @@ mod tests {
             linked: vec![],
             member: false,
         };
+
         let packages = [
             package("syn", "1.0.0", Some("MIT")),
             package("syn", "2.0.0", Some("MIT")),
@@ -193,6 +199,7 @@ mod tests {
             package("twice", "2.0.0", Some("MIT")),
             package("free", "1.0.0", None),
         ];
+
         let places: Vec<_> = judge(&accepted(), &packages)
             .into_iter()
             .map(|finding| finding.place)

@@ -11,6 +11,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
         if text.contains('\0') {
             continue;
         }
+
         for (index, line) in text.lines().enumerate() {
             let start = if file.ends_with(".rs") {
                 line.find("// ")
@@ -19,6 +20,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             } else {
                 Some(0)
             };
+
             for page in start
                 .map(|start| outside(&line[start..], &pages))
                 .unwrap_or_default()

@@ -31,6 +31,7 @@ pub(crate) fn check(
             }
         }
     }
+
     clients.sort();
     let members: Vec<&str> = metadata
         .members()
@@ -54,6 +55,7 @@ fn compare(members: &[&str], clients: &[String], record: &Record) -> Vec<Finding
             ));
         }
     }
+
     for client in clients {
         let place = format!("{CLIENTS}/{client}");
         match record.clients.get(client).map(String::as_str) {
@@ -88,6 +90,7 @@ mod tests {
         record
             .clients
             .insert("java".to_owned(), "failed to start".to_owned());
+
         let clients = ["java", "node", "python"].map(str::to_owned);
         let found = compare(&["model", "empty", "interop", "net"], &clients, &record);
         let places: Vec<_> = found.iter().map(|finding| finding.place.as_str()).collect();

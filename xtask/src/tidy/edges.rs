@@ -49,6 +49,7 @@ impl Rules {
                     )
                 })
         };
+
         let list = |cell: &str| spans(cell).map(str::to_owned).collect::<Vec<_>>();
         let imports = |cell: &str| {
             if cell.starts_with("everything") {
@@ -57,6 +58,7 @@ impl Rules {
                 list(cell)
             }
         };
+
         let crates: &Table = find(&["crate", "may import", "tests also", "must not know"])?;
         let words: &Table = find(&["word", "packages", "paths"])?;
         let mut rules = Rules::default();
@@ -66,6 +68,7 @@ impl Rules {
                     "{DOCUMENT}:{line}: a row of the crate table has four cells"
                 ));
             };
+
             let not = not
                 .split(',')
                 .map(str::trim)
@@ -80,6 +83,7 @@ impl Rules {
                 rules.crates.insert(name.to_owned(), rule.clone());
             }
         }
+
         for (line, cells) in &words.rows {
             let [word, packages, paths] = cells.as_slice() else {
                 return Err(format!(
@@ -131,6 +135,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
         .members()
         .map(|package| (package.name.as_str(), package.folder.as_str()))
         .collect();
+
     for name in rules
         .crates
         .keys()
@@ -143,6 +148,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             "Take the row out, or correct the folder.",
         ));
     }
+
     for package in tree.metadata.members() {
         let Some(rule) = rules.rule(&package.folder) else {
             let what = format!("`{}` has no row in the crate table", package.folder);
@@ -153,6 +159,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             ));
             continue;
         };
+
         findings.extend(imports(package, rule, &folders));
         findings.extend(unknown_words(rule, &rules.words));
         for word in &rule.not {
@@ -171,6 +178,7 @@ fn imports(package: &Package, rule: &Rule, folders: &BTreeMap<&str, &str>) -> Ve
         let Some(folder) = folders.get(dependency.name.as_str()) else {
             continue;
         };
+
         let allowed = names(&rule.may, folder) || (dependency.dev && names(&rule.tests, folder));
         if !allowed && *folder != package.folder {
             findings.push(Finding::new(
@@ -228,6 +236,7 @@ fn paths_known(
     if meaning.paths.is_empty() {
         return Ok(findings);
     }
+
     let source = format!("{}/src/", package.folder);
     let test = |file: &str| file.contains("/tests/") || file.ends_with("/tests.rs");
     for file in tree
@@ -337,6 +346,7 @@ mod tests {
             linked: vec![],
             member: true,
         };
+
         let found = imports(&package, &rules.crates["core/queue"], &folders);
         let what: Vec<_> = found.iter().map(|finding| finding.what.as_str()).collect();
         assert_eq!(what.len(), 2, "{what:?}");

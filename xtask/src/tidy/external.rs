@@ -48,6 +48,7 @@ fn compare(declared: &BTreeSet<&str>, listed: &BTreeSet<String>) -> Vec<Finding>
                 "Say in one line why it is here and what it replaces.",
             )
         });
+
     let unused = listed
         .iter()
         .filter(|name| !declared.contains(name.as_str()))

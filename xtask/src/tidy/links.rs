@@ -22,6 +22,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             let named = spans(line)
                 .filter_map(named_path)
                 .map(|path| (path, Path::new(path).to_path_buf()));
+
             for (path, full) in linked.chain(named) {
                 // Documents within a folder may name its files from there.
                 if !tree.root.join(&full).exists() && !tree.root.join(folder).join(path).exists() {

@@ -18,6 +18,7 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
             tables.extend(current.take());
             continue;
         }
+
         let cells = cells(line);
         match &mut current {
             None => {
@@ -34,6 +35,7 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
             Some(table) => table.rows.push((number, cells)),
         }
     }
+
     tables.extend(current);
     tables
 }

@@ -51,6 +51,7 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
             "Update the list in this rule.",
         )];
     };
+
     let fields: Vec<_> = code_lines(body)
         .take_while(|line| *line != "}")
         .map(str::trim_start)
@@ -60,6 +61,7 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
         .map(|field| Finding::new(home, format!("`{owner}` has `{field}`"), remedy))
         .collect();
     let sources_folder = &home[..home.rfind('/').unwrap_or(0)];
+
     for (file, text) in sources
         .iter()
         .filter(|(file, _)| file != home && file.starts_with(sources_folder))
@@ -81,6 +83,7 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
                     .map(identifier)
                     .any(|name| fields.iter().any(|field| identifier(field) == name))
         };
+
         if has_inherent_impl(text, owner) || is_child && code_lines(text).any(uses_field) {
             findings.push(Finding::new(
                 file,

@@ -18,11 +18,13 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
             findings.push(Finding::new(file, format!("has no line `{line}`"), remedy));
         }
     }
+
     let members: Vec<&str> = tree
         .metadata
         .members()
         .map(|package| package.name.as_str())
         .collect();
+
     for package in tree
         .metadata
         .members()

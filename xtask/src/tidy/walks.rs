@@ -55,6 +55,7 @@ fn check_step(tree: &Tree<'_>, place: &str, cells: &[String]) -> Result<Vec<Find
         let remedy = "Put the path into backticks.";
         return Ok(vec![Finding::new(place, "the row names no file", remedy)]);
     };
+
     if !tree.files.iter().any(|known| known == file) {
         let what = format!("`{file}` does not exist");
         return Ok(vec![Finding::new(
@@ -86,6 +87,7 @@ fn defines(source: &str, function: &str) -> bool {
         None => (None, function),
     };
     let mut block = "";
+
     for line in source.lines() {
         let indented = line.starts_with(' ');
         if !indented && (line.starts_with("impl") || line.contains("trait ")) {
@@ -93,9 +95,11 @@ fn defines(source: &str, function: &str) -> bool {
         } else if !indented && line.starts_with('}') {
             block = "";
         }
+
         let Some((_, rest)) = line.split_once("fn ") else {
             continue;
         };
+
         let found = rest
             .strip_prefix(name)
             .is_some_and(|rest| rest.starts_with(['(', '<']));

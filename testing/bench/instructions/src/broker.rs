@@ -157,6 +157,7 @@ impl Peer {
             partial: &mut self.held,
             fresh: bytes,
         };
+
         while let Some(event) = self
             .engine
             .next(&mut input, 0)
@@ -191,6 +192,7 @@ fn attach(engine: &mut Client) -> Links {
         settle,
         token: 0,
     };
+
     let receiver = ReceiverOptions {
         name: "receiver",
         address: QUEUE,
@@ -198,6 +200,7 @@ fn attach(engine: &mut Client) -> Links {
         credit: 1000,
         token: 0,
     };
+
     let controller = ControllerOptions {
         name: "controller",
         xa: false,
@@ -243,6 +246,7 @@ impl World {
             ..Draft::new(Body::Data(&[0x5a; 1024]))
         }
         .encode(&mut message);
+
         let mut out = Vec::new();
         let endpoint = Endpoint {
             peer: "peer".into(),
@@ -257,6 +261,7 @@ impl World {
             START,
             &mut out,
         );
+
         let client = Peer::new();
         let wire = Vec::with_capacity(256 << 10);
         let mut world = World {
@@ -268,6 +273,7 @@ impl World {
             wire,
             sent: 0,
         };
+
         let attached = |world: &World| {
             world
                 .client
@@ -278,6 +284,7 @@ impl World {
         for _ in 0..2 * ROUND {
             world.send(None);
         }
+
         world.turns_until(|world| world.client.came.len() as u64 == 2 * ROUND);
         world
     }
@@ -315,6 +322,7 @@ impl World {
             .expect("it came, and is settled once");
             self.send(txn);
         }
+
         self.client
             .engine
             .grant(receiver, 1000)
@@ -374,6 +382,7 @@ impl World {
         carry(wire, shard.output(CONNECTION));
         shard.written(CONNECTION, wire.len());
         client.read(wire);
+
         for effect in out.drain(..) {
             assert!(
                 !matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }),

@@ -59,6 +59,7 @@ impl Broker {
             partial: &mut self.held,
             fresh: bytes,
         };
+
         while let Some(event) = self
             .connection
             .next(&mut input, 0)
@@ -123,6 +124,7 @@ impl Producer {
             partial: &mut self.held,
             fresh: bytes,
         };
+
         while let Some(event) = self
             .client
             .next(&mut input, 0)
@@ -160,6 +162,7 @@ pub(crate) fn link(messages: u64) {
         },
         0,
     );
+
     let mut producer = Producer {
         client,
         held: Vec::new(),
@@ -169,6 +172,7 @@ pub(crate) fn link(messages: u64) {
     let mut wire = Vec::with_capacity(64 << 10);
     let mut bytes = Vec::with_capacity(2048);
     let mut sent = 0;
+
     while producer.confirmed < messages {
         let mut turn = 0;
         if let Some(link) = producer.link {
@@ -182,6 +186,7 @@ pub(crate) fn link(messages: u64) {
                 turn += 1;
             }
         }
+
         producer.client.flush(0);
         carry(&mut wire, producer.client.output());
         producer.client.written(wire.len());

@@ -92,6 +92,7 @@ pub(crate) fn append(messages: u64) {
         reserved: u64::MAX / 2,
     });
     log.submit(shard, Encoded::new(batch), now);
+
     let head = Head {
         arrived_ms: 0,
         ttl_ms: 0,
@@ -100,6 +101,7 @@ pub(crate) fn append(messages: u64) {
         flags: HeadFlags::PERSISTENT,
         format: ContentFormat::Amqp10,
     };
+
     let mut events = Vec::new();
     let mut durable = 0;
     for round in 0..messages / BATCH {
@@ -117,10 +119,12 @@ pub(crate) fn append(messages: u64) {
                 batch.acknowledge(QUEUE, before);
             }
         }
+
         let ticket = log.submit(shard, Encoded::new(batch), now);
         now.mono_us += 100;
         write(&mut log, &mut disk, now);
         log.poll(shard, &mut events);
+
         for event in events.drain(..) {
             if let Event::Durable { up_to } = event {
                 durable = up_to.0;

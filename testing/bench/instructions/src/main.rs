@@ -116,6 +116,7 @@ fn compare(update: bool) -> Result<(), String> {
         println!("SKIPPED: {why}");
         return Ok(());
     }
+
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("baseline.txt");
     let before = match std::fs::read_to_string(&path) {
         Ok(text) => Baseline::parse(&text)?,
@@ -125,6 +126,7 @@ fn compare(update: bool) -> Result<(), String> {
     let mut after = Baseline::default();
     let mut passed = 0;
     let mut failed = 0;
+
     for work in WORKS {
         let count = count(work.name)?;
         after.set(work.name, count);
@@ -139,15 +141,18 @@ fn compare(update: bool) -> Result<(), String> {
             failed += 1
         }
     }
+
     if update {
         std::fs::write(&path, after.render()).map_err(|e| format!("{}: {e}", path.display()))?;
         println!("written to {}", path.display());
         return Ok(());
     }
+
     println!("{passed} passed, {failed} failed");
     if failed == 0 {
         return Ok(());
     }
+
     Err(format!(
         "{failed} counts are more than {TOLERANCE_PERCENT} % from the baseline. Fewer are welcome and more may be right: then \
          `cargo xtask bench instructions --update`, with the reason in the commit."
@@ -182,6 +187,7 @@ fn total(name: &str, messages: u64) -> Result<u64, String> {
         .arg("--tool=callgrind")
         .arg(format!("--callgrind-out-file={}", out.display()));
     valgrind.arg(me).args(["work", name, &messages.to_string()]);
+
     let output = valgrind.output().map_err(|e| format!("valgrind: {e}"))?;
     let _ = std::fs::remove_file::<PathBuf>(out);
     let text = String::from_utf8_lossy(&output.stderr);

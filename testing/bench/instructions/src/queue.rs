@@ -22,6 +22,7 @@ pub(crate) fn flow(messages: u64) {
         1 << 40,
         false,
     );
+
     let mut out: Vec<Effect> = Vec::with_capacity(256);
     let mut held: Vec<DeliveryKey> = Vec::with_capacity(256);
     let mut ticket = 1;
@@ -36,6 +37,7 @@ pub(crate) fn flow(messages: u64) {
             &mut out,
         );
     });
+
     for _ in 0..messages / ROUND {
         run(&mut queue, &mut ticket, |queue, turn| {
             for _ in 0..ROUND {
@@ -47,6 +49,7 @@ pub(crate) fn flow(messages: u64) {
                     flags: HeadFlags::PERSISTENT,
                     format: ContentFormat::Amqp10,
                 };
+
                 let content = Content::Body(Resident {
                     buffer: turn.ticket.0,
                     offset: 0,
@@ -57,6 +60,7 @@ pub(crate) fn flow(messages: u64) {
                     offset: 0,
                     length: 1024,
                 }));
+
                 queue.handle(
                     Input::Enqueue(Enqueue {
                         head,
@@ -69,6 +73,7 @@ pub(crate) fn flow(messages: u64) {
                 );
             }
         });
+
         let up_to = Ticket(ticket - 1);
         run(&mut queue, &mut ticket, |queue, turn| {
             queue.handle(Input::Durable { up_to }, turn, &mut out);
@@ -82,6 +87,7 @@ pub(crate) fn flow(messages: u64) {
             );
             while queue.dispatch(turn, 64, &mut out) {}
         });
+
         // The first of a range waits for its dispatch mark.
         let up_to = Ticket(ticket - 1);
         run(&mut queue, &mut ticket, |queue, turn| {
@@ -103,6 +109,7 @@ pub(crate) fn flow(messages: u64) {
             }
         });
     }
+
     assert_eq!(
         given,
         messages / ROUND * ROUND,

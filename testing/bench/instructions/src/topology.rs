@@ -35,6 +35,7 @@ fn start_and_run(memory: &Memory, count: u64, command: impl Fn(String) -> Comman
         [memory.handle(SHARD)],
         NOW,
     );
+
     for id in 0..count {
         let mut effects = Vec::new();
         node.turn(

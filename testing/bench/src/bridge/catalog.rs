@@ -34,6 +34,7 @@ impl Node {
         );
         let mut arguments = words(&line);
         arguments.extend(seed.map(|seed| format!("--join={}", seed.relay.address())));
+
         let (broker, _) = System::Ours {
             binary: options.broker.clone(),
             arguments,
@@ -77,6 +78,7 @@ impl Node {
                 .get("cluster/catalog")
                 .map(|mut it| it["digest"].take())
         };
+
         while digest(self)? != digest(source)? || self.count("status", "queues")? < queues {
             if started.elapsed() > Duration::from_secs(300) {
                 return Err(format!(
@@ -130,6 +132,7 @@ fn join(options: &Options, count: u64) -> Result<(f64, [Node; 3]), String> {
         times.push(started.elapsed().as_secs_f64() * 1e3);
         Ok::<_, String>(node)
     });
+
     let nodes = [first, second?, third?];
     Ok((
         report(&format!("{count} definitions: a node joins, ms"), times),
@@ -149,15 +152,18 @@ fn reconnect(options: &Options, nodes: &[Node; 3]) -> Result<(), String> {
     for node in nodes {
         node.relay.cut();
     }
+
     for node in nodes {
         node.relay.heal();
     }
+
     for number in count..count + CHANGES {
         options.cli(
             &nodes[0].broker,
             &format!("queue create q{number} --max-deliveries 3"),
         )?;
     }
+
     for node in nodes {
         node.catch_up(&nodes[0], count + CHANGES)?;
         await_cluster(&node.broker)?;

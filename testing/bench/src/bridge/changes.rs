@@ -49,6 +49,7 @@ impl Cluster {
             .map(|node| node.amqp.as_str())
             .cycle()
             .take(clients);
+
         let cycles: io::Result<u64> = std::thread::scope(|scope| {
             let threads =
                 Vec::from_iter(addresses.map(|address| scope.spawn(move || run_client(address))));
@@ -110,6 +111,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut theirs = Vec::new();
     let mut pauses = Vec::new();
     let mut idle = Vec::new();
+
     for _ in 0..options.rounds {
         if has_rabbitmq {
             theirs.push(Cluster::rabbitmq(options, None)?.rates(options)?);

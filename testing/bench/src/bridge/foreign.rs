@@ -74,6 +74,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             } else {
                 &["duplicated", "reordered"]
             };
+
             let result = transfer(options, &peer, address, case);
             let passed = result
                 .as_ref()
@@ -87,6 +88,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             failed += u32::from(!passed);
         }
     }
+
     if failed == 0 {
         Ok(())
     } else {
@@ -108,6 +110,7 @@ fn transfer(
         size,
         faults,
     } = case;
+
     let dir = options.temporary()?;
     let link = Link::default();
     let relay = Relay::to(&peer.amqp, &link);
@@ -127,6 +130,7 @@ fn transfer(
         .as_ref()
         .map(|(user, password)| format!("{user}:{password}@"))
         .unwrap_or_default();
+
     let flags = format!(
         "--include {queue} --direction {direction} {}",
         if faults { "--window 50" } else { "" }
@@ -138,6 +142,7 @@ fn transfer(
             relay.address()
         ),
     )?;
+
     let await_moved = |ours: &Running, n| {
         await_depth(
             ours,
@@ -152,6 +157,7 @@ fn transfer(
         ours.kill();
         ours = options.start_ours(dir.path())?;
     }
+
     await_moved(&ours, count)?;
     let (target, address) = if push { (peer, remote) } else { (&ours, local) };
     options.receive(target, address, count, size)

@@ -27,6 +27,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             growth <= 10.0,
         );
     }
+
     // The kernel counts CPU time in ticks of 10 ms.
     print_target("idle CPU below 0.5 % of a core", many.idle_percent < 0.5);
     Ok(())
@@ -44,6 +45,7 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
             .chunks(QUEUES_AT_ONCE)
             .try_for_each(|some| options.send(&source, some, some.len() as u64, 16))
     };
+
     let empty_mib = rss_mib(&pids);
     send()?;
     options.cli(
@@ -51,6 +53,7 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
         &format!("bridge add bench --include # --peer {}", relay.address()),
     )?;
     await_depth(&source, |depth| depth == 0)?;
+
     let memory_mib = report(
         &format!("{count} queues: memory above empty brokers, MiB"),
         [rss_mib(&pids) - empty_mib],
@@ -81,6 +84,7 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
         .sum::<f64>()
         / 1e4
         / options.seconds as f64;
+
     let idle_percent = report(&format!("{count} queues: idle CPU, % of a core"), [percent]);
     Ok(Cost {
         memory_mib,

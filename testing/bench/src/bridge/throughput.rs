@@ -39,15 +39,18 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             },
         )?);
     }
+
     if options.with.iter().any(|name| name == "artemis") {
         pairs.push(Pair::start(
             options,
             System::peer(&options.peers, "artemis")?,
         )?);
     }
+
     for ms in ROUND_TRIPS_MS {
         compare(options, &pairs, ms)?;
     }
+
     for pair in &pairs {
         let rate = pair.measure(QUEUES, 2 * options.seconds, 2)?;
         report(
@@ -59,6 +62,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
             [rate],
         );
     }
+
     pairs.truncate(1);
     isolation(&pairs[0])?;
     println!("packhorse lost, duplicated and reordered no message");
@@ -73,12 +77,14 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
             rates.push(pair.measure(QUEUES, options.seconds, 0)?);
         }
     }
+
     for (pair, rates) in pairs.iter().zip(&rates) {
         report(
             &format!("{}, {ms} ms, messages/s", pair.system.name()),
             rates.iter().copied(),
         );
     }
+
     for (Pair { system, .. }, theirs) in pairs.iter().zip(&rates).skip(1) {
         let ratios = rates[0]
             .iter()
@@ -98,11 +104,13 @@ fn isolation(pair: &Pair<'_>) -> Result<(), String> {
     let last = &pair.queues[others..];
     let capacity = QUEUE_BYTES / 1024;
     let mut rounds = Vec::new();
+
     for _ in 0..options.rounds {
         let busy = pair.measure(QUEUES, options.seconds, 0)? * others as f64 / QUEUES as f64;
         let idle = pair.measure(others, options.seconds, 0)?;
         options.send(&pair.source, last, capacity * 7 / 4, 1024)?;
         await_depth(&pair.target, |depth| depth > capacity * 3 / 4)?;
+
         let full = pair.measure(others, options.seconds, 0)?;
         let lane = options.cli(&pair.source, &format!("lane show {}", last[0]))?;
         let violations = options.receive(&pair.target, last, capacity * 7 / 4, 1024)?;
@@ -113,6 +121,7 @@ fn isolation(pair: &Pair<'_>) -> Result<(), String> {
         }
         rounds.push((full / busy, full / idle));
     }
+
     let kept = report(
         "rate of 7 queues, 20 ms: eighth full / eighth busy",
         rounds.iter().map(|round| round.0),
@@ -137,6 +146,7 @@ impl Pair<'_> {
         let link = Link::default();
         let relay = Relay::to(&target.amqp, &link);
         settings.push(("ARTEMIS_BRIDGE_TO", relay.address().to_string()));
+
         let source = system.start_with(dirs[1].path(), &queues, &settings)?.0;
         if !system.is_peer() {
             for (broker, queue) in queues
@@ -148,11 +158,13 @@ impl Pair<'_> {
                     &format!("queue create {queue} --max-bytes {QUEUE_BYTES}"),
                 )?;
             }
+
             options.cli(
                 &source,
                 &format!("bridge add bench --include # --peer {}", relay.address()),
             )?;
         }
+
         let pair = Pair {
             options,
             system,
@@ -163,6 +175,7 @@ impl Pair<'_> {
             relay,
             _dirs: dirs,
         };
+
         pair.measure(
             QUEUES,
             options
@@ -188,21 +201,25 @@ impl Pair<'_> {
                 &words(&line),
             )
         };
+
         let mut consumer = start("consumer", &self.target)?;
         let mut producer = start("producer", &self.source)?;
         let start_ns = monotonic_ns() + LEAD.as_nanos() as u64;
         consumer.begin(start_ns)?;
         producer.begin(start_ns)?;
         pause(LEAD + Duration::from_secs(RAMP_SECONDS));
+
         for _ in 0..cuts {
             self.relay.cut();
             self.relay.heal();
             pause(Duration::from_secs(seconds) / cuts);
         }
+
         let produced = producer.end()?;
         consumer.expect(produced.figures["producer"]["total"].as_u64().unwrap_or(0))?;
         let consumed = consumer.end()?;
         let received = &consumed.figures["consumer"];
+
         if produced.violated || consumed.violated {
             let name = self.system.name();
             let sent = &produced.figures["producer"];
@@ -215,6 +232,7 @@ impl Pair<'_> {
             }
             println!("{text}");
         }
+
         received["per_second"]
             .as_f64()
             .ok_or_else(|| format!("no rate in {received}"))

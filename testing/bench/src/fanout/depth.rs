@@ -38,6 +38,7 @@ async fn compare(
             [sample.cpu_us],
         ));
     }
+
     let growth = costs[1] / costs[0];
     print_target(
         &format!("grows at most {MAX_GROWTH} times, measured {growth:.2}"),
@@ -67,6 +68,7 @@ async fn non_matching(session: &Session, count: u64) -> Result<u64> {
         |selector: String| session.consumer_with(QUEUE, ConsumerOptions::new().selector(selector));
     let producer = session.producer(QUEUE).await?;
     let scanning = select("JMSCorrelationID LIKE '%999'".into()).await?;
+
     for first in (0..count).step_by(1000) {
         let ids = (first..first + 1000).map(|number| format!("order-{number}"));
         producer

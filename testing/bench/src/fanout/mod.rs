@@ -185,6 +185,7 @@ async fn compare(
             target,
         ),
     };
+
     let mut runs = Vec::new();
     for system in [options.ours()].into_iter().chain(peer) {
         let broker = options.start(&system)?;
@@ -192,6 +193,7 @@ async fn compare(
         workload.run_for(system.warm_up_seconds()).await?;
         runs.push((system, broker, workload, Vec::new()));
     }
+
     for _ in 0..options.rounds {
         for (_, broker, workload, samples) in &mut runs {
             samples.push(
@@ -201,6 +203,7 @@ async fn compare(
             );
         }
     }
+
     for (system, .., samples) in &runs {
         report(
             &format!("{case}: {}, per second", system.name()),
@@ -211,6 +214,7 @@ async fn compare(
             samples.iter().map(|sample| sample.cpu_us),
         );
     }
+
     if let [(.., ours), (.., theirs)] = &runs[..] {
         let ratios = ours
             .iter()
@@ -221,6 +225,7 @@ async fn compare(
             report(&format!("{case}: ratio of rates"), ratios) >= target,
         );
     }
+
     let (_, broker, workload, _) = &runs[0];
     let written = || {
         Result::Ok(
@@ -231,6 +236,7 @@ async fn compare(
                 .ok_or("the status lacks written_bytes")?,
         )
     };
+
     let before = written()?;
     let count = workload.run_for(1.0).await?;
     report(

@@ -25,6 +25,7 @@ pub(super) async fn run(options: &Options) -> Result<()> {
             samples,
         ));
     }
+
     let growth = costs[1] / costs[0];
     print_target(&format!("at most {MAX_CPU_US} µs"), costs[1] <= MAX_CPU_US);
     print_target(
@@ -57,6 +58,7 @@ async fn measure(broker: &Broker, count: u32) -> Result<f64> {
         }
         Ok(count.into())
     };
+
     let sample = broker.measure(set_up).await?;
     let checks: JoinSet<_> = pairs.into_iter().map(check).collect();
     checks

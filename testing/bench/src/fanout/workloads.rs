@@ -45,6 +45,7 @@ impl Workload {
                 numbers,
             ));
         }
+
         let producer = broker
             .connect("publisher")
             .await?
@@ -52,6 +53,7 @@ impl Workload {
             .await?
             .producer(topic)
             .await?;
+
         let batch = (0..BATCH)
             .map(|number| numbered(number).with_property("key", number % 10))
             .collect();
@@ -68,6 +70,7 @@ impl Workload {
         let mut keys: Vec<i32> = (0..1000).collect();
         keys.sort_by_cached_key(|key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key));
         let mut consumers = Vec::new();
+
         for first in (0..1000).step_by(100) {
             let session = broker
                 .connect(&format!("consumers-{first}"))
@@ -79,6 +82,7 @@ impl Workload {
                 consumers.push((session.consumer_with("orders", options).await?, vec![key]));
             }
         }
+
         let producer = broker
             .connect("producer")
             .await?
@@ -86,6 +90,7 @@ impl Workload {
             .await?
             .producer("orders")
             .await?;
+
         let batch = keys
             .into_iter()
             .map(|key| numbered(key).with_property("key", key))

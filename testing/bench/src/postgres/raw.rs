@@ -26,6 +26,7 @@ pub(super) fn throughput(server: &Postgres, case: &Case, times: &Times) -> Resul
             let step = client.prepare(STEP).await?;
             let mut next = 0i64;
             let mut rate = 0.0;
+
             for seconds in [times.warm_up, times.measured] {
                 let first = next;
                 let started = Instant::now();

@@ -18,6 +18,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         "\nAfter {} s of traffic under a held snapshot",
         options.snapshot_seconds
     );
+
     let server = options.server()?;
     let dir = tempfile::tempdir_in(&options.dir)?;
     let (broker, _) = options.packhorse(&server).start(dir.path(), &[])?;

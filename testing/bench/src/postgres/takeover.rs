@@ -21,6 +21,7 @@ pub(super) fn run(options: &Options, messages: u64) -> Result<()> {
         dir: tempfile::tempdir_in(&options.dir)?,
         ports,
     };
+
     let first = site.process(options.baseline.as_ref().unwrap_or(&options.broker), 0);
     let (mut holder, queues) = first.start(site.dir.path(), &["backlog".into()])?;
     let load = |broker: &Running, role| -> Result<()> {
@@ -57,6 +58,7 @@ pub(super) fn run(options: &Options, messages: u64) -> Result<()> {
             .map(column)
             .collect())
     };
+
     let clients = Clients::start(addresses, false)?;
     let baseline = options
         .baseline
@@ -64,6 +66,7 @@ pub(super) fn run(options: &Options, messages: u64) -> Result<()> {
         .map(|old| measure("baseline, SIGKILL", old, Signal::KILL, &clients))
         .transpose()?;
     measure("SIGTERM", &options.broker, Signal::TERM, &clients)?;
+
     let killed = measure("SIGKILL", &options.broker, Signal::KILL, &clients)?;
     for ((name, now), before) in NAMES.iter().zip(killed).zip(baseline.unwrap_or_default()) {
         print_target(
@@ -74,6 +77,7 @@ pub(super) fn run(options: &Options, messages: u64) -> Result<()> {
             now <= before / 5.0,
         );
     }
+
     drop(clients);
     let paused = measure(
         "SIGSTOP",
@@ -143,6 +147,7 @@ impl Site {
             "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse standby%'
                 AND backend_start BETWEEN '{before}' AND now() - interval '1 s'"
         ));
+
         let ended = Instant::now();
         holder.signal(signal)?;
         let (successor, _) = standby.join().expect("starting does not panic")?;

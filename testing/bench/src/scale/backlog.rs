@@ -16,6 +16,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     let mut broker = Broker::start(options, system)?;
     let address = &broker.declare("deep", 1)?[0];
     tokio::time::sleep(DECLARATION_TIME).await;
+
     let fifth = count / 5;
     let mut figures = Vec::new();
     for (name, numbers) in [
@@ -28,10 +29,12 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
             broker.fill(address, numbers, size).await?,
         ));
     }
+
     figures.push(("Peak RSS while filling, MiB".into(), broker.peak_rss_mib()?));
     if options.parts.contains(&Part::B8) {
         broker = restart_twice(broker, address, results).await?;
     }
+
     figures.push((
         "Drained per second".into(),
         drain(&broker, address, count, size, !system.is_peer()).await?,
@@ -76,6 +79,7 @@ async fn drain(
             count,
         ));
     }
+
     let received = tokio::select! {
         received = consumers.join_all() => received.into_iter().collect::<Result<Vec<_>>>()?,
         error = keep_publishing(&producer, count, size) => return Err(error.into()),
@@ -84,6 +88,7 @@ async fn drain(
     if in_order && !received.iter().all(|numbers| numbers.is_sorted()) {
         return Err("a consumer received messages out of order".into());
     }
+
     let mut numbers = received.concat();
     numbers.sort();
     if !numbers.iter().copied().eq(0..count) {

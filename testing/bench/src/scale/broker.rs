@@ -48,6 +48,7 @@ impl Broker {
                 &[("PEERS_READY_SECONDS", "900".into())],
             )?
             .0;
+
         let broker = Broker { running, ..self };
         let connection = broker.client()?.connect().await?;
         receive(

@@ -59,6 +59,7 @@ pub(super) async fn many_queues(
     for _ in 0..options.queues.min(100) {
         sessions.push(broker.session().await?);
     }
+
     let started = Instant::now() - declaring;
     let queues = sessions.into_iter().cycle().zip(addresses);
     let pairs =
@@ -96,6 +97,7 @@ pub(super) async fn many_connections(
         (broker.idle_rss_kib().await? - before) / idle.len() as f64,
     );
     measure_load(options, Part::B10, &pairs, 50, results).await?;
+
     let started = Instant::now();
     let closed = concurrently(
         idle.into_iter()

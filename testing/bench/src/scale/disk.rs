@@ -85,11 +85,13 @@ pub(super) async fn confirms_beside_compaction(
             .as_u64()
             .ok_or("the status has no compaction counters")?)
     };
+
     // Every segment is full until the traffic is consumed, and a quarter live afterwards.
     let rounds = traffic_mib / 4;
     let session = broker.session().await?;
     let waiting = session.producer(WAITING).await?;
     let traffic = session.producer(TRAFFIC).await?;
+
     for round in 0..rounds {
         waiting
             .send_all((0..16).map(|number| numbered(number, TRAFFIC_BYTES)))
@@ -98,20 +100,24 @@ pub(super) async fn confirms_beside_compaction(
             .send_all((round * 48..(round + 1) * 48).map(|number| numbered(number, TRAFFIC_BYTES)))
             .await?;
     }
+
     let before = written()?;
     let without = confirm_p99_us(&broker, duration).await?;
     if written()? > before {
         return Err("compaction ran during the measurement without it".into());
     }
+
     let consumer = session.consumer(TRAFFIC).await?;
     for number in 0..rounds * 48 {
         expect(&consumer, number).await?;
     }
+
     // Compaction runs at full speed on a quiet log, and could finish before the measurement.
     let started = Instant::now();
     while written()? == before && started.elapsed() < DEADLINE {
         confirm_p99_us(&broker, POLL).await?;
     }
+
     let before = written()?;
     let with = confirm_p99_us(&broker, duration).await?;
     match written()? - before {

@@ -21,6 +21,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         );
         print_target(&format!("at most {limit}"), value <= limit);
     };
+
     let keys = options.messages.unwrap_or(3_000_000);
     let (filling_mib, draining_mib) =
         last_values(options, Broker::start(options, system)?, keys).await?;
@@ -36,6 +37,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         draining_mib,
         384.0,
     );
+
     let each_kib = recovered_queue(Broker::start(options, system)?, options.queues).await?;
     check(
         options.queues,
@@ -43,6 +45,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         each_kib,
         1.0,
     );
+
     let queues = 10 * options.queues;
     let (filling_mib, starting_mib) = short_backlogs(options, queues).await?;
     check(
@@ -75,6 +78,7 @@ async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f6
         "--url",
         url,
     ]))?;
+
     let size = options.size.unwrap_or(256);
     let updates = keys / 10;
     let messages = (0..keys + updates)
@@ -87,6 +91,7 @@ async fn last_values(options: &Options, broker: Broker, keys: u32) -> Result<(f6
         .send_all(messages)
         .await?;
     broker.idle_rss_kib().await?;
+
     let filling_mib = broker.peak_rss_mib()?;
     let (broker, _) = broker.restart(QUEUE).await?;
     let consumer = broker.session().await?.consumer(QUEUE).await?;
@@ -121,10 +126,12 @@ async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
             arguments,
         },
     )?;
+
     let socket = TcpStream::connect(broker.listener("stomp")?)?;
     let mut frames = BufWriter::new(&socket);
     let mut replies = BufReader::new(&socket).split(0).skip(1);
     frames.write_all(b"CONNECT\naccept-version:1.2\n\n\0")?;
+
     for number in 0..DEPTH {
         let body = numbered(number, options.size.unwrap_or(256))
             .body()
@@ -139,6 +146,7 @@ async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
             frames
                 .write_all(&body)
                 .and_then(|()| frames.write_all(b"\0"))?;
+
             if !receipt.is_empty() {
                 frames.flush()?;
                 let reply =
@@ -151,10 +159,12 @@ async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
             }
         }
     }
+
     broker.idle_rss_kib().await?;
     let filling_mib = broker.peak_rss_mib()?;
     let (broker, _) = broker.restart("q0").await?;
     let session = broker.session().await?;
+
     for queue in (0..queues).step_by(100) {
         let consumer = session.consumer(format!("q{queue}").as_str()).await?;
         for number in 0..DEPTH {

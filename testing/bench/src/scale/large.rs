@@ -169,6 +169,7 @@ fn pass(address: &str, letters: &[u8], send: Client, receive: Client) -> Result<
                     body_of(letters, number),
                 )
             };
+
             let threads: Vec<_> = (0..MESSAGES)
                 .map(|number| scope.spawn(move || run(number)))
                 .collect();

@@ -30,12 +30,14 @@ impl Cycle {
         broker.fill(QUEUE, 0..count, size).await?;
         let filling_mib = broker.peak_rss_mib()?;
         let (broker, restart_seconds) = broker.restart(QUEUE).await?;
+
         // One more message shows that nothing else follows the backlog.
         broker.fill(QUEUE, count..count + 1, size).await?;
         let consumer = broker.session().await?.consumer(QUEUE).await?;
         for number in 0..=count {
             expect(&consumer, number).await?;
         }
+
         Ok(Cycle {
             count,
             filling_mib,
@@ -95,6 +97,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         print_target("peak RSS at most 384 MiB", cycle.peak_mib() <= 384.0);
         restarts.push(cycle.restart_seconds);
     }
+
     let mut check = |measure, value: f64, limit: f64| {
         results.add(Part::Memory, measure, value);
         print_target(&format!("at most {limit}"), value <= limit);
@@ -124,6 +127,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         new_broker_disk(start()?).await?,
         DRAINED_LIMIT_MIB,
     );
+
     for (count, scattered_measure, drained_measure) in [
         (
             1,
@@ -140,6 +144,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         check(scattered_measure, scattered, SCATTERED_LIMIT_MIB);
         check(drained_measure, drained, DRAINED_LIMIT_MIB);
     }
+
     let duration = Duration::from_secs(options.seconds.unwrap_or(15).into());
     let (without, with, written) =
         confirms_beside_compaction(start()?, options.traffic, duration).await?;
@@ -177,6 +182,7 @@ async fn steady_load(broker: Broker, options: &Options) -> Result<f64> {
         &["steady".into()],
         &arguments,
     )?;
+
     if ended.violated {
         Err(format!("the history is wrong: {}", ended.figures).into())
     } else {

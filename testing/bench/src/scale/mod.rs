@@ -105,6 +105,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             maximum,
         },
     )?;
+
     let mut systems = vec![System::Ours {
         binary: options.broker.clone(),
         arguments: Vec::new(),
@@ -112,6 +113,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     for name in &options.with {
         systems.push(System::peer(&options.peers, name)?);
     }
+
     systems.iter().try_for_each(System::install)?;
     let mut results = Results::default();
     for _ in 0..options.rounds {
@@ -130,6 +132,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
         systems.rotate_left(1);
     }
+
     results.print();
     if options.report {
         results.report(&options.dir)

@@ -65,6 +65,7 @@ async fn compare_costs(
         results.add(Part::Policies, "CPU µs per message, 1,000 policies", with);
         ratios.push(with / without);
     }
+
     let ratio = Range::of(ratios).ok_or("no sample")?.median;
     print_target(
         &format!("at most {MAX_COST_RATIO} times the cost, measured {ratio:.2}"),

@@ -87,6 +87,7 @@ impl Table {
             self.systems.join(" | "),
             "---:|".repeat(self.systems.len())
         );
+
         for (row, measure) in self.measures.iter().enumerate() {
             let cell = |range: Option<Range>| {
                 report::cell(range, range.map_or(0, |range| report::digits(range.median)))

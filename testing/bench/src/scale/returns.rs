@@ -44,12 +44,14 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         .await?;
     let held_count = MAX_HELD.min(count);
     consumer.set_credit(held_count)?;
+
     let mut held = Vec::new();
     for number in 0..held_count {
         let mut delivery = consumer.receive().await?;
         delivery.discard_content();
         held.push((number, delivery));
     }
+
     held.sort_by_cached_key(|(number, _)| {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(number)
     });
@@ -63,6 +65,7 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
             .iter()
             .try_for_each(|(_, delivery)| delivery.retry())?)
     };
+
     let stall_ms = longest_round_trip_ms(&broker, return_all).await?;
     results.add(
         Part::Returns,
@@ -80,6 +83,7 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         .chain(held_count..count)
         .collect();
     expected.sort_unstable();
+
     // A browser would also show the messages that are still held.
     let second = broker.session().await?.consumer(QUEUE).await?;
     for number in expected {
@@ -101,6 +105,7 @@ async fn longest_round_trip_ms(broker: &Broker, act: impl FnOnce() -> Result<()>
             .build()?
             .block_on(poll(client, ready))
     });
+
     // A probe that fails to start reports its error below.
     if is_ready.await.is_ok() {
         act()?;
@@ -116,6 +121,7 @@ async fn poll(client: ConnectOptions, ready: oneshot::Sender<()>) -> Result<Dura
         .await?
         .consumer("empty")
         .await?;
+
     let _ = ready.send(());
     let started = Instant::now();
     let mut longest = Duration::ZERO;

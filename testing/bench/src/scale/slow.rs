@@ -44,6 +44,7 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     };
     let mut worst_mib = 0.0_f64;
     let all = [Protocol::Amqp, Protocol::OpenWire, Protocol::Stomp];
+
     for (from, compresses) in all
         .map(|from| (from, false))
         .into_iter()
@@ -66,6 +67,7 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
             worst_mib = worst_mib.max(peak_mib);
         }
     }
+
     print_target(
         &format!("peak RSS at most {MAX_MIB} MiB"),
         worst_mib <= MAX_MIB,
@@ -173,6 +175,7 @@ impl Case {
                 let frame = format!("SEND\ndestination:{address}\n{length}\n{text}\0");
                 (0..count).try_for_each(|_| socket.write_all(frame.as_bytes()))?;
                 socket.write_all(b"DISCONNECT\nreceipt:done\n\n\0")?;
+
                 let mut replies = String::new();
                 socket.read_to_string(&mut replies)?;
                 if !replies.contains("RECEIPT") {
@@ -195,6 +198,7 @@ impl Case {
         } else {
             content.extend_from_slice(text.as_bytes())
         }
+
         if self.compresses {
             let length = if is_text {
                 &[][..]
@@ -207,12 +211,14 @@ impl Case {
             ]
             .concat();
         }
+
         let mut socket = self.connect(self.from, &openwire_login(address))?;
         let producer_id = ProducerId {
             connection_id: address.into(),
             session_id: 1,
             value: 1,
         };
+
         for producer_sequence_id in 1..=count as i64 {
             let message = Message {
                 kind,
@@ -318,6 +324,7 @@ fn amqp_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
             .concat(),
         );
     };
+
     let numbers = |list: &mut ValueWriter<'_>, all: &[u32]| {
         all.iter().for_each(|n| codec::put_uint(list.next(), *n))
     };
@@ -333,6 +340,7 @@ fn amqp_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
         for _ in 0..2 {
             codec::put_null(attach.next());
         }
+
         let source = attach.next();
         codec::put_descriptor(source, 0x28);
         ValueWriter::list(source, |source| {

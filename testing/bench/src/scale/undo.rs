@@ -205,6 +205,7 @@ async fn measure_command(mut command: Command, volume: &Volume, other: &Producer
         sleep(AFTERMATH).await;
         Result::Ok((output, seconds))
     };
+
     let sample = async {
         loop {
             peak = peak.max(volume.used_bytes());
@@ -221,6 +222,7 @@ async fn measure_command(mut command: Command, volume: &Volume, other: &Producer
             sleep(SAMPLE_INTERVAL).await;
         }
     };
+
     let (output, seconds) = tokio::select! {
         done = work => done?,
         error = send => return Err(error.into()),

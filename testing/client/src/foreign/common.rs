@@ -15,6 +15,7 @@ pub(super) async fn pipelining(target: Target) -> Result<()> {
     let connection = target.options.connect().await?;
     let consumer = connection.session().await?.consumer(&target.queue).await?;
     assert_eq!(take(&consumer, 3000).await?, with_count(0..3000, 1));
+
     connection.close().await?;
     assert!(
         target
@@ -37,6 +38,7 @@ pub(super) async fn content(target: Target) -> Result<()> {
     let consumer = session
         .consumer_with(&target.queue, ConsumerOptions::new().at_most_once(true))
         .await?;
+
     for body in [
         Message::new("tëxt"),
         Message::default(),
@@ -66,6 +68,7 @@ pub(super) async fn outcomes(target: Target) -> Result<()> {
         .consumer_with(&target.queue, prefetch(0))
         .await?;
     let reject = Outcome::Reject("no stock".into());
+
     for (expected, outcome) in [
         ((0, 1), Outcome::Release),
         ((0, 1), Outcome::RETRY),
@@ -80,6 +83,7 @@ pub(super) async fn outcomes(target: Target) -> Result<()> {
         );
         delivery.settle(outcome)?;
     }
+
     assert!(consumer.receive_available().await?.is_none());
     Ok(())
 }
@@ -92,6 +96,7 @@ pub(super) async fn recover(target: Target) -> Result<()> {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         session.recover().await?;
     }
+
     take(&consumer, 5).await?;
     consumer.receive().await?.ack()?;
     consumer.close().await?;
@@ -131,6 +136,7 @@ pub(super) async fn byte_limit(target: Target) -> Result<()> {
         .await?
         .send_all((0..200).map(|n| vec![n; 80_000]))
         .await?;
+
     let consumer = session
         .consumer_with(
             &target.queue,
@@ -152,6 +158,7 @@ pub(super) async fn streaming(target: Target) -> Result<()> {
         .prefetch_bytes(200_000);
     let producer = session.producer(&target.queue).await?;
     let consumer = session.consumer_with(&target.queue, options).await?;
+
     for length in [Some(LENGTH), None] {
         producer
             .send_stream(
@@ -160,6 +167,7 @@ pub(super) async fn streaming(target: Target) -> Result<()> {
                 length,
             )
             .await?;
+
         let mut delivery = consumer.receive().await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(consumer.status().buffered_bytes < 5 << 20);
@@ -224,6 +232,7 @@ pub(super) async fn restart(target: Target) -> Result<()> {
     let producer = session.producer(&target.queue).await?;
     let consumer = session.consumer(&target.queue).await?;
     producer.send("0").await?;
+
     let before = consumer.receive().await?;
     let restart = move || {
         target.peer.run("stop", &[]);
@@ -277,6 +286,7 @@ pub(super) async fn refusals(target: Target) -> Result<()> {
             .await
             .err(),
     ];
+
     assert!(
         refusals.iter().all(|error| error
             .as_ref()

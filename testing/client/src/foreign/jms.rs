@@ -12,6 +12,7 @@ pub(super) async fn transactions(target: Target) -> Result<()> {
     let session = target.session(AckMode::Transacted).await?;
     let consumer = session.consumer(&target.queue).await?;
     let producer = session.producer("out").await?;
+
     for round in 1..=5 {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         producer.send(round.to_string()).await?;
@@ -21,9 +22,11 @@ pub(super) async fn transactions(target: Target) -> Result<()> {
             session.commit().await?
         }
     }
+
     assert_eq!(take(&consumer, 1).await?, [(6, 1)]);
     consumer.close().await?;
     assert_eq!(take(&session.consumer("out").await?, 1).await?, [(5, 1)]);
+
     session.commit().await?;
     session.close().await?;
     assert_eq!(
@@ -51,6 +54,7 @@ pub(super) async fn selector(target: Target) -> Result<()> {
         .await?
         .send_all(messages)
         .await?;
+
     let select = async |text| {
         session
             .consumer_with(&target.queue, ConsumerOptions::new().selector(text))
@@ -79,6 +83,7 @@ pub(super) async fn browser(target: Target) -> Result<()> {
         browser.close().await?;
         assert_eq!(seen, Vec::from_iter(0..30));
     }
+
     assert_eq!(
         take(&session.consumer(&target.queue).await?, 30).await?,
         with_count(0..30, 1)
@@ -112,6 +117,7 @@ pub(super) async fn durable(target: Target) -> Result<()> {
     let named = target.options.clone().client_id("audit");
     let own = Subscription::durable("all");
     let shared = Subscription::shared_durable("all");
+
     for (options, subscription) in [
         (&named, own),
         (&named, shared.clone()),
@@ -125,6 +131,7 @@ pub(super) async fn durable(target: Target) -> Result<()> {
             .consumer_with("prices", subscribe.clone())
             .await?;
         connection.close().await?;
+
         let connection = options.connect().await?;
         let session = connection.session().await?;
         for number in 0..2 {
@@ -133,6 +140,7 @@ pub(super) async fn durable(target: Target) -> Result<()> {
             assert_eq!(take(&consumer, 1).await?, [(number, 1)]);
             consumer.close().await?;
         }
+
         session.unsubscribe("all").await?;
         assert_eq!(kind(session.unsubscribe("all").await), ErrorKind::NotFound);
         connection.close().await?;
@@ -149,6 +157,7 @@ pub(super) async fn shared(target: Target) -> Result<()> {
             .consumer_with("events", options.clone())
             .await
     };
+
     let consumers = [subscribe().await?, subscribe().await?];
     target
         .session(AckMode::Auto)

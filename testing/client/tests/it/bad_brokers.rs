@@ -25,6 +25,7 @@ async fn tour(world: &World, queue: usize) -> Result<()> {
         consumer.receive_timeout(wait).await?;
         session.rollback().await?;
         session.close().await?;
+
         if let Some(delivery) = connection
             .session_with(AckMode::Client)
             .await?
@@ -35,16 +36,19 @@ async fn tour(world: &World, queue: usize) -> Result<()> {
         {
             delivery.settle_confirmed(Outcome::Accept)?.await?;
         }
+
         let xa = connection.xa_session().await?;
         xa.start(&Xid::new(1, queue, "")?).await?;
         xa.recover().await?;
         connection.close().await
     };
+
     let result = timeout(Duration::from_secs(30), steps)
         .await
         .expect("no call hangs");
     let closed = connection.closed();
     drop(connection);
+
     let reason = timeout(Duration::from_secs(30), closed)
         .await
         .expect("the task ends");
@@ -112,6 +116,7 @@ fn damaged_repeated_and_missing_frames_cause_no_panic_and_no_hang() {
             });
             failures += u32::from(tour(world, case).await.is_err());
         }
+
         assert!(failures > 20, "{failures}");
         Ok(())
     });
@@ -134,12 +139,14 @@ fn a_waiting_receive_and_send_notice_a_silent_broker() {
                 .await?
                 .is_none()
         );
+
         world.network.swallow(ToClient);
         let start = Instant::now();
         assert_eq!(
             (kind(producer.send("0").await), start.elapsed().as_secs()),
             (ErrorKind::InDoubt, 60)
         );
+
         world.network.intercept(ToClient, |_| Vec::new());
         assert_eq!(kind(consumer.receive().await), ErrorKind::Timeout);
         assert!(start.elapsed().as_secs() <= 90);
@@ -184,6 +191,7 @@ fn sends_end_although_each_reconnect_succeeds_and_then_stalls() {
             .await?
             .session_with(AckMode::Transacted)
             .await?;
+
         let producer = session.producer(QUEUE).await?;
         producer.send("2").await?;
         world.network.intercept(ToClient, |frame| {

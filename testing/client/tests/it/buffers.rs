@@ -36,11 +36,13 @@ fn prefetch_stops_at_its_byte_limit_without_blocking_the_session() {
             .await?
             .send_all((0..40).map(|n| vec![n; 100_000]))
             .await?;
+
         let large = session
             .consumer_with("large", ConsumerOptions::new().prefetch_bytes(300_000))
             .await?;
         world.fill(0..1).await?;
         assert_eq!(take(&session.consumer(QUEUE).await?, 1).await?, [(0, 1)]);
+
         for n in 0..40 {
             sleep(Duration::from_millis(200)).await;
             assert!(
@@ -64,6 +66,7 @@ fn a_full_send_buffer_makes_the_sender_wait() {
             .producer_with(QUEUE, options)
             .await?;
         world.network.swallow(Direction::ToClient);
+
         let mut queued = 0;
         while timeout(
             Duration::from_secs(1),
@@ -74,6 +77,7 @@ fn a_full_send_buffer_makes_the_sender_wait() {
         {
             queued += 1;
         }
+
         world.network.cut();
         producer.close().await?;
         assert_eq!(
@@ -105,6 +109,7 @@ fn bodies_are_streamed_in_both_directions() {
                     is_known.then_some(size as u64),
                 )
                 .await?;
+
             let mut delivery = consumer.receive().await?;
             assert_eq!(
                 (delivery.subject(), delivery.is_streamed()),
@@ -112,6 +117,7 @@ fn bodies_are_streamed_in_both_directions() {
             );
             assert!(read(&mut delivery).await.unwrap() == body);
         }
+
         session.close().await?;
         assert!(world.ready(QUEUE).await?.is_empty());
         Ok(())
@@ -129,6 +135,7 @@ fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
             .send_all([Message::new(body.clone()), "1".into()])
             .await?;
         session.commit().await?;
+
         let consumer = session.consumer_with(QUEUE, streaming()).await?;
         for is_cut in [false, true] {
             let mut delivery = consumer.receive().await?;
@@ -141,6 +148,7 @@ fn an_unread_body_pauses_the_broker_and_survives_a_rollback_and_a_cut() {
             session.rollback().await?;
             assert!(read(&mut delivery).await.is_err());
         }
+
         assert!(read(&mut consumer.receive().await?).await.unwrap() == body);
         session.rollback().await?;
         let _unread = consumer.receive().await?;
@@ -161,12 +169,14 @@ fn rollbacks_amid_large_deliveries_keep_the_order() {
             .send_all(["0".into(), Message::new(body.clone()), "2".into()])
             .await?;
         session.commit().await?;
+
         let consumer = session.consumer(QUEUE).await?;
         for round in 1..10 {
             assert_eq!(take(&consumer, 1).await?, [(0, round)]);
             sleep(Duration::from_millis(u64::from(round) / 2)).await;
             session.rollback().await?;
         }
+
         take(&consumer, 1).await?;
         assert!(consumer.receive().await?.body()[..] == body);
         assert_eq!(take(&consumer, 1).await?, [(2, 1)]);
@@ -189,9 +199,11 @@ fn a_failed_or_cancelled_stream_sends_nothing() {
                 ErrorKind::Io
             );
         }
+
         let (_open, stalled) = tokio::io::duplex(1);
         let send = producer.send_stream(Message::default(), body.as_slice().chain(stalled), None);
         assert!(timeout(Duration::from_millis(100), send).await.is_err());
+
         let endless = producer.send_stream(Message::default(), tokio::io::repeat(0), None);
         assert_eq!(kind(endless.await), ErrorKind::TooLarge);
         producer.send("1").await?;
@@ -209,6 +221,7 @@ fn a_message_above_the_consumers_limit_stays_at_the_broker() {
             .await?
             .send_all(["0".into(), Message::new(vec![0; 200_000])])
             .await?;
+
         let consumer = session
             .consumer_with(QUEUE, ConsumerOptions::new().max_message_bytes(1000))
             .await?;

@@ -50,12 +50,14 @@ fn a_commit_with_work_done_is_rolled_back() {
             .await?
             .send(&consumer.receive().await?)
             .await?;
+
         let error = session.commit().await.unwrap_err();
         assert!(
             error.kind() == ErrorKind::TransactionRolledBack && error.is_retry_safe(),
             "{error}"
         );
         assert!(world.ready("out").await?.is_empty());
+
         let again = consumer.receive().await?;
         assert_eq!((number(&again), again.is_redelivered()), (0, true));
         session.commit().await
@@ -118,6 +120,7 @@ fn a_commit_whose_request_was_lost_is_resolved_as_rolled_back() {
                 vec![frame]
             }
         });
+
         let cut = async {
             was_lost
                 .recv()
@@ -151,6 +154,7 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_at_another_broker() {
             error.kind() == ErrorKind::InDoubt && !error.is_retry_safe(),
             "{error}"
         );
+
         session.producer("out").await?.send("7").await?;
         session.commit().await?;
         assert_eq!(connection.status().address, "second:5672");
@@ -169,6 +173,7 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_after_the_session_is_forgotten() {
             sleep(Duration::from_secs(660)).await;
             world.network.cut();
         };
+
         let error = commit_without_reply(world, &session, outage)
             .await
             .unwrap_err();
@@ -179,6 +184,7 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_after_the_session_is_forgotten() {
         );
         Ok(())
     });
+
     // Instead of waiting ten minutes, the proxy makes the query name a session that the broker does not know.
     Setup::default().real(async |world| {
         let (connection, session, _) = dirty(world, "first").await?;
@@ -192,6 +198,7 @@ fn a_commit_whose_reply_was_lost_is_in_doubt_after_the_session_is_forgotten() {
                 vec![frame]
             });
         };
+
         let error = commit_without_reply(world, &session, outage)
             .await
             .unwrap_err();
@@ -214,10 +221,12 @@ fn client_acknowledge_of_a_message_from_before_is_stale() {
             .await?
             .consumer(QUEUE)
             .await?;
+
         let old = consumer.receive().await?;
         world.restart(&connection).await?;
         let new = consumer.receive().await?;
         assert_eq!((kind(old.ack()), counted(&new)), (ErrorKind::Stale, (0, 2)));
+
         new.settle_confirmed(Outcome::Accept)?.await?;
         world.restart(&connection).await?;
         assert_eq!(number(&*consumer.receive().await?), 1);
@@ -239,6 +248,7 @@ fn an_unconfirmed_send_is_stored_once_on_the_same_broker_and_flagged_on_another(
                 .await?;
             until(|| producer.status().credit >= 10).await;
             world.network.swallow(ToClient);
+
             let outage = async {
                 world.await_ready(QUEUE, 10).await?;
                 world.kill();
@@ -249,6 +259,7 @@ fn an_unconfirmed_send_is_stored_once_on_the_same_broker_and_flagged_on_another(
             };
             tokio::try_join!(producer.send_all(numbered(0..10)), outage)?;
             producer.send("10").await?;
+
             let stored = Vec::from_iter(
                 world
                     .browse(host, QUEUE)
@@ -309,6 +320,7 @@ fn the_failover_server_list_adds_brokers() {
             let properties = Map::from_encoded(&properties, &Limits::default()).ok();
             vec![frame.with_body(|out| Open { properties, ..open }.encode(out))]
         });
+
         let connection = world.options("absent,first").connect().await?;
         world.kill();
         assert_eq!(
@@ -334,6 +346,7 @@ fn reconnecting_backs_off_and_gives_up() {
             .consumer(QUEUE)
             .await?;
         world.kill();
+
         let start = Instant::now();
         assert_eq!(
             (kind(consumer.receive().await), start.elapsed().as_secs()),
@@ -350,6 +363,7 @@ fn reconnecting_backs_off_and_gives_up() {
             async { Ok(tokio::io::empty()) }
         });
         assert_eq!(kind(refused.connect().await), ErrorKind::Unreachable);
+
         let attempts = Vec::from_iter(attempts.try_iter());
         assert!(attempts.len() > 30);
         for (round, pair) in attempts.windows(2).enumerate() {
@@ -376,6 +390,7 @@ fn without_reconnect_a_loss_is_final_and_tells_what_may_have_arrived() {
             .await?;
         producer.send("0").await?;
         world.network.swallow(ToClient);
+
         let confirm = producer.send_pipelined("1").await?;
         until(|| producer.status().in_flight == 1).await;
         world.network.cut();
@@ -397,6 +412,7 @@ fn a_repeated_commit_reports_the_failure_of_a_cancelled_one() {
                 .await
                 .is_err()
         );
+
         world.restart(&connection).await?;
         assert_eq!(
             kind(session.commit().await),

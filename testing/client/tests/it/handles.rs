@@ -56,6 +56,7 @@ fn every_outcome_reaches_the_broker() {
             undeliverable_here: true,
         };
         let reject = Outcome::Reject("no stock".into());
+
         for (expected, outcome) in [
             ((0, 1), Outcome::Release),
             ((0, 1), Outcome::RETRY),
@@ -68,6 +69,7 @@ fn every_outcome_reaches_the_broker() {
             delivery.settle_confirmed(outcome)?.await?;
             assert_eq!(kind(delivery.retry()), ErrorKind::IllegalState);
         }
+
         let detail = world.browse("first", DEAD_LETTERS).await?[0]
             .annotation("x-opt-packhorse-detail")
             .unwrap();
@@ -126,9 +128,11 @@ fn a_consumer_without_prefetch_holds_only_what_it_asks_for() {
                 .await?
                 .is_none()
         );
+
         until(|| consumer.status().credit == 0).await;
         world.fill(0..5).await?;
         assert_eq!(world.ready(QUEUE).await?.len(), 5);
+
         consumer.set_credit(3)?;
         consumer.drain().await?;
         assert_eq!(
@@ -153,6 +157,7 @@ fn cancelled_opens_commits_and_closes_leave_the_connection_usable() {
             cancel(session.consumer(QUEUE)).await.is_pending()
                 && cancel(session.producer("out")).await.is_pending()
         );
+
         let consumer = session.consumer(QUEUE).await?;
         assert_eq!(take(&consumer, 1).await?, [(0, 1)]);
         assert!(cancel(session.rollback()).await.is_pending());
@@ -161,6 +166,7 @@ fn cancelled_opens_commits_and_closes_leave_the_connection_usable() {
             cancel(session.commit()).await.is_pending()
                 && cancel(session.close()).await.is_pending()
         );
+
         connection.close().await?;
         assert_eq!(world.ready(QUEUE).await?, [1, 2]);
         Ok(())
@@ -183,6 +189,7 @@ fn a_dropped_session_rolls_back() {
             ),
             (ErrorKind::Closed, ErrorKind::Closed)
         );
+
         world.await_ready(QUEUE, 2).await?;
         assert_eq!(
             take(
@@ -226,6 +233,7 @@ fn a_stream_ends_when_the_connection_is_closed() {
             .await?
             .send("5")
             .await?;
+
         let mut next = async || poll_fn(|cx| Pin::new(&mut consumer).poll_next(cx)).await;
         assert_eq!(number(&*next().await.unwrap()?), 5);
         assert!(matches!(
@@ -248,15 +256,18 @@ fn a_deleted_or_full_queue_gives_a_typed_error() {
             "/api/v1/queues/small",
             r#"{"max_messages": 1, "full": "reject"}"#,
         );
+
         let session = world.session(AckMode::Auto).await?;
         let producer = session.producer("small").await?;
         let consumer = session.consumer(QUEUE).await?;
         producer.send("0").await?;
+
         let error = producer.send("1").await.unwrap_err();
         assert!(
             error.kind() == ErrorKind::ResourceLimit && error.is_retry_safe(),
             "{error}"
         );
+
         admin("DELETE", "/api/v1/queues/orders?force=true", "");
         assert_eq!(kind(consumer.receive().await), ErrorKind::NotFound);
         session.close().await
@@ -277,6 +288,7 @@ fn blocking_handles_are_shared_by_threads_and_a_listener_may_commit() {
                     numbered(first..first + 50).for_each(|message| producer.send(message).unwrap())
                 });
             }
+
             consumer.listen(|message| {
                 let expected = &mut next[number(&message) as usize / 50];
                 assert_eq!(number(&message), *expected);

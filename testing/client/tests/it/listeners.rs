@@ -27,6 +27,7 @@ fn a_listener_that_rolls_back_always_gets_the_first_message() {
             }
             Ok(())
         });
+
         listener.await?;
         assert_eq!(
             seen.take(),
@@ -83,6 +84,7 @@ fn close_and_stop_from_a_listener_return_or_fail_clearly() {
                     (connection.stop().await, consumer.close().await),
                     (Ok(()), Ok(()))
                 );
+
                 match mode {
                     AckMode::Client => message.ack()?,
                     AckMode::Transacted => session.commit().await?,
@@ -111,6 +113,7 @@ fn a_consumer_is_closed_while_its_listener_rolls_back() {
             assert_eq!(session.rollback().await, Ok(()));
             Ok(())
         });
+
         let closer = async {
             entered.notified().await;
             let consumer = consumer.clone();
@@ -143,6 +146,7 @@ fn close_from_another_task_waits_for_the_listeners_commit() {
             committed.set(session.commit().await.is_ok());
             Ok(())
         });
+
         let closer = async {
             entered.notified().await;
             tokio::spawn(async move { connection.close().await })
@@ -175,6 +179,7 @@ fn a_failing_auto_ack_listener_gets_the_message_again_until_it_is_dead_lettered(
                 _ => Ok(()),
             }
         });
+
         listener.await?;
         assert_eq!(
             seen.take(),
@@ -204,6 +209,7 @@ fn a_listener_that_panics_or_is_cancelled_loses_nothing() {
         let panicking =
             tokio::spawn(async move { clone.listen(|_| async { panic!("on purpose") }).await });
         assert!(panicking.await.unwrap_err().is_panic());
+
         let stuck = consumer.listen(|_| {
             entered.notify_one();
             std::future::pending()
@@ -224,6 +230,7 @@ fn stop_pauses_delivery_until_start() {
         let consumer = connection.session().await?.consumer(QUEUE).await?;
         connection.stop().await?;
         world.fill(0..1).await?;
+
         let start = async {
             until(|| consumer.status().buffered == 1).await;
             assert!(consumer.try_receive().unwrap().is_none());

@@ -11,6 +11,7 @@ fn a_selector_takes_its_matches_again_after_a_rollback() {
             .zip(0..)
             .map(|(message, size)| message.with_property("size", size));
         sender.producer(QUEUE).await?.send_all(messages).await?;
+
         let session = world.session(AckMode::Transacted).await?;
         let select = async |text| {
             session
@@ -18,6 +19,7 @@ fn a_selector_takes_its_matches_again_after_a_rollback() {
                 .await
         };
         assert_eq!(kind(select("size >").await), ErrorKind::Rejected);
+
         let consumer = select("size > 3").await?;
         assert_eq!(take(&consumer, 2).await?, with_count(4..6, 1));
         session.rollback().await?;
@@ -46,12 +48,15 @@ fn priority_exclusivity_and_groups_each_keep_messages_with_one_consumer() {
                     .send_all(numbered(range).map(|m| m.with_group_id(group)))
                     .await
             };
+
             let first = session.consumer_with(QUEUE, options.clone()).await?;
             send(0..1).await?;
             assert_eq!(take(&first, 1).await?, with_count(0..1, 1));
+
             let second = session.consumer(QUEUE).await?;
             send(1..6).await?;
             assert_eq!(take(&first, 5).await?, with_count(1..6, 1));
+
             first.close().await?;
             send(6..8).await?;
             assert_eq!(take(&second, 2).await?, with_count(6..8, 1));

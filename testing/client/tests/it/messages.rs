@@ -19,6 +19,7 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             Value::Timestamp(-1),
             Value::Null,
         ];
+
         let mut message = Message::default()
             .with_id(9)
             .with_correlation_id("c")
@@ -31,10 +32,12 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
         message = values.iter().enumerate().fold(message, |m, (n, value)| {
             m.with_property(&format!("p{n}"), value.clone())
         });
+
         let session = world.session(AckMode::Auto).await?;
         let producer = session.producer(QUEUE).await?;
         let consumer = session.consumer(QUEUE).await?;
         let map = Value::Map(vec![("all".into(), values.to_vec().into())]);
+
         for body in [
             Message::new(""),
             "tëxt".into(),
@@ -64,6 +67,7 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             );
             assert_eq!(kind(got.property_as::<u32>("p2")), ErrorKind::Decode);
         }
+
         producer.send(Message::from_json(&[1, 2])?).await?;
         assert_eq!(consumer.receive().await?.json::<Vec<u8>>()?, [1, 2]);
         Ok(())
@@ -100,10 +104,12 @@ fn a_transacted_reply_comes_through_a_temporary_queue_that_ends_with_its_connect
             session.commit().await?;
             Ok(request.reply_to().unwrap().to_owned())
         };
+
         let (reply, address) = tokio::try_join!(requester.request("1", Duration::MAX), serve)?;
         assert_eq!(number(&reply), 2);
         connection.close().await?;
         assert_eq!(kind(session.producer(&address).await), ErrorKind::NotFound);
+
         session.producer(QUEUE).await?.send("3").await?;
         session.commit().await
     });
@@ -121,6 +127,7 @@ fn replies_find_their_requests_in_any_order() {
             kind(requester.request("0", Duration::from_millis(5)).await),
             ErrorKind::InDoubt
         );
+
         let serve = async {
             for request in [
                 requests.receive().await?,
@@ -134,6 +141,7 @@ fn replies_find_their_requests_in_any_order() {
             }
             Ok(())
         };
+
         let (one, two, ()) = tokio::try_join!(
             requester.request("1", Duration::MAX),
             requester.request("2", Duration::MAX),

@@ -35,6 +35,7 @@ async fn pipeline(world: &World, mut random: Random) -> Result<()> {
     let input = session
         .consumer_with(QUEUE, prefetch([0, 1, 5, 1000][random.below(4)]))
         .await?;
+
     while moved < COUNT {
         let batch = (1 + random.below(8) as u32).min(COUNT - moved);
         for _ in 0..batch {

@@ -20,6 +20,7 @@ async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> 
         .await?;
     let consumer = session.consumer(QUEUE).await?;
     let producer = session.producer("out").await?;
+
     for round in 1..=20 {
         assert_eq!(take(&consumer, 6).await?, with_count(0..6, round));
         if round % 2 == 0 {
@@ -27,10 +28,12 @@ async fn twenty_rollbacks(world: &World, options: ConnectOptions) -> Result<()> 
         }
         session.rollback().await?;
     }
+
     assert_eq!(
         take(&consumer, 50).await?,
         [with_count(0..6, 21), with_count(6..50, 1)].concat()
     );
+
     session.commit().await?;
     session.close().await?;
     assert!(world.ready(QUEUE).await?.is_empty() && world.ready("out").await?.is_empty());
@@ -100,6 +103,7 @@ fn rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
             } else {
                 session.rollback().await?
             }
+
             assert_eq!(
                 take(&consumer, 5).await?,
                 with_count(0..5, first[0].1 + 1),
@@ -119,6 +123,7 @@ fn a_rollback_is_one_request_after_which_messages_flow() {
         let consumer = session.consumer_with(QUEUE, prefetch(5)).await?;
         take(&consumer, 1).await?;
         until(|| consumer.status().buffered == 4).await;
+
         let mut is_first = true;
         world.network.intercept(ToBroker, move |frame| {
             Vec::from_iter(
@@ -130,6 +135,7 @@ fn a_rollback_is_one_request_after_which_messages_flow() {
             take(&consumer, 5).await?,
             [(0, 2), (1, 1), (2, 1), (3, 1), (4, 1)]
         );
+
         world.network.cut();
         Ok(())
     });
@@ -146,15 +152,18 @@ fn a_closed_consumers_seen_message_stays_with_the_transaction() {
                 .consumer_with(QUEUE, prefetch(10).link_name("a"))
                 .await?;
             assert_eq!(take(&first, 1).await?, [(0, 1)]);
+
             first.close().await?;
             let second = session
                 .consumer_with(QUEUE, prefetch(10).link_name(successor))
                 .await?;
             assert_eq!(take(&second, 1).await?, [(1, 1)]);
+
             if !commits {
                 session.rollback().await?;
                 assert_eq!(take(&second, 2).await?, [(0, 2), (1, 2)]);
             }
+
             session.commit().await?;
             session.close().await?;
             assert!(world.ready(QUEUE).await?.is_empty());
@@ -183,6 +192,7 @@ fn deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
                 ("disposition", _) => [vec![frame], held.take().unwrap_or_default()].concat(),
                 _ => vec![frame],
             });
+
         let consumer = session.consumer_with(QUEUE, prefetch(100)).await?;
         until(|| delayed.get() == 100).await;
         let sent = world.network.record(ToBroker);
@@ -190,6 +200,7 @@ fn deliveries_delayed_past_the_answer_are_dropped_by_epoch() {
         assert_eq!(take(&consumer, 100).await?, with_count(0..100, 1));
         assert!(consumer.receive_available().await?.is_none());
         assert!(!sent.borrow().contains(&"disposition"));
+
         session.commit().await?;
         world.fill(100..350).await?;
         assert_eq!(take(&consumer, 250).await?, with_count(100..350, 1));
@@ -212,15 +223,18 @@ fn a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
             let two = world.session(AckMode::Transacted).await?;
             let first = one.consumer_with(QUEUE, prefetch(10)).await?;
             until(|| first.status().buffered == 10).await;
+
             let second = two.consumer_with(QUEUE, prefetch(0)).await?;
             second.set_credit(10)?;
             until(|| second.status().buffered == 10).await;
             assert_eq!(take(&first, 1).await?, [(0, 1)]);
+
             if is_cut {
                 connection.abort()
             } else {
                 one.rollback().await?
             }
+
             assert_eq!(take(&second, 10).await?, with_count(10..20, 1));
             two.commit().await?;
             let (session, consumer, count) = if is_cut {
@@ -232,6 +246,7 @@ fn a_rollback_or_cut_of_one_session_leaves_the_other_alone() {
                 take(&consumer, 10).await?,
                 [vec![(0, 2)], with_count(1..10, count)].concat()
             );
+
             // Only message 0 has used an attempt, so only it reaches the limit now.
             session.close().await?;
             assert_eq!(world.await_ready(DEAD_LETTERS, 1).await?, [0]);
@@ -257,6 +272,7 @@ async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> 
             .await_ready(DEAD_LETTERS, usize::from(round >= CRASH_LIMIT))
             .await?;
     }
+
     assert_eq!(
         (world.ready(DEAD_LETTERS).await?, world.ready(QUEUE).await?),
         (vec![0], Vec::from_iter(1..100))
@@ -309,6 +325,7 @@ fn a_failed_send_fails_the_commit_and_keeps_the_order() {
         let producer = session.producer("out").await?;
         let refused_by_broker = Message::new("0").with_property("_AMQ_DUPL_ID", 1);
         let invalid = Message::new("0").with_content_type("tëxt");
+
         for (round, bad) in (1..).zip([refused_by_broker, vec![0; 9 << 20].into(), invalid]) {
             assert_eq!(take(&consumer, 3).await?, with_count(0..3, round));
             producer.send_pipelined("0").await?;
@@ -318,6 +335,7 @@ fn a_failed_send_fails_the_commit_and_keeps_the_order() {
                 ErrorKind::TransactionRolledBack
             );
         }
+
         assert_eq!(take(&consumer, 4).await?, [(0, 4), (1, 4), (2, 4), (3, 1)]);
         session.commit().await?;
         assert!(world.ready("out").await?.is_empty());
@@ -358,6 +376,7 @@ fn the_broker_refuses_an_invalid_rollback_and_loses_nothing() {
         .encode(&mut request);
         request
     };
+
     let cases = [
         ("amqp:precondition-failed", encode(7, 1, None)),
         ("amqp:resource-limit-exceeded", encode(0, 501, None)),
@@ -379,6 +398,7 @@ fn the_broker_refuses_an_invalid_rollback_and_loses_nothing() {
                     out.extend(&request);
                 })]
             });
+
             let session = world.session(AckMode::Client).await?;
             take(&session.consumer(QUEUE).await?, 1).await?;
             assert_eq!(
@@ -404,6 +424,7 @@ fn one_rollback_rewinds_all_consumers_of_the_session() {
                 .await?;
             consumers.push(session.consumer_with(queue, prefetch(4)).await?);
         }
+
         session.commit().await?;
         for round in 1..=5 {
             for (count, consumer) in (0..).step_by(2).zip(&consumers) {
@@ -414,6 +435,7 @@ fn one_rollback_rewinds_all_consumers_of_the_session() {
             }
             session.rollback().await?;
         }
+
         assert_eq!(take(&consumers[0], 10).await?, with_count(0..10, 1));
         Ok(())
     });

@@ -36,6 +36,7 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
             "tls.client_auth=optional",
         ],
     );
+
     command
         .arg("--tls-cert")
         .arg(&server.cert)
@@ -46,6 +47,7 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
     command
         .args(["--set", "auth.anonymous=off"])
         .env("PACKHORSE_AUTH__ADMIN_PASSWORD", "s3cret,=@pw");
+
     let broker = Broker::from_command(dir.path(), command).unwrap();
     let tls = ConnectOptions::new(format!(
         "amqps://{}",
@@ -58,6 +60,7 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
         broker.amqp()
     ))?;
     assert!(!format!("{scram:?}{:?}", scram.connect().await?).contains("s3cret"));
+
     round_trip(scram).await?;
     round_trip(
         trusting()

@@ -41,6 +41,7 @@ fn a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
                 200
             );
         };
+
         world.fill(0..3).await?;
         // The first delay outlasts the test, however slow the machine is.
         for (number, delay_ms) in [(0, 86_400_000), (1, 500)] {
@@ -51,6 +52,7 @@ fn a_rollback_delays_only_what_was_received_and_the_delay_survives_a_kill() {
             session.rollback().await?;
             session.close().await?;
         }
+
         world.kill();
         world.revive().await;
         assert_eq!(world.await_ready(QUEUE, 2).await?, [1, 2]);

@@ -61,11 +61,13 @@ fn a_durable_subscription_survives_a_restart_until_it_is_unsubscribed() {
                 .await?
                 .send_all(numbered(0..3))
                 .await?;
+
             let consumer = session.consumer_with(TOPIC, subscribe).await?;
             world.restart(&connection).await?;
             for expected in 0..3 {
                 assert_eq!(counted(&consumer.receive().await?).0, expected);
             }
+
             consumer.close().await?;
             session.unsubscribe("s").await?;
             assert_eq!(kind(session.unsubscribe("s").await), ErrorKind::NotFound);

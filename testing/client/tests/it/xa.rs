@@ -16,6 +16,7 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         let input = session.consumer(QUEUE).await?;
         let output = session.producer("out").await?;
         assert_eq!(kind(input.receive().await), ErrorKind::IllegalState);
+
         session.start(&xid(0)).await?;
         let message = input.receive().await?;
         session.suspend(&xid(0)).await?;
@@ -33,11 +34,13 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
             (ErrorKind::TransactionRolledBack, Some(101))
         );
         assert_eq!(session.recover().await?, [xid(0)]);
+
         session.commit(&xid(0)).await?;
         assert_eq!(
             session.commit(&xid(9)).await.unwrap_err().xa_code(),
             Some(-4)
         );
+
         session.close().await?;
         assert_eq!(
             (world.ready(QUEUE).await?, world.ready("out").await?),
@@ -66,6 +69,7 @@ fn a_rolled_back_branch_is_redelivered_in_order() {
             }
             session.rollback(&xid(round)).await?;
         }
+
         session.start(&xid(0)).await?;
         session.end(&xid(0)).await?;
         assert_eq!(session.prepare(&xid(0)).await?, Vote::ReadOnly);
@@ -85,6 +89,7 @@ fn recover_lists_more_branches_than_fit_a_page() {
             session.end(xid).await?;
             session.prepare(xid).await?;
         }
+
         assert_eq!(session.recover().await?, xids);
         for xid in &xids {
             session.rollback(xid).await?;

@@ -61,9 +61,11 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         plan,
         draw,
     };
+
     for index in 0..if plan.alone { 1 } else { NODES } {
         campaign.join(index);
     }
+
     campaign.start_clients();
     for kill in 1..=plan.kills {
         campaign.cluster.await_traffic(campaign.draw.range(10, 60));
@@ -74,6 +76,7 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         if kill % 3 == 1 {
             campaign.partition();
         }
+
         campaign.kill();
         if kill % KILLS_PER_ROUND == 0 || kill == plan.kills {
             campaign.replace_node();
@@ -121,10 +124,12 @@ impl Campaign<'_> {
             cluster.nodes[draw.below(cluster.nodes.len())]
                 .cli(&format!("queue create {queue} --{setting}={value}"));
         }
+
         let amqp091 = self.plan.amqp091;
         if amqp091 {
             cluster.nodes[0].cli(&format!("queue create {}", cluster::QUEUE));
         }
+
         cluster.clients.with(move |clients| {
             clients.prefers_amqp091 = amqp091;
             let mut roles = cluster::subscribers(&mut clients.books.topics, true);
@@ -136,6 +141,7 @@ impl Campaign<'_> {
             for _ in 0..2 {
                 roles.extend(cluster::workers(&mut clients.draw, 1 << 40, 40_000));
             }
+
             for role in roles {
                 clients.add(role, None);
             }
@@ -182,6 +188,7 @@ impl Campaign<'_> {
             matches!(status, 200..300 | 404 | 409 | 503),
             "{change:?} is answered with {status}: {answer}"
         );
+
         self.cluster
             .figures
             .count("catalog changes", (status < 300).into());
@@ -231,6 +238,7 @@ impl Campaign<'_> {
         if !self.plan.alone {
             self.operate((index + 1) % NODES);
         }
+
         if let Some(server) = self.plan.database {
             // Spares the run the wait for the lease, which is long so that a busy machine suspends no node.
             let name = host_name(self.numbers[index]);
@@ -238,6 +246,7 @@ impl Campaign<'_> {
                 "UPDATE packhorse.node SET holder = NULL WHERE name = '{name}'"
             ));
         }
+
         self.cluster.start(index);
         self.cluster.admit(index);
     }
@@ -250,9 +259,11 @@ impl Campaign<'_> {
             clients.nodes.remove(&index);
             clients.disconnect(|person| person.host == index);
         });
+
         let name = host_name(self.numbers[index]);
         cluster.nodes[self.draw.below(NODES)].cli(&format!("cluster remove {name} --timeout 90s"));
         cluster.end(index, true);
+
         // Other nodes may still dial the removed one as their seed, so its port stays reserved.
         self.removed.push(cluster.nodes.remove(index));
         cluster.figures.fault("nodes replaced");
@@ -270,6 +281,7 @@ impl Campaign<'_> {
                 .with(|clients| clients.books.cluster.oracle.checks())
         };
         cluster.await_mesh();
+
         let before = checks();
         cluster.clients.with(move |clients| {
             clients

@@ -69,6 +69,7 @@ impl ClientThread {
                 all,
                 press,
             };
+
             clients.books.open("harness".into());
             clients.books.cluster.exists = true;
             loop {
@@ -107,6 +108,7 @@ impl Clients {
         if self.prefers_amqp091 && role.speaks_amqp091() {
             protocol = Protocol::Amqp091;
         }
+
         let book = self.books.open(format!("client-{number}"));
         let mut person = Person::new(self.draw.number(), number, book, node.unwrap_or(0), role, 0);
         person.protocol = protocol;
@@ -150,6 +152,7 @@ impl Clients {
             .iter()
             .filter_map(|one| one.socket.interest(&one.person, now))
             .collect();
+
         // An interrupted wait only makes the next step earlier.
         let _ = poll(
             &mut sockets,
@@ -158,6 +161,7 @@ impl Clients {
                 tv_nsec: wait_us as i64 * 1000,
             }),
         );
+
         for index in 0..self.all.len() {
             self.connect(index);
             let Clients {
@@ -167,6 +171,7 @@ impl Clients {
                 wrong,
                 ..
             } = self;
+
             let Client { person, socket, .. } = &mut all[index];
             let result = socket.read_and_act(
                 person,
@@ -193,6 +198,7 @@ impl Clients {
         if person.stage == Stage::Gone || person.connects_at.is_none_or(|at| at > now_us()) {
             return;
         }
+
         person.connects_at = Some(now_us() + POLL_US);
         if *roams
             && let Some(node) = self
@@ -202,9 +208,11 @@ impl Clients {
         {
             person.host = *node;
         }
+
         let Some(node) = self.nodes.get(&person.host) else {
             return;
         };
+
         let address = match person.protocol {
             Protocol::Amqp | Protocol::Amqp091 => node.amqp,
             Protocol::OpenWire { .. } | Protocol::Core => node.openwire,
@@ -224,6 +232,7 @@ impl Clients {
             wrong,
             ..
         } = self;
+
         let Client { person, socket, .. } = &mut all[index];
         socket.close(
             person,

@@ -74,6 +74,7 @@ impl Cluster {
         // Another process may get the node's ports.
         self.clients
             .with(move |clients| clients.nodes.remove(&index));
+
         // The process ends at some time between the two records.
         self.record(index, BrokerChange::Kill);
         if is_graceful {
@@ -189,10 +190,12 @@ impl Cluster {
                 hold_us: 1,
                 accepts: 100,
             };
+
             let dead_letters = clients
                 .nodes
                 .keys()
                 .map(|node| (*node, "DLQ", Use::DeadLetters));
+
             for (node, queue, purpose) in dead_letters
                 .chain([(0, QUEUE, Use::Consume)])
                 .collect::<Vec<_>>()
@@ -202,11 +205,13 @@ impl Cluster {
                 consumer.calm = true;
                 clients.add(Role::Consume(consumer), Some(node));
             }
+
             Rule::ALL
                 .map(|rule| rule.final_visitor(&mut clients.draw))
                 .into_iter()
                 .for_each(|role| clients.add(role, None));
         });
+
         // The nodes are read one after another, so only two equal readings show that no message passed between them.
         let read = || {
             self.nodes
@@ -255,6 +260,7 @@ impl Cluster {
                 clients.connections,
             )
         });
+
         let oracle = &books.cluster.oracle;
         let topic = &books.topics.oracle;
         figures.found.extend(
@@ -266,6 +272,7 @@ impl Cluster {
             ]
             .concat(),
         );
+
         let counts = [
             ("connections", connections as u64),
             ("confirmed", books.confirmed),
@@ -288,6 +295,7 @@ fn check_histories(dir: &Path, files: &[(String, Vec<u8>)], figures: &mut Figure
     for (name, bytes) in files {
         std::fs::write(dir.join(format!("{name}.bin")), bytes).expect("the directory is writable");
     }
+
     let limit_ns = TIMEOUT.as_nanos() as u64;
     let dead_letter_queues = vec![queue_name(0, "DLQ")];
     let options = Options {
@@ -297,6 +305,7 @@ fn check_histories(dir: &Path, files: &[(String, Vec<u8>)], figures: &mut Figure
         shown_most: 5,
         ..Options::default()
     };
+
     let sources = files
         .iter()
         .map(|(name, bytes)| (name.clone(), bytes.as_slice()));
@@ -306,6 +315,7 @@ fn check_histories(dir: &Path, files: &[(String, Vec<u8>)], figures: &mut Figure
         report.totals.not_judged_for_loss, 0,
         "every confirmed message is checked"
     );
+
     figures.count(
         "committed transactions",
         report.totals.transactions_committed,

@@ -37,6 +37,7 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
         }
     });
     cluster.await_subscriptions();
+
     for run in 1..=count {
         let standby = process(run);
         let log = standby.dir.join("broker.log");
@@ -51,18 +52,21 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
                 (run / TAKE_OVERS_PER_FAILOVER).is_multiple_of(FAILOVERS_PER_LOST_MACHINE),
             );
         }
+
         cluster.await_traffic(TRAFFIC);
         assert!(
             !standby.is_finished(),
             "the standby has replaced a live holder; see {}",
             log.display()
         );
+
         cluster.end(0, false);
         cluster.nodes[0] = standby.join().expect("the standby takes over");
         cluster.record(0, BrokerChange::Start);
         cluster.admit(0);
         cluster.figures.fault("take-overs");
     }
+
     cluster.await_traffic(TRAFFIC);
     cluster.finish(dir)
 }
@@ -75,6 +79,7 @@ fn fail_over(site: &mut Patroni, cluster: &mut Cluster, loses_machine: bool) {
     } else {
         site.crash_database(leader)
     }
+
     let primary = site.until(
         leader,
         r#"psql -At "$(store)&target_session_attrs=read-write" -c "SELECT inet_server_addr() <> '$ME'""#,
@@ -83,6 +88,7 @@ fn fail_over(site: &mut Patroni, cluster: &mut Cluster, loses_machine: bool) {
         site.boot(leader);
         cluster.figures.count("machines lost", 1);
     }
+
     cluster.figures.fault(if primary == "t" {
         "Patroni failovers"
     } else {

@@ -63,6 +63,7 @@ impl Behavior {
             .map(|(name, password, _)| Some((name, password)))
             .collect();
         let mut access = BTreeSet::new();
+
         for login in logins.into_iter().chain([None]) {
             for resource in RESOURCES {
                 match node.get_as(login, resource) {
@@ -73,6 +74,7 @@ impl Behavior {
                 }
             }
         }
+
         let address = node.get("addresses/orders");
         Behavior {
             access,

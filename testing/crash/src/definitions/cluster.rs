@@ -90,10 +90,12 @@ impl Cluster {
             self.database_relays.push(relay);
             return node;
         }
+
         if index > 0 {
             node.flags
                 .push(format!("--join={}", self.peer_relays[0].address));
         }
+
         node.with(&[
             "--cluster",
             "test",

@@ -42,6 +42,7 @@ impl Route {
                 &json!({ "topic": name, "name": name, "shared": true }),
             );
         }
+
         node.call("PUT", &format!("queues/{name}"), &json!({}))?;
         node.call(
             "POST",
@@ -125,6 +126,7 @@ impl Messages {
                 .iter()
                 .nth_back(random.below(RECENT_ROUTES))?
                 .clone();
+
             let sent_ms = scene.now_ms();
             let body = format!("m-{:016x}", random.number());
             match route.via {

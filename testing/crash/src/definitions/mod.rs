@@ -66,6 +66,7 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
                     ..plan
                 },
             );
+
             println!("{figures}");
             if figures.is_clean() {
                 std::fs::remove_dir_all(dir).expect("the directory is writable");

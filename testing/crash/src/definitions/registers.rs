@@ -116,6 +116,7 @@ impl Definition {
             _ if body["code"] == "queue-exists" => Operation::SawAny,
             _ => Operation::MayCreate(value),
         };
+
         Answer {
             new_token: body["token"].as_str().map(|secret| Token {
                 value,
@@ -235,6 +236,7 @@ impl Registers {
             kind: *random.pick(&KINDS),
             number: 0,
         };
+
         while self
             .0
             .lock()

@@ -169,6 +169,7 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         scene.has_ended.store(true, Ordering::Relaxed);
         outcome
     });
+
     let outcome = outcome.and_then(|()| {
         catch_unwind(AssertUnwindSafe(|| {
             injector.check_end(&clients, &mut figures)
@@ -204,11 +205,13 @@ fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
             cluster.set("store.adopt_after_ms=3s");
         }
     }
+
     if plan.is_slow {
         cluster.install_slow_disk(dir);
         // The default. A new segment takes several flushes, so small ones would throttle a backlog.
         cluster.set("data.segment_bytes=64MiB");
     }
+
     for node in &mut cluster.nodes {
         node.binary = plan.binary.map(Path::to_owned);
     }
@@ -322,6 +325,7 @@ impl FaultInjector<'_> {
         } else {
             deck.extend([Fault::Kill, Fault::Partition, Fault::Partition]);
         }
+
         (0..count)
             .map(|_| deck.swap_remove(self.random.below(deck.len())))
             .collect()

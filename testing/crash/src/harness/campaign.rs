@@ -132,6 +132,7 @@ impl Verdict {
         if let Some(hits) = &mut self.hits {
             hits.add(&outcome.hits);
         }
+
         self.killed_starting += outcome.killed_starting;
         self.stopped += outcome.stopped;
         self.compacted += outcome.compacted;
@@ -142,6 +143,7 @@ impl Verdict {
         self.confirmed_persistent += tally.confirmed_persistent;
         self.committed += tally.committed;
         self.decided += tally.decided;
+
         let kills = |counts: fn(&InFlight) -> u64| {
             tally.kills.iter().filter(|kill| counts(kill) > 0).count() as u64
         };
@@ -150,16 +152,19 @@ impl Verdict {
         if let Some(sum) = &mut self.amid_replays {
             *sum += outcome.amid_replays;
         }
+
         self.broken.extend(outcome.broken.iter().cloned());
         if self.judged.is_empty() {
             self.judged = Invariant::ALL.map(|invariant| (invariant, 0)).to_vec();
         }
+
         if let Some(report) = &outcome.report {
             self.confirmed += report.totals.confirmed;
             self.acknowledged += report.totals.acknowledged_confirmed;
             for (invariant, sum) in self.judged.iter_mut() {
                 *sum += report.judged(*invariant);
             }
+
             let judged = report.judged(Invariant::Lost);
             if outcome.broken.is_empty()
                 && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT
@@ -170,6 +175,7 @@ impl Verdict {
                 ));
             }
         }
+
         self.violated = outcome.violated();
         self.evidence = outcome.evidence().or_else(|| self.broken.first().cloned());
     }
@@ -211,6 +217,7 @@ impl fmt::Display for Verdict {
         if let Some(hits) = &self.hits {
             writeln!(f, "faults of the network while work was in flight: {hits}")?;
         }
+
         let violations: u64 = self.violated.iter().map(|(_, count)| count).sum();
         write!(
             f,
@@ -247,6 +254,7 @@ impl Campaign {
             amid_replays: self.retention.then_some(0),
             ..Verdict::default()
         };
+
         let begin = Instant::now();
         let mut seed = self.seed;
         while verdict.counted < self.kills {
@@ -257,10 +265,12 @@ impl Campaign {
                 ));
                 break;
             }
+
             let kills = (self.kills - verdict.counted).min(self.kills_per_run.into()) as u32;
             let outcome = self.run_seed(seed, kills, death)?;
             verdict.add(&outcome);
             println!("{}", describe(&outcome, &verdict, begin.elapsed()));
+
             let folder = self.folder(seed);
             if verdict.is_clean() {
                 if !self.keep {
@@ -274,6 +284,7 @@ impl Campaign {
             }
             seed += 1;
         }
+
         if verdict.is_clean() {
             verdict.broken = coverage_gaps(&verdict, self.kills);
             verdict.evidence = verdict.broken.first().cloned();
@@ -294,6 +305,7 @@ impl Campaign {
             fs::remove_dir_all(&dir)
                 .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
         }
+
         fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
         let clients = match &self.foreign {
             Some(words) if is_foreign(seed) => Clients::Foreign(words.clone()),
@@ -302,6 +314,7 @@ impl Campaign {
         let mut plan = Plan::new(seed, kills, self.program.clone(), clients);
         plan.faults = self.faults;
         plan.retention = self.retention;
+
         let [amqp, openwire, stomp, http] = Setup::free_ports(seed)?;
         let mut setup = Setup {
             bin: self.bin.clone(),
@@ -341,9 +354,11 @@ impl Campaign {
                 println!("  … and {} more", report.violation_count() - SHOWN as u64);
             }
         }
+
         for broken in verdict.broken.iter() {
             println!("  {broken}");
         }
+
         println!("  histories, logs and data: {}", folder.display());
         println!("  again: {}", verdict.replay.as_deref().unwrap_or_default());
     }
@@ -398,6 +413,7 @@ fn describe(outcome: &Outcome, verdict: &Verdict, elapsed: Duration) -> String {
             format!("{}+{}{mark}", kill.unconfirmed, kill.unacknowledged)
         })
         .collect();
+
     let confirmed = outcome
         .report
         .as_ref()
@@ -459,6 +475,7 @@ mod tests {
             line.starts_with("cargo xtask crash --kills 5 --seed 9   (commit "),
             "{line}"
         );
+
         let line = Campaign {
             faults: true,
             ..campaign()
@@ -482,16 +499,19 @@ mod tests {
             coverage_gaps(&verdict, 400).is_empty(),
             "nothing was asked of the network"
         );
+
         verdict.hits = Some(Hits::default());
         assert!(
             coverage_gaps(&verdict, 5).is_empty(),
             "one run is done again"
         );
+
         let too_rare = coverage_gaps(&verdict, 400);
         assert_eq!(
             (too_rare.len(), too_rare[0].as_str()),
             (10, "blind: `blackhole to broker` hit 0 times, not 20")
         );
+
         verdict.pauses = 19;
         assert_eq!(coverage_gaps(&verdict, 400).len(), 11);
         assert_eq!(coverage_gaps(&verdict, 20).len(), 10);
@@ -506,11 +526,13 @@ mod tests {
             met.tally.kills[0].in_doubt = in_doubt;
             verdict.add(&met);
         }
+
         assert_eq!((verdict.amid_decisions, verdict.amid_doubt), (2, 2));
         assert!(
             coverage_gaps(&verdict, 40).is_empty()
                 && coverage_gaps(&Verdict::default(), 9).is_empty()
         );
+
         let too_rare = coverage_gaps(&verdict, 60);
         assert_eq!(
             (too_rare.len(), too_rare[1].as_str()),
@@ -531,6 +553,7 @@ mod tests {
                 ..InFlight::default()
             })
             .collect();
+
         Outcome {
             tally: Tally {
                 kills,
@@ -556,6 +579,7 @@ mod tests {
             (3, 4, 6)
         );
         assert!(verdict.is_clean());
+
         let text = verdict.to_string();
         assert!(
             text.ends_with(": 0 violations") && text.contains("3 kills counted (4 made)"),

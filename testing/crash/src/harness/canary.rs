@@ -71,10 +71,12 @@ impl Canary {
                 if end - since <= STALL_NS {
                     continue;
                 }
+
                 let window = std::mem::replace(&mut since, end);
                 let pids = followed.lock().unwrap().clone();
                 let longest_wait_ns = pids.into_iter().map(|pid| waits.longest_ns(pid)).max();
                 let is_starved = longest_wait_ns > Some((end - window) * STARVED_PERCENT / 100);
+
                 if is_starved || end - begin > STALL_NS {
                     stalls += 1;
                     let fault = |start| Event::Fault {
@@ -86,9 +88,11 @@ impl Canary {
                     writer.put(end, &fault(false))?;
                 }
             }
+
             writer.record(&Event::End)?;
             Ok(stalls)
         };
+
         Ok(Canary {
             stop,
             processes,

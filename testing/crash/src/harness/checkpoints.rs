@@ -30,6 +30,7 @@ impl Checkpoints {
             .filter_map(|name| number(&data.join(name)))
             .collect();
         both.sort_unstable();
+
         match both[..] {
             [] => Checkpoints::default(),
             [(newest, _)] => Checkpoints {
@@ -76,6 +77,7 @@ mod tests {
                 .set_modified(at)
                 .unwrap();
         };
+
         write("ckpt.A", 7, 100);
         assert_eq!(
             Checkpoints::read(dir.path()),
@@ -84,6 +86,7 @@ mod tests {
                 under_way: false
             }
         );
+
         write("ckpt.B", 8, 200);
         assert_eq!(
             Checkpoints::read(dir.path()),
@@ -92,6 +95,7 @@ mod tests {
                 under_way: false
             }
         );
+
         write("ckpt.A", 7, 300);
         assert_eq!(
             Checkpoints::read(dir.path()),

@@ -33,6 +33,7 @@ pub fn run_client(kind: Kind, options: &ClientOptions) -> Result<(), String> {
     let mut host = Host::new(kind, options).map_err(failed)?;
     let mut orders = Orders::default();
     let mut order = None;
+
     while order != Some(Order::End) || host.person.stage != client::Stage::Gone {
         host.step().map_err(failed)?;
         if let Some(next) = orders.next()? {
@@ -46,6 +47,7 @@ pub fn run_client(kind: Kind, options: &ClientOptions) -> Result<(), String> {
             host.stage = Stage::Held;
         }
     }
+
     host.books.put(host.person.book, &Event::End);
     host.save().map_err(failed)?;
     let findings = [host.wrong, host.books.contents.wrong].concat();
@@ -124,6 +126,7 @@ impl<'a> Host<'a> {
             wrong,
             ..
         } = self;
+
         let book = person.book;
         work(
             socket,
@@ -143,11 +146,13 @@ impl<'a> Host<'a> {
         self.wait();
         self.connect();
         let result = self.with(Socket::read_and_act);
+
         // An action must be in the history file before its bytes reach the socket.
         self.save()?;
         if !self.socket.write(&mut self.person) || result.is_err() || self.is_cut_due() {
             self.with(Socket::close);
         }
+
         let (done, open) = match &self.person.role {
             Role::Manage(manager) => (0, manager.in_doubt() as u64),
             Role::Consume(_) => (self.books.acknowledged, self.person.in_flight()),
@@ -169,6 +174,7 @@ impl<'a> Host<'a> {
         let Some(socket) = self.socket.interest(&self.person, now_us) else {
             return orders::wait(Duration::from_micros(wait_us));
         };
+
         // An interrupted wait only makes the next step earlier.
         let _ = poll(
             &mut [socket],

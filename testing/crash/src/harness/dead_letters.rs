@@ -44,12 +44,14 @@ pub(super) fn read(
             writer.flush()?;
             return Ok(found);
         }
+
         if Instant::now() > until {
             return Err(format!(
                 "{name} still holds {depth:?} messages after {} s",
                 timeout.as_secs()
             ));
         }
+
         let taken = client::run(to, "dead-letters", async |connection| {
             take_ready(connection, name, run, writer).await
         });
@@ -79,6 +81,7 @@ async fn take_ready(
                     "message {message} is not as it was sent"
                 )));
             }
+
             let event = if reason == "expired" {
                 Event::Expired { message }
             } else {
@@ -92,6 +95,7 @@ async fn take_ready(
             delivery.ack()?;
         }
     }
+
     connection.close().await?;
     Ok(found)
 }

@@ -32,10 +32,12 @@ impl Drain<'_> {
         if let Err(found) = self.fleet.end_transactions(self.timeout) {
             self.outcome.broken.push(found);
         }
+
         self.fleet.hold_consumers(self.timeout)?;
         self.record_idle_counters(broker)?;
         self.fleet.let_finish()?;
         let until = Instant::now() + self.timeout;
+
         for name in self.plan.all_queues() {
             loop {
                 let at = now_ns();
@@ -46,6 +48,7 @@ impl Drain<'_> {
                     self.writer.put(at, &Event::Drained { queue: name })?;
                     break;
                 }
+
                 if Instant::now() > until {
                     return Err(format!(
                         "{name} still holds {depth:?} messages after {} s",
@@ -55,6 +58,7 @@ impl Drain<'_> {
                 pause(Duration::from_millis(2));
             }
         }
+
         self.writer.flush()?;
         self.fleet.end_consumers(self.timeout)?;
         let to = self.amqp;
@@ -67,6 +71,7 @@ impl Drain<'_> {
             self.writer,
             self.timeout,
         )?;
+
         dead_letters::read(
             dead_letters::EXPIRY,
             to,
@@ -76,6 +81,7 @@ impl Drain<'_> {
             self.timeout,
         )?;
         self.outcome.dead_letters = dead.len() as u64;
+
         // Consumers reject messages and fail deliveries. Nothing else in a run justifies a dead letter.
         if let Some(letter) = dead
             .iter()
@@ -98,6 +104,7 @@ impl Drain<'_> {
                 let Some(queue) = broker.queue(name)? else {
                     break;
                 };
+
                 let count = |key: &str| queue[key].as_i64();
                 let counters = Counters {
                     quiet: true,
@@ -108,6 +115,7 @@ impl Drain<'_> {
                     acknowledged: count("acknowledged_total"),
                     dead_lettered: count("dead_lettered_total"),
                 };
+
                 // The broker may still be moving dead letters although the clients are idle.
                 let still = [
                     count("scheduled"),
@@ -127,11 +135,13 @@ impl Drain<'_> {
                     )?;
                     break;
                 }
+
                 if Instant::now() > until {
                     return Err(format!(
                         "the counters of {name} do not come to rest: {queue}"
                     ));
                 }
+
                 before = Some(counters);
                 pause(Duration::from_millis(1));
             }

@@ -62,6 +62,7 @@ async fn consume(
     let consumer = client::consumer(connection, dead_letters::EXPIRY, ConsumerOptions::new())
         .await
         .map_err(lost)?;
+
     while !is_stopped.load(Ordering::Relaxed) {
         let Ok(delivery) = timeout(POLL, consumer.receive()).await else {
             continue;

@@ -64,6 +64,7 @@ impl Fleet {
             clients: Vec::new(),
             board,
         };
+
         for number in 0..CLIENTS {
             let (kind, nth) = Plan::kind(number);
             let name = format!("{}-{number}", kind.name());
@@ -87,6 +88,7 @@ impl Fleet {
                 .arg(history.join(format!("{name}.history")))
                 .arg("--flow")
                 .arg(&flow);
+
             let transacts = TRANSACTING.contains(&number);
             let queues = if transacts {
                 plan.queues_of_transactions(nth)
@@ -97,6 +99,7 @@ impl Fleet {
             if let Some(once) = plan.once.as_ref().filter(|_| nth == 0 && !transacts) {
                 command.args(["--once", once]);
             }
+
             fleet.add(
                 name,
                 log,

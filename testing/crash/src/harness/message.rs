@@ -94,6 +94,7 @@ impl Seen {
                 origin: None,
             };
         };
+
         let checked = match view.body().next() {
             Some(BodySection::Data(data)) => body::check(run, data),
             _ => Checked::Unreadable,
@@ -134,6 +135,7 @@ mod tests {
             };
             let (bytes, _) = encoder.encode_about(9, message, kind, None);
             assert!(bytes.len() <= kind.size + 64, "{kind:?}");
+
             let seen = Seen::of(9, bytes);
             assert_eq!(
                 seen,
@@ -145,6 +147,7 @@ mod tests {
                     origin: None
                 }
             );
+
             let (bytes, _) = encoder.encode_about(9, message, kind, Some(sequence));
             assert_eq!(Seen::of(9, bytes).origin, Some(sequence));
             assert_eq!(Seen::of(8, bytes).message, MessageId::NONE);

@@ -168,6 +168,7 @@ impl Injector {
             }
             self.rest(1_200, 2_000);
         }
+
         self.writer.record(&Event::End)?;
         Ok(self.hits)
     }
@@ -194,6 +195,7 @@ impl Injector {
         let Some(client) = self.busy_client()? else {
             return Ok(false);
         };
+
         let target = self.names[client].clone();
         let event = |start| Event::Fault {
             kind: fault.kind.name(),
@@ -201,11 +203,13 @@ impl Injector {
             start,
         };
         self.writer.record(&event(true))?;
+
         let felt = self
             .proxy
             .begin(client, fault)
             .recv_timeout(fault.time + fault.late + TIMEOUT);
         self.writer.record(&event(false))?;
+
         let felt = felt.map_err(|_| format!("{} of {target} has no end", fault.kind.name()))?;
         self.hits.made[which] += 1;
         self.hits.hit[which] += u64::from(felt.done);
@@ -246,6 +250,7 @@ mod tests {
         sum.add(&one);
         assert_eq!(sum.sum(), 8);
         assert_eq!(sum.each().nth(2), Some(("reset", 8)));
+
         let text = sum.to_string();
         assert!(
             text.contains("reset 8 of 10") && text.contains("cut in a frame to client 0 of 2"),

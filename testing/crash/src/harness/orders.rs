@@ -50,6 +50,7 @@ impl Orders {
         if !matches!(poll(&mut stdin, Some(&Timespec::default())), Ok(1)) {
             return Ok(None);
         }
+
         let mut bytes = [0; 64];
         match rustix::io::read(input(), &mut bytes) {
             Ok(0) => Err("the coordinator is gone".into()),

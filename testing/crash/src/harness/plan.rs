@@ -80,6 +80,7 @@ impl Plan {
         let queues = 8 + random.below(9);
         let shards = [vec![1], vec![2], vec![1, 2, 3]][random.below(3)].clone();
         let mut settings = Vec::new();
+
         // Most runs use small files, so that kills hit checkpoints, compaction and recycled segments.
         if random.below(4) > 0 {
             let mib = 1 + random.below(4);
@@ -93,12 +94,14 @@ impl Plan {
                 50 + random.below(500)
             ));
         }
+
         // Under the default limit, a lost consumer can delay a message beyond the end of a run.
         let delivery_limit = [2, 4, 9][random.below(3)];
         // In these runs, most messages cross shards.
         if seed.is_multiple_of(2) {
             settings.push("broker.moved_connections_per_queue=0".into());
         }
+
         settings.push(format!("queues.delivery_limit={delivery_limit}"));
         let paths = crate::flush_paths();
         settings.push(paths[usize::from(seed.is_multiple_of(THREADS_EACH)) % paths.len()].into());
@@ -224,10 +227,12 @@ mod tests {
                 (one.run, &one.settings, &one.queues),
                 (two.run, &two.settings, &two.queues)
             );
+
             let used: BTreeSet<String> =
                 (0..PRODUCERS).flat_map(|nth| one.queues_of(nth)).collect();
             assert_eq!(used.len(), one.queues.len(), "seed {seed}");
             assert!((8..=16).contains(&one.queues.len()));
+
             for nth in 0..TRANSACTORS + MANAGERS {
                 let queues: BTreeSet<String> =
                     one.queues_of_transactions(nth).into_iter().collect();
@@ -244,6 +249,7 @@ mod tests {
             "ours".into(),
             Clients::Foreign(vec!["python".into(), "client.py".into()]),
         );
+
         for (number, program) in [
             (0, "python"),
             (PRODUCERS, "python"),

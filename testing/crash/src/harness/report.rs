@@ -88,6 +88,7 @@ mod tests {
         assert_eq!(clean["counts"][0], json!(["kills counted", 5]));
         assert_eq!(clean["faults"], json!([["pause", 4]]));
         assert_eq!(clean["found"], json!([]));
+
         let disturbed = Verdict {
             hits: Some(Hits::default()),
             ..Verdict::default()
@@ -95,6 +96,7 @@ mod tests {
         .report();
         assert_eq!(disturbed["faults"].as_array().map(Vec::len), Some(11));
         assert_eq!(disturbed["faults"][3], json!(["reset", 0]));
+
         let broken = vec!["it ended".to_owned()];
         let broken = Verdict {
             runs: 1,

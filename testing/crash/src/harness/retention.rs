@@ -80,6 +80,7 @@ impl Retention {
             filtered: false,
             messages: None,
         })?;
+
         let arguments = json!({ "to": target, "outcome": "acknowledged" });
         let started = self.call(
             "POST",

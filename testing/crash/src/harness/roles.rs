@@ -189,6 +189,7 @@ fn outs(options: &ClientOptions, habits: Habits, draw: &mut Draw) -> Vec<Out> {
                 UNLIMITED,
             );
         }
+
         let out = Out::new(queue, habits, draw.range(48, 208) as usize, UNLIMITED);
         match options.protocol {
             _ if !options.number.is_multiple_of(3) => out,
@@ -226,6 +227,7 @@ fn work(options: &ClientOptions) -> Work {
         hold_us: 5_000,
         accepts: 92,
     };
+
     let outs = queues(options).map(|(queue, _)| Out::new(queue, HABITS, 100, 0));
     Work::new(
         outs.collect(),

@@ -145,6 +145,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     let dir = setup.dir.join("history");
     fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     setup.settings.extend(plan.settings.iter().cloned());
+
     let config = setup.dir.join("packhorse.toml");
     let retention = if plan.retention {
         retention::ADDRESS
@@ -156,6 +157,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     setup
         .environment
         .push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
+
     let writer = HistoryWriter::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
     let canary = Canary::start(&setup.dir, plan.run)?;
     let listeners: Vec<_> = (0..CLIENTS)
@@ -166,12 +168,14 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     } else {
         None
     };
+
     let to = |client: usize| {
         network
             .as_ref()
             .map_or(listeners[client], |network| network.door(client))
     };
     let fleet = Fleet::start(plan, &setup, to)?;
+
     if let Some(network) = &mut network {
         let names = (0..CLIENTS)
             .map(|client| fleet.name(client).to_owned())
@@ -184,6 +188,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
             &setup.flow(),
         )?;
     }
+
     let mut run = Run {
         plan,
         retention: plan.retention.then(|| Retention::new(&setup, plan.run)),
@@ -202,11 +207,13 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
             ..Outcome::default()
         },
     };
+
     if let Err(broken) = run.work() {
         run.outcome.broken.push(broken);
     }
     run.calm()?;
     run.outcome.checkpoints = Checkpoints::read(&run.setup.data).newest;
+
     let Run {
         fleet,
         canary,
@@ -216,6 +223,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
         death,
         ..
     } = run;
+
     // Kill any clients that are still running, so that their histories no longer change.
     drop(fleet);
     outcome.stalls = canary.end()?;
@@ -229,6 +237,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
             .parse::<u64>()
             .ok()
     };
+
     outcome.compacted = log.lines().filter_map(emptied).sum();
     let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
     if let Some(line) = log.lines().filter(bad).find(|line| !death.explains(line)) {
@@ -236,6 +245,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
             .broken
             .push(format!("the broker's log says: {line}"));
     }
+
     judge(
         &mut outcome,
         &histories(&dir)?,
@@ -262,6 +272,7 @@ pub(super) fn judge(
             .into_owned();
         File::open(path).map(|file| (name, BufReader::with_capacity(1 << 16, file)))
     });
+
     let sources = sources
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| format!("cannot read a history: {e}"))?;
@@ -282,11 +293,13 @@ impl Run<'_> {
             client_limit: CLIENT_LIMIT,
             reasons: "",
         })?;
+
         let mut broker = self.start()?;
         let topics = TopicLoad::start(self.setup.amqp, self.open_history("topics")?, None);
         let expiry =
             ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_history("expiry")?);
         let kills = self.plan.kills;
+
         while (self.killed_at.len() as u32) < kills {
             self.run_under_load(&mut broker)?;
             match self.random.below(20) {
@@ -323,6 +336,7 @@ impl Run<'_> {
                 retention.lengthen(&mut self.writer)?;
             }
         }
+
         self.outcome.broken.extend(topics.finish().err());
         self.outcome.broken.extend(expiry.finish().err());
 
@@ -356,10 +370,12 @@ impl Run<'_> {
             pause(Duration::from_millis(100 + self.random.number() % 500));
             broker.signal(Signal::CONT);
         }
+
         let broker = broker.await_ready()?;
         if !is_slow {
             self.start_time = begin.elapsed();
         }
+
         self.canary.follow(vec![broker.pid()]);
         self.writer.put(
             broker.ready_ns,
@@ -393,6 +409,7 @@ impl Run<'_> {
             }
             pause(Duration::from_millis(2));
         }
+
         let (from, to) = self.plan.life_ms;
         let end = Instant::now() + Duration::from_millis(from + self.random.number() % (to - from));
         let faults = self.random.below(3);
@@ -404,6 +421,7 @@ impl Run<'_> {
             pause(Duration::from_millis(self.random.number() % (left / 2)));
             self.pause_random_process(broker)?;
         }
+
         pause(end.saturating_duration_since(Instant::now()));
         self.check_running(broker)?;
         let late = Instant::now() + MAX_KILL_DELAY;
@@ -428,6 +446,7 @@ impl Run<'_> {
         self.outcome.pauses += 1;
         let which = self.random.below(self.fleet.count() * 2);
         let time = Duration::from_millis(10 + self.random.number() % 250);
+
         // The broker is chosen as often as all clients together.
         let target = if which < self.fleet.count() {
             self.fleet.name(which).to_owned()
@@ -439,6 +458,7 @@ impl Run<'_> {
             target: &target,
             start,
         };
+
         let signal = |signal| match which < self.fleet.count() {
             true => self.fleet.signal(which, signal),
             false => broker.signal(signal),
@@ -498,10 +518,12 @@ impl Run<'_> {
         for consumer in consumers.clone() {
             self.fleet.signal(consumer, Signal::STOP);
         }
+
         pause(Duration::from_millis(300));
         for consumer in consumers {
             self.fleet.signal(consumer, Signal::CONT);
         }
+
         self.writer.record(&fault(false))?;
         for _ in 0..8 + self.random.below(4) {
             broker = self.stop(broker)?;

@@ -62,6 +62,7 @@ impl Socket {
             else {
                 break;
             };
+
             match stream.read(&mut self.input) {
                 Ok(0) => return Err("the broker has closed the socket".into()),
                 Ok(length) => {
@@ -81,6 +82,7 @@ impl Socket {
         let Some(stream) = &mut self.stream else {
             return true;
         };
+
         if self.output.is_empty() {
             person.take_output(&mut self.output, BUFFER_BYTES);
         }

@@ -199,10 +199,12 @@ impl Tally {
         let Some(mut source) = Source::open(name, reader)? else {
             return Ok(());
         };
+
         let mut senders: BTreeMap<u32, Sender> = BTreeMap::new();
         let mut receivers: BTreeMap<u32, Receiver> = BTreeMap::new();
         let mut transactions = Transactions::default();
         let mut next = 0;
+
         while source.advance()? {
             while next < kills.len() && source.at_ns() > kills[next] {
                 senders
@@ -218,6 +220,7 @@ impl Tally {
                 transactions.at_kill(next);
                 next += 1;
             }
+
             let event = source.event()?;
             self.confirmed_persistent += transactions.take(&event, self);
             match event {
@@ -293,15 +296,18 @@ impl Tally {
                 _ => {}
             }
         }
+
         for sender in senders.into_values().filter(|sender| sender.answered) {
             for (kill, open) in sender.at_kills.iter() {
                 self.kills[*kill].unconfirmed += open;
             }
         }
+
         for (kill, deciding, in_doubt) in transactions.at_kills {
             self.kills[kill].deciding += deciding;
             self.kills[kill].in_doubt += in_doubt;
         }
+
         for receiver in receivers.into_values() {
             for (kill, open, asked) in receiver.at_kills {
                 self.kills[kill].unacknowledged += open + if receiver.answered { asked } else { 0 };
@@ -326,6 +332,7 @@ mod tests {
             mono_ns: 0,
             wall_ns: 0,
         };
+
         let mut writer = JsonlWriter::new(Vec::new(), &header).unwrap();
         for (at, event) in events.iter() {
             writer.put(*at, event).unwrap();
@@ -394,6 +401,7 @@ mod tests {
             crc_ok: true,
             tx: None,
         };
+
         let ack = |consumer, sequence, confirmed| Event::Ack {
             message: MessageId::new(1, sequence),
             consumer,
@@ -444,6 +452,7 @@ mod tests {
             xid,
             broker: None,
         };
+
         let Event::Send {
             message,
             queue,
@@ -454,6 +463,7 @@ mod tests {
         else {
             unreachable!()
         };
+
         let sent = |sequence, persistent, tx| Event::Send {
             message: MessageId {
                 sequence,
@@ -468,6 +478,7 @@ mod tests {
             priority: 4,
             tx: Some(tx),
         };
+
         let gone = Event::Detach {
             consumer: 1,
             orderly: false,
@@ -493,6 +504,7 @@ mod tests {
             (120, Event::RollbackOk { tx: 3 }),
             (130, Event::Tick),
         ];
+
         let tally = tally(&events, &[15, 25, 35, 65, 75, 85, 95, 105]);
         let seen: Vec<(u64, u64)> = tally
             .kills

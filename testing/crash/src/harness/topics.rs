@@ -97,6 +97,7 @@ impl Worker {
         for (_, is_selective) in SUBSCRIPTIONS {
             self.oracle.subscribe(is_selective);
         }
+
         loop {
             let is_last = self.stop.load(Ordering::Relaxed);
             match timeout(CONNECTION_TIME, self.connect()).await {
@@ -135,6 +136,7 @@ impl Worker {
                 options
             };
             consumers.push(client::consumer(connection, address, options).await?);
+
             let priority = if is_selective {
                 FanOut::SELECTED_PRIORITY
             } else {
@@ -146,20 +148,24 @@ impl Worker {
                 priority,
             });
         }
+
         let plain = connection.session().await?;
         let transacted = connection.session_with(AckMode::Transacted).await?;
         let direct = plain.producer("topic://prices.eu").await?;
         let staged = transacted.producer("topic://prices.eu").await?;
         self.links += 1;
+
         for round in 0u64.. {
             let is_last = self.stop.load(Ordering::Relaxed);
             self.transact(&transacted, &staged, round % 5 < 4).await?;
             // Once these are confirmed, the copies of the transaction are durable too.
             self.publish(&direct).await?;
+
             let lagging = usize::from(!is_last && round % 20 > 0);
             for (index, consumer) in consumers[..consumers.len() - lagging].iter().enumerate() {
                 while self.consume(index, consumer).await? > 0 && is_last {}
             }
+
             if is_last {
                 break;
             }

@@ -98,6 +98,7 @@ fn start_nodes(dir: &Path, plan: Plan) -> Vec<Node> {
             .started(),
         );
     }
+
     for (index, node) in nodes
         .iter()
         .enumerate()
@@ -121,6 +122,7 @@ impl Campaign {
         let mut sinks = vec![(1, LARGE)];
         sources.extend((0..plan.nodes).zip(DIRECT));
         sinks.extend((1..plan.nodes).chain([0]).zip(DIRECT));
+
         if plan.topology == Topology::Cluster {
             sources.extend(
                 (0..plan.nodes)
@@ -133,6 +135,7 @@ impl Campaign {
                     .chain([(0, ROAMING)]),
             );
         }
+
         let producers = sources.into_iter().zip(1u8..).map(|((node, queue), id)| {
             let size = if queue == LARGE {
                 1_200_000
@@ -149,6 +152,7 @@ impl Campaign {
                 },
             )
         });
+
         Campaign {
             producers: producers.collect(),
             consumers: sinks
@@ -172,11 +176,13 @@ impl Campaign {
             producer.most += if producer.queue == LARGE { 1 } else { share };
             running.push((node, self.nodes[node].produce(producer)));
         }
+
         for fault in [Campaign::disturb, Campaign::disturb, Campaign::kill] {
             threshold += self.random.below(total / 4 + 1) as u64;
             self.until("deliveries", 1, || self.received() >= threshold);
             fault(self);
         }
+
         self.until("confirms", 1, || {
             running.iter().all(|(_, producer)| producer.is_finished())
         });
@@ -205,12 +211,14 @@ impl Campaign {
             .map(|node| node % self.nodes.len())
             .collect();
         let in_transit = self.nodes.iter().any(|node| total(node, "moving") > 0);
+
         for &node in &victims {
             self.nodes[node].kill();
             self.figures.fault("kills");
             self.figures
                 .count("kills with messages in transit", in_transit.into());
         }
+
         for &node in victims.iter() {
             self.nodes[node].start();
         }
@@ -263,6 +271,7 @@ impl Campaign {
                 .iter()
                 .all(|node| node.broker().large_files() == 0)
         });
+
         let Campaign {
             nodes,
             producers,
@@ -276,12 +285,14 @@ impl Campaign {
         for node in nodes.iter() {
             node.proxy.calm();
         }
+
         for (kind, _) in faults
             .iter()
             .filter(|(_, felt)| felt.try_recv().is_ok_and(|felt| felt.done))
         {
             figures.fault(kind.name());
         }
+
         for queue in DIRECT.into_iter().chain([LARGE, SHARED, ROAMING]) {
             let senders = producers
                 .iter()
@@ -297,6 +308,7 @@ impl Campaign {
                 .filter(|confirmed| **confirmed);
             figures.count("confirmed", confirmed.count() as u64);
             figures.count("deliveries", received.len() as u64);
+
             let several_routes = [SHARED, ROAMING].contains(&queue);
             let found = if several_routes {
                 judge_unordered(senders, received)

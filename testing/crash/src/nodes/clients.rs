@@ -96,6 +96,7 @@ impl Node {
             }
             client
         });
+
         Running {
             thread,
             stop,

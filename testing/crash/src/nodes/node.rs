@@ -166,6 +166,7 @@ impl Node {
                 .env("PACKHORSE_URL", broker.http().to_string())
                 .env("PACKHORSE_AMQP", broker.amqp().to_string());
         }
+
         command.envs(
             self.login
                 .iter()

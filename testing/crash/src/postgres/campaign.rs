@@ -63,6 +63,7 @@ impl Campaign {
         let start = |state| Process::new(dir, &url, "a", plan.lease_ms).started_as(state);
         let processes = Vec::from(["ready", "standby", "standby"].map(start));
         processes[0].await_failover_list(2);
+
         let mut jms = Jms::start(processes[0].amqp(), plan.lease_ms);
         jms.await_progress();
         let workload = Workload::start(
@@ -102,6 +103,7 @@ impl Campaign {
                 victim.signal(Signal::CONT);
             }
         }
+
         victim.await_state("standby");
         self.processes.push(victim);
     }
@@ -157,6 +159,7 @@ impl Campaign {
             "{:<20}{:>6}{:>26}{:>26}",
             "fault", "count", "ready (min/median/max)", "all clients working"
         );
+
         for (fault, times) in self.times {
             let count = times[0].len();
             let [ready, working] = times.map(|mut times| {

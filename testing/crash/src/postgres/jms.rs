@@ -31,10 +31,12 @@ impl Jms {
             "{}",
             String::from_utf8_lossy(&prepared.stderr)
         );
+
         let words: Vec<_> = prepared.stdout.lines().map_while(Result::ok).collect();
         let [java, options @ .., _main_class] = &words[..] else {
             panic!("not a Java command: {words:?}")
         };
+
         let url = format!(
             "failover:(amqp://{holder})?failover.maxReconnectDelay=100&failover.nested.amqp.idleTimeout={timeout_ms}\
              &jms.connectTimeout={timeout_ms}"
@@ -46,6 +48,7 @@ impl Jms {
             .stdout(Stdio::piped())
             .spawn()
             .expect("Java runs");
+
         let output = BufReader::new(child.stdout.take().expect("piped"));
         let (sender, lines) = channel();
         std::thread::spawn(move || {
@@ -87,6 +90,7 @@ impl Jms {
         while let Ok(line) = self.lines.try_recv() {
             self.record(&line);
         }
+
         let wanted = self.confirmed + 10;
         let deadline = Instant::now() + Duration::from_secs(180);
         while self.received.last().is_none_or(|last| last.number < wanted) {

@@ -34,11 +34,13 @@ impl Process {
         let dir = parent.join(format!("{node}-{}", amqp.address().port()));
         let address = amqp.address().to_string();
         std::fs::create_dir_all(&dir).expect("the directory is writable");
+
         let mut command = serve(
             &dir,
             &["--listen", &address, "--http", &http.address().to_string()],
         );
         command.args(["--store", url, "--node", node, "--shards", "2"]);
+
         let process = Process {
             broker: None,
             dir,
@@ -46,6 +48,7 @@ impl Process {
             amqp,
             http,
         };
+
         let patient = process
             .set("store.start_timeout_ms=2min")
             .set("broker.shutdown_timeout_ms=2min");
@@ -123,6 +126,7 @@ impl Process {
             .env_clear()
             .env("PGCONNECT_TIMEOUT", "60")
             .env("PACKHORSE_URL", self.http.address().to_string());
+
         let output = command
             .env("PACKHORSE_AMQP", self.amqp.address().to_string())
             .output()

@@ -88,6 +88,7 @@ impl Content {
         if end > size {
             self.live.resize(end, 0);
         }
+
         self.live[offset..end].copy_from_slice(bytes);
         self.changed(
             Kind::Write {
@@ -193,6 +194,7 @@ impl Content {
                 new,
             });
         }
+
         redo.reverse();
         redo
     }
@@ -209,10 +211,12 @@ impl Content {
                 if end > self.live.len() && (size_is_durable || fate.keeps_size()) {
                     self.live.resize(end, 0);
                 }
+
                 let piece = fate.piece();
                 let mut at = offset;
                 let mut kept = 0;
                 let mut pieces = 0;
+
                 while at < end {
                     let next = ((at / piece + 1) * piece).min(end);
                     pieces += 1;
@@ -304,10 +308,12 @@ mod tests {
             cut(&mut content, &[piece], &[size]);
             assert_eq!(content.read(0, 99), expected, "{piece} {size}");
         }
+
         let mut content = synced(&[1; 4]);
         content.resize(1);
         content.resize(3);
         assert_eq!(content.read(0, 99), [1, 0, 0]);
+
         cut(&mut content, &[], &[true, false]);
         assert_eq!(content.read(0, 99), [1]);
         let mut content = synced(&[1; 4]);
@@ -342,6 +348,7 @@ mod tests {
         );
         assert_eq!(content.read(0, 99), [1, 1, 1, 1, 1, 1, 3, 3, 0, 0, 0, 0]);
         assert_eq!(content.unsynced(), (1, 2));
+
         cut(&mut content, &[false], &[]);
         assert_eq!(content.read(0, 99), [1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0]);
     }
@@ -353,6 +360,7 @@ mod tests {
             let mut content = Content::default();
             // The durable contents and the contents after each later change, each with the change's number.
             let mut since = vec![(0, Vec::new())];
+
             for step in 1..60 {
                 match random.below(8) {
                     0 => content.resize(random.below(6000)),
@@ -368,10 +376,12 @@ mod tests {
                         content.write(offset, &vec![step; length], 1);
                     }
                 }
+
                 if content.number() > since.last().expect("never empty").0 {
                     since.push((content.number(), content.read(0, usize::MAX).to_vec()));
                 }
             }
+
             let mut drawn = Drawn::new(&mut random);
             content.cut(&mut drawn);
             let left = content.read(0, usize::MAX);
@@ -383,6 +393,7 @@ mod tests {
                 "seed {seed}: {} bytes",
                 left.len()
             );
+
             for (at, byte) in left.iter().enumerate() {
                 let was = since.iter().any(|(_, was)| was.get(at) == Some(byte));
                 assert!(

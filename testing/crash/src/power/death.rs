@@ -40,6 +40,7 @@ impl Run {
         let number = MOUNTS.fetch_add(1, Ordering::Relaxed);
         let name = format!("packhorse-power-{}-{number}", std::process::id());
         let layer = Layer::mount(&std::env::temp_dir().join(name), Options::default())?;
+
         // The directory's name contains the run's seed.
         let name = setup.dir.file_name().unwrap_or_default().as_encoded_bytes();
         let random = Random::new(u64::from(crc32c::crc32c(name)));
@@ -124,6 +125,7 @@ impl Death for PowerCut {
             Moment::Name,
             Moment::Overlap,
         ]);
+
         let (side, more) = match moment {
             Moment::Overlap => (Side::After, 0),
             _ => (
@@ -131,6 +133,7 @@ impl Death for PowerCut {
                 random.below(4) as u32,
             ),
         };
+
         // Fall back to the moment before a sync, when there is always unsynced data to lose.
         let came = layer.freeze_at(moment, side, more, REQUEST_TIMEOUT)
             || layer.freeze_at(Moment::Sync, Side::Before, 0, REQUEST_TIMEOUT);
@@ -199,6 +202,7 @@ fn draw(random: &mut Random) -> Fault {
         (Faulty::SyncFolder, "journal"),
         (Faulty::Name, "pool"),
     ]);
+
     // A fault triggers either once, as on real systems where the retry succeeds, or until it is healed.
     let times = match op {
         // If only a later part of a long write failed once, the kernel would report a short write and the retry would
@@ -237,6 +241,7 @@ impl Death for FailedFlush {
         let mut fault = draw(random);
         layer.fail(fault.clone());
         let mut since = layer.until_failed(REQUEST_TIMEOUT * 4);
+
         if since.is_none() {
             // The chosen request may be rare: with the default segment size, new files are seldom created.
             fault = Fault {
@@ -248,6 +253,7 @@ impl Death for FailedFlush {
             layer.fail(fault.clone());
             since = layer.until_failed(FAULT_TIMEOUT);
         }
+
         let since = since.ok_or("nothing was flushed although clients work")?;
         let status =
             wait_for_exit(broker, EXIT_TIMEOUT).map_err(|why| format!("{fault:?}: {why}"))?;
@@ -258,6 +264,7 @@ impl Death for FailedFlush {
         if random.below(2) == 0 {
             self.cuts += layer.cut(random);
         }
+
         match status.code() {
             Some(STORAGE_FAILED) if took <= EXIT_DEADLINE => Ok(()),
             Some(STORAGE_FAILED) => Err(format!("{fault:?}: the broker went on for {took:?}")),

@@ -62,6 +62,7 @@ impl fmt::Display for Cuts {
             names_kept,
             names_undone,
         } = self;
+
         write!(
             f,
             "{cuts} cuts, {lossy} of them lost something: of {writes} unsynced writes {torn} torn, {overlaps} files with \
@@ -194,6 +195,7 @@ impl Fate for Drawn<'_> {
             Policy::End => self.turn > self.at,
             Policy::Whole => self.whole,
         };
+
         let sectors = bytes.div_ceil(SECTOR) as u64;
         *(if keeps {
             &mut self.effects.sectors_kept

@@ -62,6 +62,7 @@ impl Mount {
         )
         .map_err(|e| failed(e.into()))?;
         shared.lock().mounted = true;
+
         let mut mounted = Mount {
             at: at.into(),
             shared: Arc::clone(shared),
@@ -69,6 +70,7 @@ impl Mount {
         };
         let mut config = Config::default();
         config.n_threads = Some(WORKERS);
+
         // The mount has no `allow_other`, so the kernel already keeps other users out.
         let session = fuser::Session::from_fd(
             Handler(Arc::clone(shared)),

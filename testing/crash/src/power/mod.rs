@@ -165,12 +165,14 @@ impl Layer {
             next_listing: 0,
             random: Random::new(1),
         };
+
         let shared = Arc::new(Shared {
             state: Mutex::new(state),
             changed: Condvar::new(),
             options,
         });
         std::fs::create_dir_all(at).map_err(|e| format!("{}: {e}", at.display()))?;
+
         let mount = Some(Mount::new(at, &shared)?);
         Ok(Layer {
             at: at.into(),
@@ -242,12 +244,14 @@ impl Layer {
         self.freeze();
         self.mount = None;
         let mut state = self.shared.lock();
+
         // Resolve the names first, because a file whose name is lost disappears with its contents.
         let names = state.tree.cut(|n| drawn.below(n));
         for content in state.tree.files_mut() {
             drawn.effects.overlaps += u64::from(content.overlaps());
             content.cut(&mut drawn);
         }
+
         let effects = drawn.end(names);
         state.frozen = false;
         state.at = None;

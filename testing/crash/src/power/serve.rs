@@ -71,6 +71,7 @@ impl State {
             fault.after -= 1;
             return None;
         }
+
         fault.times = fault.times.checked_sub(1)?;
         let (since, times) = self.failed.unwrap_or((Instant::now(), 0));
         self.failed = Some((since, times + 1));
@@ -210,11 +211,13 @@ impl Shared {
                 state.traffic.bytes += bytes.len() as u64;
                 Ok(())
             });
+
         state = self.pass(state, Moment::Write, Side::After)?;
         // Both flushers also write the few bytes of `HEAD` without a sync, which is not an overlap of flushes.
         if bytes.len() >= 512 && state.tree.file(node).is_ok_and(|file| file.overlaps()) {
             state = self.pass(state, Moment::Overlap, Side::After)?;
         }
+
         let stalls = state.traffic.writes.is_multiple_of(STALL_ONE_IN);
         drop(state);
         if stalls {
@@ -236,6 +239,7 @@ impl Shared {
             },
             node,
         );
+
         drop(state);
         sleep(self.options.sync);
         let mut state = self.enter()?;
@@ -249,6 +253,7 @@ impl Shared {
             // The sync fails and leaves its changes unsynced, or the file was unlinked and closed in the meantime.
             _ => {}
         }
+
         if fault.is_some() {
             self.changed.notify_all();
         }

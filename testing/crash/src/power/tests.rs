@@ -47,20 +47,25 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
     let layer = layer(&dir);
     let folder = layer.path().join("data/journal");
     fs::create_dir_all(&folder).unwrap();
+
     let path = folder.join("1.seg");
     let file = create(&path);
     fallocate(&file, FallocateFlags::empty(), 0, 5 << 20).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().len(), 5 << 20);
+
     // Write more than fits in one FUSE request.
     let bytes: Vec<u8> = (0..3 << 20).map(|i| (i / 7) as u8).collect();
     file.write_all_at(&bytes, 4096).unwrap();
     file.sync_data().unwrap();
+
     let mut back = vec![0; bytes.len()];
     file.read_exact_at(&mut back, 4096).unwrap();
     assert!(back == bytes);
+
     fadvise(&file, 0, None, Advice::DontNeed).unwrap();
     file.read_exact_at(&mut back, 4096).unwrap();
     assert!(back == bytes, "also from below the page cache");
+
     file.set_len(10).unwrap();
     assert_eq!(fs::read(&path).unwrap(), [0; 10]);
 
@@ -70,6 +75,7 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
         flock(&other, FlockOperation::NonBlockingLockExclusive).is_err(),
         "it is locked"
     );
+
     let to = layer.path().join("data/2.free");
     fs::rename(&path, &to).unwrap();
     assert!(!path.exists() && to.exists());
@@ -82,16 +88,20 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
             .kind(),
         std::io::ErrorKind::AlreadyExists
     );
+
     fs::remove_file(&to).unwrap();
     file.write_all_at(b"open without a name", 0).unwrap();
     assert!(fs::remove_file(&to).unwrap_err().kind() == std::io::ErrorKind::NotFound);
+
     for i in 0..500 {
         create(&folder.join(format!("{i:03}")));
     }
+
     let all = names(&folder);
     assert!(all.len() == 500 && all[17] == "017");
     let space = rustix::fs::statvfs(layer.path()).unwrap();
     assert_eq!(space.f_blocks * space.f_frsize, QUICK.bytes as u64);
+
     let error = fallocate(&file, FallocateFlags::empty(), 0, 65 << 20).unwrap_err();
     assert_eq!(error, Errno::NOSPC);
 }
@@ -107,12 +117,14 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
     file.sync_data().unwrap();
     sync_folder(layer.path());
     drop(file);
+
     let mut seen = BTreeSet::new();
     for seed in 0..60 {
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(&[2; 8192], 0).unwrap();
         create(&layer.path().join("new"));
         assert_eq!(layer.unsynced(), (1, 8192, 1));
+
         drop(file);
         let effects = layer.cut(&mut Random::new(seed));
         assert_eq!(
@@ -123,6 +135,7 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
             ),
             (1, 16, 1)
         );
+
         let content = fs::read(&path).unwrap();
         // Every sector is entirely old or entirely new, in the numbers that the cut reported.
         let new = content
@@ -139,6 +152,7 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
             "seed {seed}"
         );
         assert_eq!(layer.path().join("new").exists(), effects.names_kept == 1);
+
         seen.insert(match new {
             0 => "nothing",
             16 => "all",
@@ -149,6 +163,7 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
         } else {
             "not created"
         });
+
         // Restore the initial state.
         let _ = fs::remove_file(layer.path().join("new"));
         let file = File::options().write(true).open(&path).unwrap();
@@ -168,6 +183,7 @@ fn only_an_unsynced_rename_may_be_undone() {
     for folder in [&a, &b] {
         fs::create_dir(folder).unwrap();
     }
+
     sync_folder(layer.path());
     let mut seen = BTreeSet::new();
     for seed in 0..40 {
@@ -180,6 +196,7 @@ fn only_an_unsynced_rename_may_be_undone() {
         if seed % 2 == 0 {
             sync_folder(&b);
         }
+
         drop(file);
         layer.cut(&mut Random::new(seed));
         let found = (names(&a), names(&b));
@@ -189,11 +206,13 @@ fn only_an_unsynced_rename_may_be_undone() {
             "one name, not both, not none: {found:?}"
         );
         assert!(renamed || seed % 2 == 1, "it was synced");
+
         let path = if renamed { &new } else { &old };
         let content = fs::read(path).unwrap();
         let zeros =
             content.iter().all(|byte| *byte == 0) && (content.is_empty() || content.len() == 7);
         assert!(content == b"content" || zeros, "{content:?}");
+
         seen.insert((seed % 2 == 0, renamed, content == b"content"));
         fs::remove_file(path).unwrap();
         sync_folder(&a);
@@ -208,6 +227,7 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
     let dir = tempfile::tempdir().unwrap();
     let mut layer = layer(&dir);
     let path = layer.path().join("file");
+
     // The file holds the last confirmed write, or the next one if its sync took effect without a reply.
     for (moment, side, more) in [
         (Moment::Write, Side::Before, 0),
@@ -217,6 +237,7 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
         file.write_all_at(&[0; 512], 0).unwrap();
         file.sync_all().unwrap();
         sync_folder(layer.path());
+
         // Write and sync in a loop, counting the successful rounds.
         let writer = std::thread::spawn(move || {
             let mut confirmed = 0_u8;
@@ -229,11 +250,13 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
             }
             confirmed
         });
+
         assert!(
             layer.freeze_at(moment, side, 0, Duration::from_secs(60)),
             "the request comes"
         );
         assert!(!writer.is_finished(), "it waits");
+
         layer.cut(&mut Random::new(3));
         let confirmed = writer.join().unwrap();
         assert_eq!(
@@ -241,13 +264,16 @@ fn a_frozen_layer_neither_applies_nor_answers_requests() {
             [confirmed.wrapping_add(more); 512],
             "{moment:?} {side:?}"
         );
+
         fs::remove_file(&path).unwrap();
         sync_folder(layer.path());
     }
+
     assert!(
         !layer.freeze_at(Moment::Write, Side::Before, 0, Duration::ZERO),
         "none came"
     );
+
     layer.cut(&mut Random::new(4));
     fs::write(&path, b"it goes on").unwrap();
 }
@@ -272,13 +298,16 @@ fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
         file.sync_data().unwrap();
         file.write_all_at(&[2; 65536], 0).unwrap();
         assert_eq!(layer.failures(), 0);
+
         let error = file.sync_data().unwrap_err();
         assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
         assert!(layer.failures() == 1 && layer.until_failed(Duration::ZERO).is_some());
+
         // As on real systems, the next sync succeeds and the page cache still shows the new data.
         file.sync_data().unwrap();
         drop(file);
         assert_eq!(fs::read(&path).unwrap(), [2; 65536]);
+
         let file = File::open(&path).unwrap();
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
         let content = fs::read(&path).unwrap();
@@ -304,15 +333,18 @@ fn a_failing_write_writes_nothing_until_it_is_healed() {
         times: u64::MAX,
         pages: Pages::Dirty,
     });
+
     for _ in 0..3 {
         assert_eq!(
             file.write_at(b"x", 0).unwrap_err().raw_os_error(),
             Some(Errno::IO.raw_os_error())
         );
     }
+
     fs::write(&other, b"fine").unwrap();
     layer.heal();
     assert_eq!(layer.failures(), 0);
+
     file.write_all_at(b"y", 0).unwrap();
     assert_eq!(fs::read(&broken).unwrap(), b"y");
 }
@@ -333,6 +365,7 @@ fn directory_syncs_and_directory_changes_may_fail() {
         times: 1,
         pages: Pages::Dirty,
     });
+
     let error = File::open(&folder).unwrap().sync_all().unwrap_err();
     assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
     layer.fail(Fault {
@@ -342,6 +375,7 @@ fn directory_syncs_and_directory_changes_may_fail() {
         times: 2,
         pages: Pages::Dirty,
     });
+
     for failed in [
         fs::rename(folder.join("1"), folder.join("2")),
         fs::remove_file(folder.join("1")),
@@ -351,6 +385,7 @@ fn directory_syncs_and_directory_changes_may_fail() {
             Some(Errno::IO.raw_os_error())
         );
     }
+
     assert_eq!((layer.failures(), names(&folder)), (3, vec!["1".into()]));
     assert_eq!(layer.lose().names_undone, 1, "it was not synced");
     assert_eq!(names(&folder), Vec::<String>::new());

@@ -192,6 +192,7 @@ impl Tree {
             Body::Folder(inner) if !inner.live.is_empty() => return Err(Refused::NotEmpty),
             _ => {}
         }
+
         self.folder(folder)?.live.remove(name);
         self.pending.push(Change {
             folder,
@@ -209,10 +210,12 @@ impl Tree {
         if self.folder(to.0)?.live.get(to.1) == Some(&node) {
             return Ok(());
         }
+
         self.file(node)?;
         self.folder(from.0)?.live.remove(from.1);
         self.folder(to.0)?.live.insert(to.1.to_vec(), node);
         self.item_mut(node)?.path = self.path(to.0, to.1);
+
         let kind = Kind::Rename {
             folder: from.0,
             name: from.1.to_vec(),
@@ -258,6 +261,7 @@ impl Tree {
                 chosen[*i] = true;
             }
         }
+
         self.make_durable(chosen);
         let undone = self.pending.len();
         self.pending.clear();
@@ -267,6 +271,7 @@ impl Tree {
                 folder.live = folder.durable.clone();
             }
         }
+
         self.sweep();
         self.update_paths(ROOT);
         (all - undone, undone)
@@ -295,11 +300,13 @@ impl Tree {
         {
             self.choose_needed(later, &mut chosen);
         }
+
         let mut chosen = chosen.into_iter();
         let (durable, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending)
             .into_iter()
             .partition(|_| chosen.next() == Some(true));
         self.pending = rest;
+
         for Change {
             folder,
             name,
@@ -477,6 +484,7 @@ mod tests {
         tree.sync(a);
         tree.remove(a, b"1", false).unwrap();
         assert_eq!(names(&mut tree, a), Vec::<String>::new());
+
         lose_all(&mut tree);
         assert_eq!(tree.file(node).unwrap().read(0, 9), b"here");
         tree.remove(a, b"1", false).unwrap();

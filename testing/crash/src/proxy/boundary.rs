@@ -31,6 +31,7 @@ impl Boundary {
             self.position += bytes.len() as u64;
             return;
         }
+
         while !bytes.is_empty() && !self.lost {
             if self.left > 0 {
                 let skipped = self.left.min(bytes.len() as u64);
@@ -38,6 +39,7 @@ impl Boundary {
                 bytes = &bytes[skipped as usize..];
                 continue;
             }
+
             self.head[self.known] = bytes[0];
             (self.known, self.position, bytes) = (self.known + 1, self.position + 1, &bytes[1..]);
             if self.known == HEAD_BYTES {
@@ -67,6 +69,7 @@ mod tests {
         stream.extend_from_slice(&[0, 0, 0, 8, 2, 0, 0, 0]);
         stream.extend_from_slice(&[&[0, 0, 1, 4, 2, 0, 0, 0][..], &[7; 252]].concat());
         stream.extend_from_slice(&[0, 0, 0, 9]);
+
         for step in [1, 3, 7, 300] {
             let mut boundary = Boundary::default();
             let mut found = Vec::new();

@@ -115,6 +115,7 @@ impl Fault {
             Kind::Cut(_) => 500,
             Kind::Reset => 0,
         };
+
         let late = match kind {
             Kind::OldAlive => between(3, 60),
             _ => between(1, 40),

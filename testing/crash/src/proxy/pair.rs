@@ -87,6 +87,7 @@ impl Pair {
             };
             pipe.limit = Some(bytes);
         }
+
         let client = Some(client);
         let broker = Some(broker);
         Pair {
@@ -182,6 +183,7 @@ impl Pair {
             Kind::Delay => (self.up.flow, self.down.flow) = (Flow::Late(late), Flow::Late(late)),
             Kind::Cut(way) => self.pipe(way).cut_frame = Some(fault.at),
         }
+
         self.up.slowed = 0;
         self.down.slowed = 0;
         self.active = Some(ActiveFault {
@@ -206,6 +208,7 @@ impl Pair {
         if let Some(active) = self.active.take() {
             self.active = self.advance_fault(active, now, newer);
         }
+
         if self
             .planned_cut
             .as_ref()
@@ -263,6 +266,7 @@ impl Pair {
                 if let Some(client) = &self.client {
                     self.up.read(client, now);
                 }
+
                 if self.up.held() == 0 || self.client.is_none() {
                     self.up.set_free();
                     felt(false, 0)
@@ -379,6 +383,7 @@ impl Pair {
         } else if let Some(socket) = near {
             let _ = socket.shutdown(Shutdown::Write);
         }
+
         for pipe in [&mut self.up, &mut self.down] {
             pipe.forget();
             pipe.broken = true;
@@ -408,6 +413,7 @@ impl Pair {
         if self.close_deadline.is_some_and(|until| now >= until) {
             self.abort();
         }
+
         let up = self.up.is_done();
         let down = self.down.is_done();
         if (up && (down || was_reset(&self.up))) || (down && was_reset(&self.down)) {
@@ -428,6 +434,7 @@ impl Pair {
                 None => self.over = true,
             }
         }
+
         if self.client.is_none() && self.broker.is_none() {
             self.over = true;
         }
@@ -451,6 +458,7 @@ impl Pair {
                 bytes: slowed,
             });
         }
+
         if let Some(planned_cut) = self.planned_cut.take() {
             let _ = planned_cut.reply.send(Felt::default());
         }
@@ -464,6 +472,7 @@ impl Pair {
             }
             return;
         };
+
         let stands = self.client.is_some() && self.broker.is_some();
         match active.fault.kind {
             Kind::Blackhole(_) | Kind::OneByte | Kind::Delay | Kind::Cut(_) if stands => {

@@ -113,6 +113,7 @@ impl Pipe {
             self.held.drain(..self.start);
             self.start = 0;
         }
+
         self.held.reserve(READ_BYTES);
         let before = self.held.len();
         match recv(from, spare_capacity(&mut self.held), RecvFlags::DONTWAIT) {
@@ -194,6 +195,7 @@ impl Pipe {
         if count == 0 {
             return;
         }
+
         let bytes = &self.held[self.start..self.start + count];
         match send(to, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
             Ok(written) => {

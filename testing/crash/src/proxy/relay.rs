@@ -80,6 +80,7 @@ impl Relay {
         listeners
             .iter()
             .try_for_each(|listener| listener.set_nonblocking(true))?;
+
         let doors: Vec<_> = listeners
             .into_iter()
             .map(|listener| Door {
@@ -111,11 +112,13 @@ impl Relay {
                     Owner::Pair(at) => self.step(at, now),
                 }
             }
+
             for at in 0..self.pairs.len() {
                 if self.pairs[at].next_deadline(now).is_some() {
                     self.step(at, now);
                 }
             }
+
             self.pairs.retain(|pair| !pair.is_over());
             if orders && !self.execute_orders() {
                 return;
@@ -141,6 +144,7 @@ impl Relay {
             owners.push(Owner::Door(at));
             fds.push(PollFd::new(&door.listener, PollFlags::IN));
         }
+
         let mut deadline = None;
         for (at, pair) in self.pairs.iter().enumerate() {
             for (socket, reads, writes) in pair.wants(now) {
@@ -161,11 +165,13 @@ impl Relay {
                     fds.push(PollFd::new(socket, flags));
                 }
             }
+
             deadline = [deadline, pair.next_deadline(now)]
                 .into_iter()
                 .flatten()
                 .min();
         }
+
         let timeout = deadline.map(|at: u64| {
             let left = at.saturating_sub(now);
             Timespec {
@@ -173,14 +179,17 @@ impl Relay {
                 tv_nsec: (left % 1_000_000_000) as i64,
             }
         });
+
         // If the poll is interrupted, the next iteration repeats it.
         if poll(&mut fds, timeout.as_ref()).is_err() {
             return;
         }
+
         let signaled = fds
             .iter()
             .zip(owners)
             .filter(|(fd, _)| !fd.revents().is_empty());
+
         for (_, owner) in signaled {
             if !matches!((ready.last(), owner), (Some(Owner::Pair(last)), Owner::Pair(this)) if *last == this)
             {
@@ -194,6 +203,7 @@ impl Relay {
         let Ok((client, _)) = self.doors[door].listener.accept() else {
             return;
         };
+
         let connect = || -> io::Result<TcpStream> {
             let broker = TcpStream::connect_timeout(
                 &self.to[door].ok_or(io::ErrorKind::NotConnected)?,
@@ -205,10 +215,12 @@ impl Relay {
             }
             Ok(broker)
         };
+
         let Ok(broker) = connect() else {
             super::pair::reset(&mut Some(client));
             return;
         };
+
         let planned_cut = self.doors[door].planned_cut.take();
         let mut of_door = self
             .pairs
@@ -217,6 +229,7 @@ impl Relay {
         if let Some(oldest) = of_door.next().filter(|_| of_door.count() + 1 >= PAIRS) {
             oldest.abort();
         }
+
         self.pairs
             .push(Pair::new(self.next, door, client, broker, planned_cut));
         self.next += 1;
@@ -234,6 +247,7 @@ impl Relay {
                 Err(std::sync::mpsc::TryRecvError::Disconnected) => return false,
             };
             let now = now_ns();
+
             match order {
                 Order::Fault {
                     door,

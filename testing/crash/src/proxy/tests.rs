@@ -99,9 +99,11 @@ fn bytes_and_closes_are_forwarded() {
     });
     client.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(rest(&mut server).is_empty());
+
     server.write_all(b"still").unwrap();
     drop(server);
     assert_eq!(rest(&mut client), b"still");
+
     let felt = net.begin(Kind::Reset, LONG, LONG, true).recv();
     assert_eq!(felt, Ok(Felt::default()), "there is no connection any more");
     let Net { server, proxy } = net;
@@ -123,6 +125,7 @@ fn a_blackhole_holds_one_way_back_and_heals() {
         from.write_all(b"held back").unwrap();
         to.write_all(b"goes").unwrap();
         assert_eq!(take(from, 4), b"goes");
+
         hears_nothing(to);
         net.proxy.calm();
         assert_eq!(take(to, 9), b"held back");
@@ -200,10 +203,12 @@ fn the_bytes_of_an_old_connection_arrive_once_the_next_is_in_use() {
             matches!(client.read(&mut heard), Ok(0) | Err(_)),
             "it is cut"
         );
+
         hears_nothing(&mut old);
         old.write_all(b"to nobody").unwrap();
         let _next = net.work();
         assert!(rest(&mut old) == [7; 5_000]);
+
         drop(old);
         assert_eq!(
             felt.recv(),
@@ -240,6 +245,7 @@ fn delayed_bytes_stay_in_order() {
         assert!(take(&mut server, text.len()) == text);
     });
     assert!(begin.elapsed() >= late);
+
     net.proxy.calm();
     assert_eq!(
         felt.recv(),
@@ -263,14 +269,17 @@ fn the_next_connection_is_cut_at_the_byte_that_was_named() {
             } else {
                 (&mut server, &mut client)
             };
+
             // The connection may already be reset.
             let _ = from.write_all(&text);
             assert_eq!(rest(to), text[..bytes as usize]);
+
             to.shutdown(std::net::Shutdown::Both).unwrap();
             assert!(matches!(from.read(&mut [0; 10]), Ok(0) | Err(_)));
             assert_eq!(felt.recv(), Ok(Felt { done: true, bytes }));
         }
     }
+
     let felt = net.proxy.cut_next(0, Way::ToBroker, 500, false);
     let (mut client, server) = net.join();
     client.write_all(&text).unwrap();
@@ -295,10 +304,12 @@ fn a_frame_is_cut_inside() {
             frame(100)[..50].to_vec(),
         ]
         .concat();
+
         from.write_all(&begun).unwrap();
         take(to, begun.len());
         to.write_all(&begun).unwrap();
         take(from, begun.len());
+
         let felt = net.begin(Kind::Cut(way), LONG, LONG, false);
         // The frame that has already begun is not cut; the next one is.
         from.write_all(&frame(100)[50..]).unwrap();

@@ -87,6 +87,7 @@ impl Bench {
             &self.dir,
             &self.flags.iter().map(String::as_str).collect::<Vec<_>>(),
         );
+
         if let Some(server) = &self.database {
             postgres::expire_leases(server);
             // The Unix socket needs no password, whose hashing would dominate each start.

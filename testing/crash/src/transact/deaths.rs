@@ -138,6 +138,7 @@ pub fn run_planted(dir: &Path, times: u64, seed: u64, fault: Option<&str>) -> Fi
         next: 0,
         uses_openwire: false,
     };
+
     for time in 0..times {
         for (index, cell) in Cell::all().into_iter().enumerate() {
             // Any two rounds in a row run each cell over both protocols.
@@ -149,6 +150,7 @@ pub fn run_planted(dir: &Path, times: u64, seed: u64, fault: Option<&str>) -> Fi
                 ));
                 return deaths.figures;
             }
+
             deaths.figures.count("cells", 1);
             deaths
                 .figures
@@ -191,12 +193,14 @@ impl Deaths {
             decision: None,
             heuristic: None,
         };
+
         let answer = self
             .bench
             .client("feeder")
             .send(None, IN, number)
             .map_err(describe)?;
         expect("a message", &answer, answer == Answer::Accepted)?;
+
         let mut manager = self.connect("manager")?;
         self.live(&mut manager, &mut branch, cell)?;
         let silent = self.die(manager, cell.who);
@@ -222,6 +226,7 @@ impl Deaths {
             }
             self.carry_out(step, manager, branch, cell)?;
         }
+
         branch.decision = Some(match cell.step {
             Step::Commit => true,
             Step::Rollback => false,
@@ -250,6 +255,7 @@ impl Deaths {
             }
             When::After => self.carry_out(cell.step, manager, branch, cell)?,
         }
+
         if cell.step == Step::Prepare {
             // The manager dies either before it decides, or after it has logged its decision.
             branch.decision = *self.random.pick(&[None, Some(true), Some(false)]);
@@ -365,6 +371,7 @@ impl Deaths {
             // The broker closes the connection, whose client still holds copies of the returned messages.
             *manager = self.connect("manager")?;
         }
+
         let decision = branch.decision.unwrap_or(false);
         let code = self
             .bench
@@ -408,6 +415,7 @@ impl Deaths {
         self.figures.count("found in doubt", listed.len() as u64);
         let wrong = self.bench.ledger.judge(&listed);
         expect("recover", &wrong, wrong.is_empty())?;
+
         let is_listed = listed.contains(&branch.name);
         let happened = match (branch.heuristic, self.bench.ledger.heard(&branch.name)) {
             (Some(commits), _) => {
@@ -422,6 +430,7 @@ impl Deaths {
                     is_listed,
                     !is_listed || cell.when != When::After,
                 )?;
+
                 let decision = branch.decision.unwrap_or(false);
                 if is_listed {
                     let code = self
@@ -437,6 +446,7 @@ impl Deaths {
                         late || code == heuristic(commits),
                     )?;
                 }
+
                 let code = manager.forget(&branch.name).map_err(describe)?;
                 expect(
                     "forget",
@@ -462,6 +472,7 @@ impl Deaths {
                 decision
             }
         };
+
         self.figures
             .count(if happened { "committed" } else { "rolled back" }, 1);
         drop((silent, manager));
@@ -475,6 +486,7 @@ impl Deaths {
                 })
             });
         self.bench.nothing_in_doubt();
+
         let mut taker = self.bench.client("taker");
         for (queue, there) in [(IN, !happened), (OUT, happened)] {
             let taken = taker.take(queue).map_err(describe)?;

@@ -60,6 +60,7 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
     let mut random = Random::new(!seed);
     let mut killed = 0;
     control.address.send_replace(Some(first));
+
     let mut figures = std::thread::scope(|scope| {
         let clients = scope.spawn(|| Pipeline::run(&control, first, seed));
         let mut due = WINDOW;
@@ -74,13 +75,16 @@ pub fn run(dir: &Path, kills: u64, seed: u64) -> Figures {
             }
             control.is_stopping.store(killed == kills, SeqCst);
         }
+
         clients
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
+
     for _ in 0..killed {
         figures.fault("broker kills");
     }
+
     // The restart makes the depths final.
     bench.kill();
     check_empty(bench.broker(), &mut figures);
@@ -170,6 +174,7 @@ impl Workload {
                 QUEUES.into_iter().all(is_empty)
             });
         }
+
         check_empty(holder, &mut figures);
         figures
     }
@@ -194,6 +199,7 @@ impl Pipeline<'_> {
             figures,
             sent: Cell::new(0),
         };
+
         let result = client::block_on(async {
             tokio::select! {
                 result = pipeline.source() => result,
@@ -203,6 +209,7 @@ impl Pipeline<'_> {
                 failure = pipeline.sink() => failure,
             }
         });
+
         let mut figures = pipeline.figures.into_inner();
         figures.count("sent", pipeline.sent.get());
         figures.count("received once and in order", control.received.load(SeqCst));
@@ -226,6 +233,7 @@ impl Pipeline<'_> {
                 stream.set_nodelay(true).map(|()| stream)
             }
         };
+
         let options = client::options(self.first_address, name)
             .dialer(dial)
             .reconnect(true);
@@ -248,6 +256,7 @@ impl Pipeline<'_> {
             .await?
             .producer_with(QUEUES[0], patient())
             .await?;
+
         loop {
             let received = self.control.received.load(SeqCst);
             let is_stopping = self.control.is_stopping.load(SeqCst);
@@ -283,6 +292,7 @@ impl Pipeline<'_> {
         let session = connection.xa_session().await?;
         let input = session.consumer(from).await?;
         let output = session.producer_with(to, patient()).await?;
+
         for number in 0_u64.. {
             let xid = Xid::new(1, format!("forward-{number}"), "b")?;
             let prepared: Result<_> = async {
@@ -294,6 +304,7 @@ impl Pipeline<'_> {
                 Ok(session.prepare(&xid).await?)
             }
             .await;
+
             let outcome = match prepared {
                 Ok(_) => session.commit(&xid).await.map(|()| "XA commits")?,
                 Err(error) if error.downcast_ref().is_some_and(is_aborted) => {
@@ -347,6 +358,7 @@ impl Pipeline<'_> {
             self.figures.borrow_mut().count("rollbacks", 1);
             return Ok(false);
         }
+
         let reconnects = connection.status().reconnects;
         let result = session.commit().await;
         let status = connection.status();

@@ -59,6 +59,7 @@ pub fn run(dir: &Path, bytes: u64, seed: u64) -> Figures {
         counter: 1,
         figures: Figures::new(seed),
     };
+
     let mut random = Random::new(seed);
     for kind in [Kind::Many, Kind::One] {
         if let Err(why) = giant.all(kind, &mut random) {
@@ -131,6 +132,7 @@ impl Giant {
         } else {
             messages
         };
+
         let mut open = Vec::new();
         for number in 0..part {
             if open.len() >= WINDOW {
@@ -142,12 +144,14 @@ impl Giant {
                     .map_err(describe)?,
             );
         }
+
         if at != At::Work {
             staged(&mut manager, &mut open)?;
         }
         let begin = Instant::now();
         let counter = self.counter;
         self.counter += 1;
+
         let answer = match at {
             At::Work => Err(Broken::Lost("not asked for".into())),
             At::End => manager.commit_as(&txn, counter),
@@ -161,11 +165,13 @@ impl Giant {
                 answer
             }
         };
+
         let took = begin.elapsed();
         if !matches!(at, At::Commit(_)) {
             self.resident();
             self.bench.kill();
         }
+
         drop(manager);
         self.figures.fault(match at {
             At::Work => "killed at work",
@@ -197,6 +203,7 @@ impl Giant {
                 "{at:?}: {answer:?}, then {outcome:?}, and {depth} messages are there"
             ));
         }
+
         self.figures.count(
             if committed {
                 "committed"
@@ -207,6 +214,7 @@ impl Giant {
         );
         self.figures
             .count("bytes committed", whole * self.size(kind) as u64);
+
         // `take` also verifies the checksum of each body.
         let numbers: Vec<u64> = manager
             .take(QUEUE)
@@ -220,6 +228,7 @@ impl Giant {
                 numbers.len()
             ));
         }
+
         drop(manager);
         self.bench
             .broker()

@@ -107,6 +107,7 @@ impl Ledger {
         let mut wrong: Vec<String> = missing
             .map(|(name, _)| format!("{name} was prepared, and is not listed"))
             .collect();
+
         for name in recovered {
             match self.heard(name) {
                 Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_)) => {}
@@ -155,6 +156,7 @@ mod tests {
             ("decided", Heard::Decided(false)),
             ("gone", Heard::Gone),
         ]);
+
         let list = |names: &[&str]| {
             names
                 .iter()
@@ -164,6 +166,7 @@ mod tests {
         for fine in [&["prepared"][..], &["asked", "deciding", "prepared"]] {
             assert_eq!(all.judge(&list(fine)), Vec::<String>::new());
         }
+
         let wrong = all.judge(&list(&["decided", "gone", "stranger"]));
         assert_eq!(wrong.len(), 4, "{wrong:?}");
         assert!(wrong[0].contains("prepared was prepared"), "{wrong:?}");

@@ -209,6 +209,7 @@ impl Manager {
             .set_nodelay(true)
             .and(socket.set_write_timeout(Some(TIMEOUT)))
             .map_err(lost)?;
+
         let start = Instant::now();
         let inbox = Inbox::default();
         let senders = BTreeMap::new();
@@ -222,6 +223,7 @@ impl Manager {
             next: 1,
             senders,
         };
+
         manager.until("the login", |manager| manager.inbox.broker.is_some())?;
         manager
             .wire
@@ -283,6 +285,7 @@ impl Manager {
         self.socket
             .set_read_timeout(Some(timeout.max(Duration::from_millis(1))))
             .map_err(lost)?;
+
         let mut buffer = vec![0; BUFFER_BYTES];
         match self.socket.read(&mut buffer) {
             Ok(0) => Err(Broken::Lost("the broker closed the socket".into())),
@@ -352,6 +355,7 @@ impl Manager {
             .or_default()
             .push_back(token);
         self.write()?;
+
         // The OpenWire client answers a start locally, so the reply may already be there.
         self.take_events(&[])?;
         Ok(token)
@@ -486,6 +490,7 @@ impl Manager {
             .commits
             .expect("opened with a name for its commits")
             .session;
+
         match self.request(&Request::TxStatus(TxStatus {
             broker,
             session,
@@ -543,6 +548,7 @@ impl Manager {
             ..Shape::default()
         };
         self.until("credit of a queue", |manager| manager.wire.can_send(link))?;
+
         let message = Outgoing::new(MessageId::new(PRODUCER, token), shape, &body).within(txn);
         self.wire.send(link, &message).map_err(Broken::Refused)?;
         while !self.wire.resume(link).map_err(Broken::Refused)? {
@@ -599,6 +605,7 @@ impl Manager {
                 >= count
         };
         self.until("messages", there)?;
+
         let mut left = count;
         let mut taken = |got: &mut Got| {
             let wanted = got.link == link && left > 0;

@@ -80,12 +80,14 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
     let mut random = Random::new(figures.seed);
     let mut bench = Bench::new(dir, &SETTINGS);
     let mut feeder = bench.client("feeder");
+
     for number in 0..deaths {
         let answer = feeder.send(None, IN, number).map_err(describe)?;
         if answer != Answer::Accepted {
             return Err(format!("message {number}: {answer:?}"));
         }
     }
+
     drop(feeder);
     for death in 0..deaths {
         let mut manager = bench.client("manager");
@@ -95,6 +97,7 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
         if random.below(UNDECIDED_ONE_IN) > 0 {
             log.put(&branch, number, random.below(5) < 3)?;
         }
+
         figures.fault("deaths of the manager");
         drop(manager);
         if random.below(BROKER_KILL_ONE_IN) == 0 {
@@ -102,10 +105,12 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
             bench.kill();
         }
     }
+
     let mut manager = bench.client("manager");
     decide_as_logged(&mut bench, &mut manager, &log, figures)?;
     drop(manager);
     bench.nothing_in_doubt();
+
     let committed: Vec<u64> = log
         .read()?
         .into_values()
@@ -121,6 +126,7 @@ fn prepare_transfer(bench: &mut Bench, manager: &mut Manager, branch: &str) -> R
     let link = manager.receiver(IN, 1).map_err(describe)?;
     let got = manager.receive(link, 1).map_err(describe)?[0];
     manager.accept(Some(&txn), &got).map_err(describe)?;
+
     let sent = manager
         .send(Some(&txn), OUT, got.number)
         .map_err(describe)?;
@@ -146,6 +152,7 @@ fn decide_as_logged(
     if !wrong.is_empty() {
         return Err(wrong.join("; "));
     }
+
     let log = log.read()?;
     for branch in listed {
         let commit = log.get(&branch).is_some_and(|(_, commit)| *commit);
@@ -177,6 +184,7 @@ fn judge(
             .map(|(number, _)| number)
             .collect())
     };
+
     let left = take(IN)?;
     let mut out = take(OUT)?;
     out.sort_unstable();
@@ -187,6 +195,7 @@ fn judge(
             committed.len()
         ));
     }
+
     let rest: Vec<u64> = (0..deaths)
         .filter(|number| committed.binary_search(number).is_err())
         .collect();
@@ -197,6 +206,7 @@ fn judge(
             rest.len()
         ));
     }
+
     let rolled_back = figures.of("rolled back");
     if rolled_back != left.len() as u64 {
         figures.found.push(format!(

@@ -14,6 +14,7 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         pace: Some(Duration::from_millis(2)),
         ..Producer::new(2, WAITING, 1, 100)
     };
+
     for point in [
         "compaction.before_write",
         "compaction.after_write",
@@ -30,6 +31,7 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         broker.until("compaction empties a segment", |b| {
             b.status()["compaction"]["segments"].as_u64() > Some(0)
         });
+
         // Crash only on the third pass, so that the response to this request is sent first.
         ask(&broker, "PUT", &format!("/{point}"), "crash@3");
         killed(broker);
@@ -38,12 +40,14 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         consumer = consuming.end().0;
         consumer.life += 1;
     }
+
     assert!(finish(dir.path(), sender, consumer).confirmed() > 1000);
     let broker = start(dir.path(), "", &SMALL);
     let worker = consume(&broker, Consumer::new(WAITING, 200));
     broker.until("the waiting messages are consumed", |broker| {
         broker.queue(WAITING)["depth"] == 0
     });
+
     let books = Books {
         sent: [(2, trickle.sent)].into(),
         received: worker.stop().0.received,

@@ -30,6 +30,7 @@ impl Scene {
                 .started()
         });
         b.isolate();
+
         let sent = a.fill(QUEUE, MESSAGES as usize);
         a.bridge_to(&b, "--include q --window 50");
         Scene {
@@ -109,6 +110,7 @@ fn a_local_consumer_gets_only_what_was_never_sent() {
     scene.a.kill();
     scene.b.isolate();
     scene.a.start();
+
     let local = scene.a.take(QUEUE, MESSAGES - scene.moving());
     assert_eq!(
         judge([&scene.sent], [scene.deliver(), local].concat()),
@@ -206,11 +208,13 @@ fn cluster_with_lost_node<const N: usize>(others: [&str; N]) -> (Scene, u64, [No
     let consumer = b.consume(Consumer::new(QUEUE, 50));
     assert_eq!(b.await_exit(), None);
     assert_eq!(consumer.stop().received, []);
+
     a.until("the disconnect", || {
         let status = a.get("cluster");
         let mut peers = status["peers"].as_array().into_iter().flatten();
         peers.any(|peer| peer["state"] != "up")
     });
+
     let scene = Scene {
         a,
         b,
@@ -248,6 +252,7 @@ fn abandoning_a_peer_returns_its_messages_flagged_and_in_order() {
             .cli("cluster abandon-peer b")
             .contains(&format!("; {moving} messages"))
     );
+
     scene.a.kill();
     scene.a.start();
     let received = scene.a.take(QUEUE, MESSAGES);

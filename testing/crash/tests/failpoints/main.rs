@@ -141,6 +141,7 @@ fn finish(dir: &Path, producer: Producer, mut consumer: Consumer) -> Books {
         let queue = broker.queue(QUEUE);
         queue.is_null() || queue["depth"] == 0
     });
+
     let (consumer, end) = worker.stop();
     end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
     let books = Books {
@@ -180,10 +181,12 @@ fn killed_around_an_enqueue() {
                 ..producer(10)
             },
         );
+
         killed(broker);
         let (producer, end) = worker.end();
         end.expect_err("the broker is gone");
         assert_eq!(producer.sent, [true, true, false], "{point}");
+
         let books = finish(dir.path(), producer, Consumer::new(QUEUE, 10));
         let expected = if kept { vec![1, 1, 1] } else { vec![1, 1, 0] };
         assert_eq!(times(&books), expected, "{point}");
@@ -215,14 +218,17 @@ fn a_message_resent_with_the_same_duplicate_id_is_stored_once() {
             },
             &SMALL,
         );
+
         let (first, end) = produce(&broker, forgetful()).end();
         assert_eq!(end.is_err(), armed, "{point}: {end:?}");
         assert_eq!(first.sent, [true, true, !armed], "{point}");
+
         if armed {
             killed(broker);
         } else {
             broker.kill();
         }
+
         // A producer that has lost its state resends everything. It does so twice, with a kill after the confirms.
         for (round, stored) in [stored, 3].into_iter().enumerate() {
             let broker = start(dir.path(), "", &SMALL);
@@ -237,6 +243,7 @@ fn a_message_resent_with_the_same_duplicate_id_is_stored_once() {
             );
             broker.kill();
         }
+
         let books = finish(
             dir.path(),
             Producer {
@@ -264,22 +271,26 @@ fn a_message_resent_with_the_same_number_is_stored_once() {
             again: Again::ByNumbers(numbering),
             ..producer(3)
         };
+
         let broker = start(dir.path(), &format!("{point}=crash@3"), &SMALL);
         let (careful, end) = produce(&broker, careful).end();
         end.expect_err("the broker is gone");
         killed(broker);
         assert_eq!(careful.sent, [true, true, false], "{point}");
+
         // The producer resends the unconfirmed message and continues. The broker is killed after the confirms.
         let broker = start(dir.path(), "", &SMALL);
         let (careful, end) = produce(&broker, Producer { most: 5, ..careful }).end();
         end.expect("the broker lives");
         assert_eq!(careful.sent, [true; 5], "{point}: all are confirmed");
+
         let queue = broker.queue(QUEUE);
         assert_eq!(
             (&queue["depth"], &queue["duplicates_total"]),
             (&5.into(), &stored.into()),
             "{point}"
         );
+
         broker.kill();
         let books = finish(dir.path(), careful, Consumer::new(QUEUE, 10));
         assert_eq!(times(&books), [1; 5], "{point}");
@@ -293,11 +304,13 @@ fn killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
     let broker = start(dir.path(), "entry.ack.before_sync=crash", &SMALL);
     let (sent, end) = produce(&broker, producer(300)).end();
     end.expect("the broker lives");
+
     // The consumer's first acknowledgement kills the broker, which by then has dispatched a hundred messages.
     let worker = consume(&broker, Consumer::new(QUEUE, 100));
     killed(broker);
     let (consumer, end) = worker.end();
     end.expect_err("the broker is gone");
+
     let before = consumer.received.len();
     assert!(before > 0);
     let books = finish(dir.path(), sent, consumer);
@@ -310,6 +323,7 @@ fn killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
         again[..before].iter().all(|receipt| receipt.deliveries > 0),
         "what was in flight is flagged"
     );
+
     // A dispatch mark covers 256 sequence numbers.
     assert!(
         again[256..].iter().all(|receipt| receipt.deliveries == 0),
@@ -328,6 +342,7 @@ fn killed_around_an_acknowledgement_that_wants_a_reply() {
         let broker = start(dir.path(), &format!("{point}=crash"), &SMALL);
         let (sent, end) = produce(&broker, producer(1)).end();
         end.expect("the broker lives");
+
         let worker = consume(&broker, Consumer::new(QUEUE, 1));
         killed(broker);
         let (consumer, end) = worker.end();
@@ -336,6 +351,7 @@ fn killed_around_an_acknowledgement_that_wants_a_reply() {
             !consumer.received[0].acknowledged,
             "{point}: there was no reply"
         );
+
         let books = finish(dir.path(), sent, consumer);
         assert_eq!(times(&books), [if gone { 1 } else { 2 }], "{point}");
         assert!(
@@ -359,11 +375,13 @@ fn fail_until_broker_dies(to: SocketAddr) -> usize {
         credit: 1,
         token: 0,
     };
+
     let link = wire
         .client
         .receiver(session, &options)
         .expect("a session stands");
     let mut failed = 0;
+
     loop {
         let turn = wire.turn(Duration::from_millis(20), |client, event| {
             if let Event::Message(transfer) = event {
@@ -382,6 +400,7 @@ fn fail_until_broker_dies(to: SocketAddr) -> usize {
             }
             Ok(())
         });
+
         match turn {
             Ok(()) => {}
             Err(Broken::Lost(_)) => return failed,
@@ -408,6 +427,7 @@ fn a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
             DELIVERY_LIMIT,
             "{point}"
         );
+
         killed(broker);
         let broker = start(dir.path(), "", &flags);
         let mut received = Vec::new();
@@ -416,6 +436,7 @@ fn a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
             broker.until("the queue is empty", |broker| {
                 broker.queue(queue)["depth"] == 0
             });
+
             let (consumer, end) = worker.stop();
             end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
             let numbers: Vec<u64> = consumer
@@ -432,12 +453,14 @@ fn a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
             }
             received.extend(consumer.received);
         }
+
         let mut books = Books {
             sent: [(1, sent.sent)].into(),
             received,
             orderly: Vec::new(),
         };
         assert_eq!(times(&books), [1, 1], "{point}");
+
         // Restore the order of sending, because the dead letter was read last.
         books
             .received
@@ -457,6 +480,7 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             "entry.enqueue.after_sync_before_visible=crash@3",
             &SMALL,
         );
+
         let worker = produce(
             &broker,
             Producer {
@@ -466,13 +490,16 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             },
         );
         killed(broker);
+
         let (producer, end) = worker.end();
         end.expect_err("the broker is gone");
         assert_eq!(producer.sent, [true, true, false]);
+
         let segments = Segments::of(&dir.path().join("data"));
         let (file, block) = segments.blocks().pop().unwrap();
         let (of, body) = segments.body(2).expect("it was written");
         assert!(of == file && body > block, "it is in the last block");
+
         // A write tears only before its flush ends, and then HEAD does not name the block.
         std::fs::remove_file(dir.path().join("data/HEAD")).unwrap();
         if torn {
@@ -482,6 +509,7 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             Segments::flip(&file, body + 5_000);
             Segments::flip(&file, body + 5_700);
         }
+
         let books = finish(dir.path(), producer, Consumer::new(QUEUE, 10));
         assert_eq!(times(&books), [1, 1, 0], "torn {torn}");
     }
@@ -500,6 +528,7 @@ fn killed_at_each_step_of_a_checkpoint_under_load() {
         let dir = tempfile::tempdir().unwrap();
         let mut sender = producer(usize::MAX);
         let mut consumer = Consumer::new(QUEUE, 200);
+
         // Crash in the second checkpoint, so that there is an older one to fall back to. Then crash again in the next.
         for pass in ["@2", "@1"] {
             let broker = match try_start(
@@ -514,17 +543,20 @@ fn killed_at_each_step_of_a_checkpoint_under_load() {
                     continue;
                 }
             };
+
             let sending = produce(&broker, sender);
             let consuming = consume(&broker, consumer);
             killed(broker);
             let end;
             (sender, end) = sending.end();
             end.expect_err("the broker is gone");
+
             let end;
             (consumer, end) = consuming.end();
             end.expect_err("the broker is gone");
             consumer.life += 1;
         }
+
         let books = finish(dir.path(), sender, consumer);
         assert!(
             books.confirmed() > 1000,
@@ -546,6 +578,7 @@ fn one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
         let broker = start(dir.path(), "", &SMALL);
         let worker = produce(&broker, producer(usize::MAX));
         broker.until("confirms come", |_| worker.count() > 500);
+
         let (name, what) = action.split_once('=').unwrap();
         // The broker may exit before it has answered.
         if let Ok((status, answer)) =
@@ -553,6 +586,7 @@ fn one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
         {
             assert_eq!(status, 200, "{action}: {answer}");
         }
+
         let ended = broker.end();
         assert_eq!(ended.code, Some(70), "{action}: {}", ended.log);
         assert!(
@@ -560,6 +594,7 @@ fn one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
             "{}",
             ended.last()
         );
+
         let (sent, end) = worker.end();
         end.expect_err("the broker is gone");
         finish(dir.path(), sent, Consumer::new(QUEUE, 300));
@@ -577,6 +612,7 @@ fn a_broken_assertion_ends_the_process_with_134_and_loses_nothing() {
             ..producer(usize::MAX)
         },
     );
+
     let ended = broker.end();
     // The abort appears as a signal or as an exit code. A shell shows 134 for both.
     assert!(
@@ -592,6 +628,7 @@ fn a_broken_assertion_ends_the_process_with_134_and_loses_nothing() {
         "{}",
         ended.log
     );
+
     let (sent, end) = worker.end();
     end.expect_err("the broker is gone");
     let books = finish(dir.path(), sent, Consumer::new(QUEUE, 10));
@@ -610,14 +647,17 @@ fn a_paused_broker_confirms_nothing_until_it_is_resumed() {
             ..producer(50)
         },
     );
+
     broker.until("it stands still", |broker| {
         counter(broker, POINT, "waiting") == 1
     });
     assert_eq!(worker.count(), 9, "the tenth is stored and not confirmed");
+
     ask(&broker, "DELETE", &format!("/{POINT}"), "");
     let (sent, end) = worker.end();
     end.expect("it goes on");
     assert!(sent.sent.iter().all(|confirmed| *confirmed) && sent.sent.len() == 50);
+
     broker.kill();
     finish(dir.path(), sent, Consumer::new(QUEUE, 10));
 }

@@ -37,6 +37,7 @@ fn the_transform_run_detects_partial_commits() {
         // them all back, and leave nothing to detect.
         kills_broker: false,
     };
+
     let figures = transform::run(&plan).unwrap_or_else(|why| {
         let mut broken = Figures::new(1);
         broken.found.push(why);

@@ -32,6 +32,7 @@ fn a_message_whose_delivery_panics_is_dead_lettered() {
         assert!(Reader::open(&broker, QUEUE, 1).unwrap().take(1).is_err());
         assert!(killed(broker).log.contains("a state assertion failed"));
     }
+
     let broker = start(dir.path(), "", &SMALL);
     let dead = Reader::open(&broker, "DLQ", 1).unwrap().take(1).unwrap();
     assert_eq!(
@@ -95,11 +96,13 @@ fn shutdown_is_bounded_when_the_disk_hangs() {
     );
     produce(&broker, producer(3)).end().1.unwrap();
     ask(&broker, "PUT", "/disk.sync", "pause@1+");
+
     let unconfirmed = produce(&broker, producer(1));
     broker.until("a flush hangs", |broker| {
         counter(broker, "disk.sync", "waiting") > 0
     });
     broker.signal(Signal::TERM);
+
     let ended = broker.end();
     assert!(
         ended.code == Some(0) && ended.log.contains("shutdown took longer"),
@@ -116,6 +119,7 @@ fn a_message_whose_delivery_panics_is_dead_lettered_on_postgres() {
         let dir = tempfile::tempdir().unwrap();
         let mut bench = Bench::new(dir.path(), &[]);
         produce(bench.broker(), producer(1)).end().1.unwrap();
+
         // A crash counts only if its record reaches the database in time.
         for _ in 0..20 {
             if bench.broker().queue(QUEUE)["ready"] == 0 {
@@ -131,6 +135,7 @@ fn a_message_whose_delivery_panics_is_dead_lettered_on_postgres() {
             bench.killed();
             bench.start();
         }
+
         let dead = Reader::open(bench.broker(), "DLQ", 1)
             .unwrap()
             .take(1)

@@ -23,12 +23,14 @@ fn publish(manager: &mut Manager, ledger: &mut Ledger, branch: &str) -> Result<(
             Answer::Staged
         );
     }
+
     let codes = [
         manager.end(branch, flags::SUCCESS)?,
         ledger.prepare(manager, branch)?,
         ledger.decide(manager, branch, true)?,
     ];
     assert_eq!(codes, [0; 3], "{branch}");
+
     // The broker confirms this send only after it has written the fan-out.
     manager.send(None, "topic://other", 0).map(drop)
 }
@@ -68,6 +70,7 @@ fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_writ
             201
         );
     }
+
     let mut expected = 0;
     let mut in_doubt = 0;
     let mut n = 0;
@@ -76,6 +79,7 @@ fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_writ
         let branch = format!("topic-{round}");
         let mut manager = bench.client("application");
         ask(bench.broker(), "PUT", "/disk.write", &format!("crash@{n}"));
+
         let result = publish(&mut manager, &mut bench.ledger, &branch);
         match &result {
             Ok(()) => bench.kill(),
@@ -85,6 +89,7 @@ fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_writ
             }
             Err(broken) => panic!("{branch}: {broken:?}"),
         }
+
         let mut manager = bench.manager();
         if manager.recover().unwrap().contains(&branch) {
             in_doubt += 1;
@@ -95,12 +100,14 @@ fn a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_each_writ
             );
             assert_eq!(bench.decide(&mut manager, &branch, true), 0);
         }
+
         if matches!(
             bench.ledger.heard(&branch),
             Some(Heard::Deciding(_) | Heard::Decided(_))
         ) {
             expected += 2;
         }
+
         bench
             .broker()
             .until("all targets have the committed messages", |broker| {

@@ -41,9 +41,11 @@ fn killed_before_the_prepare_is_durable() {
     unanswered(bench.ledger.prepare(&mut manager, X));
     bench.killed();
     bench.start();
+
     let mut manager = bench.manager();
     assert!(manager.recover().unwrap().is_empty());
     assert_eq!(bench.prepare(&mut manager, X), -4, "XAER_NOTA");
+
     let taken = take(&bench);
     assert_eq!(numbers(&taken), [0, 1, 2, 3]);
     assert!(
@@ -61,10 +63,12 @@ fn killed_when_the_prepare_is_durable_but_unanswered() {
     unanswered(bench.ledger.prepare(&mut manager, X));
     bench.killed();
     bench.start();
+
     let mut manager = bench.manager();
     assert_eq!(manager.recover().unwrap().len(), 1);
     assert_eq!(bench.counts(), [2, 2, 2, 4]);
     assert_eq!(bench.decide(&mut manager, X, false), 0);
+
     let taken = take(&bench);
     assert_eq!(numbers(&taken), [0, 1, 2, 3]);
     assert!(
@@ -91,6 +95,7 @@ fn killed_before_the_decision_is_durable() {
                 .collect::<Vec<_>>(),
             [2, 3]
         );
+
         k.grant(r, 10).unwrap();
         unanswered(bench.ledger.decide(&mut manager, X, commit));
         bench.killed();
@@ -102,6 +107,7 @@ fn killed_before_the_decision_is_durable() {
         };
         assert!(matches!(late, Broken::Lost(_)), "{late:?}");
         assert!(k.receive(r, 1).is_err(), "nothing more came");
+
         bench.start();
         let mut manager = bench.manager();
         assert_eq!(
@@ -131,6 +137,7 @@ fn killed_when_the_decision_is_durable_and_not_applied() {
             unanswered(bench.ledger.decide(&mut manager, X, commit));
             bench.killed();
             bench.start();
+
             let mut manager = bench.manager();
             assert!(manager.recover().unwrap().is_empty(), "{point}");
             assert_eq!(bench.counts(), [4, 0, 0, 4], "{point}");
@@ -184,9 +191,11 @@ fn killed_when_an_operators_decision_is_durable() {
         );
         bench.killed();
         bench.start();
+
         let mut manager = bench.manager();
         assert_eq!(manager.recover().unwrap().len(), 1);
         assert_eq!(bench.decide(&mut manager, X, act == "rollback"), code);
+
         let (status, shown) = bench.broker().get("/api/v1/transactions/1:58:62");
         assert_eq!(status, 200, "{shown}");
         assert!(
@@ -194,6 +203,7 @@ fn killed_when_an_operators_decision_is_durable() {
             "the reason is kept: {shown}"
         );
         assert_eq!(manager.forget(X).unwrap(), 0);
+
         bench.nothing_in_doubt();
         assert_eq!(numbers(&take(&bench)), after);
     }
@@ -219,6 +229,7 @@ fn killed_around_a_one_phase_commit_before_its_answer() {
             next,
         })
     };
+
     for (point, done) in [
         ("tx.commit.before_sync", false),
         ("tx.commit.after_sync_before_apply", true),
@@ -233,6 +244,7 @@ fn killed_around_a_one_phase_commit_before_its_answer() {
             matches!(answer, Err(Broken::Lost(_))),
             "{point}: {answer:?}"
         );
+
         bench.killed();
         bench.start();
         let mut manager =
@@ -262,11 +274,13 @@ fn outcomes_other_than_accepted_are_atomic_with_the_commit() {
         fill(&mut manager, 0..4);
         let txn = manager.declare().unwrap();
         settled(&mut manager, &txn);
+
         let answer = manager.discharge(&txn, false);
         assert!(
             matches!(answer, Err(Broken::Lost(_))),
             "{point}: {answer:?}"
         );
+
         bench.killed();
         bench.start();
         if done {
@@ -281,6 +295,7 @@ fn outcomes_other_than_accepted_are_atomic_with_the_commit() {
                 "{point}"
             );
         }
+
         let left = take(&bench);
         assert_eq!(
             numbers(&left),
@@ -301,14 +316,17 @@ fn after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_no
             next,
         })
     };
+
     let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
     let txn = local(&mut manager);
     assert_eq!(manager.commit_as(&txn, 1).unwrap(), Answer::Accepted);
+
     let txn = manager.declare().unwrap();
     assert_eq!(manager.send(Some(&txn), QUEUE, 11).unwrap(), Answer::Staged);
     manager.commit_as(&txn, 2).unwrap_err();
     bench.killed();
     bench.start();
+
     let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(2)).unwrap();
     assert_eq!(manager.status(1).unwrap(), TxOutcome::Committed);
     assert_eq!(
@@ -316,12 +334,14 @@ fn after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_no
         TxOutcome::RolledBack,
         "and never will be"
     );
+
     let txn = manager.declare().unwrap();
     assert_eq!(manager.send(Some(&txn), QUEUE, 11).unwrap(), Answer::Staged);
     assert!(
         matches!(manager.commit_as(&txn, 2).unwrap(), Answer::Rejected(_)),
         "this number is spent"
     );
+
     let txn = manager.declare().unwrap();
     assert_eq!(manager.send(Some(&txn), QUEUE, 11).unwrap(), Answer::Staged);
     assert_eq!(manager.commit_as(&txn, 3).unwrap(), Answer::Accepted);
@@ -342,10 +362,12 @@ fn a_retried_one_phase_commit_reports_the_earlier_outcome() {
         unanswered(manager.commit(X, true));
         bench.killed();
         bench.start();
+
         let mut manager = bench.manager();
         assert!(manager.recover().unwrap().is_empty(), "{point}");
         assert_eq!(manager.commit(X, true).unwrap(), code, "{point}");
         assert_eq!(numbers(&take(&bench)), after, "{point}");
+
         // The XID can be used again.
         manager.begin(X).unwrap();
         assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
@@ -402,6 +424,7 @@ fn commit_over_fifty_queues(
         let answer = manager.send_as(Some(&txn), &queue_of("in", nth), nth as u64, true, size)?;
         assert_eq!(answer, Answer::Staged);
     }
+
     let codes = [
         manager.end(branch, flags::SUCCESS)?,
         ledger.prepare(manager, branch)?,
@@ -421,6 +444,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     let mut in_doubt = 0;
     let mut committed = 0;
     let mut nothing = 0;
+
     // Crash before each write in turn (each is synced), until the branch commits without reaching the crash point.
     for n in 1.. {
         let branch = format!("fifty-{n}");
@@ -432,6 +456,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
             "/disk.write"
         };
         ask(bench.broker(), "PUT", point, &format!("crash@{n}"));
+
         let over = match commit_over_fifty_queues(&mut manager, &mut bench.ledger, &branch, &taken)
         {
             Ok(()) => true,
@@ -445,6 +470,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
             bench.killed();
             bench.start();
         }
+
         let mut manager = bench.manager();
         let adds = sums(bench.broker(), "in");
         let removes = sums(bench.broker(), "out");
@@ -479,15 +505,18 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
                 "{branch} never was"
             );
         }
+
         for nth in 0..HALF {
             for half in ["in", "out"] {
                 manager.take(&queue_of(half, nth)).unwrap();
             }
         }
+
         if over {
             break;
         }
     }
+
     // Crashes must have occurred before each early body and the prepare, before the decision, and after it.
     assert!(
         nothing >= 4 && in_doubt >= 1 && committed >= 1,

@@ -56,20 +56,24 @@ fn names_that_are_too_long_or_hold_control_characters() {
     let long = "n".repeat(256);
     let reply = peer.sender(0, &long).until("detach");
     assert_error(&reply, "amqp:invalid-field", &["255", "256"]);
+
     logged(&broker, &["255", "256"]);
     let reply = peer.receiver(1, &long).until("detach");
     assert_error(&reply, "amqp:invalid-field", &["255", "256"]);
+
     let reply = peer.sender(2, "a\u{7}b").until("detach");
     assert_error(&reply, "amqp:invalid-field", &["control"]);
     // The longest valid name. The limit counts bytes, not characters.
     let longest = "ü".repeat(127) + "x";
     peer.sender(3, &longest).until_credit();
+
     // The HTTP API enforces the same rules.
     let (status, answer) = put(&broker, &format!("/api/v1/queues/{long}"), "{}");
     assert!(
         status == 400 && answer.contains("255") && answer.contains("256"),
         "{answer}"
     );
+
     let (status, answer) = put(&broker, "/api/v1/queues/a%07b", "{}");
     assert!(status == 400 && answer.contains("control"), "{answer}");
 }
@@ -79,6 +83,7 @@ fn messages_over_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.max_message_bytes=10000"]);
     let mut peer = Peer::begun(broker.amqp());
+
     // First a message that is too large in a single frame, then one that exceeds the limit over several.
     peer.sender(0, "q").until_credit();
     let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x30, 0][..], &[1; 0x3000]].concat();
@@ -88,6 +93,7 @@ fn messages_over_the_limit() {
         "amqp:link:message-size-exceeded",
         &["10000", "12296"],
     );
+
     logged(&broker, &["amqp:link:message-size-exceeded", "10000"]);
     peer.sender(1, "q").until_credit();
     for part in 0..4 {
@@ -104,11 +110,13 @@ fn messages_over_the_limit() {
             out.extend_from_slice(&message[if first { 0..3000 } else { 3000..6000 }]);
         });
     }
+
     assert_error(
         &peer.until("detach"),
         "amqp:link:message-size-exceeded",
         &["10000"],
     );
+
     // A message exactly at the limit is accepted, on the same session.
     let fits = [
         &[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x27, 0x08][..],
@@ -116,6 +124,7 @@ fn messages_over_the_limit() {
     ]
     .concat();
     assert_eq!(fits.len(), 10_000);
+
     peer.sender(2, "q").until_credit();
     assert_eq!(
         peer.transfer(2, 2, &fits).until("disposition").state,
@@ -131,11 +140,13 @@ fn frames_over_the_limit() {
     let mut peer = Peer::opened(broker.amqp());
     let reply = peer.say(&4097u32.to_be_bytes()).until("close");
     assert_error(&reply, "amqp:connection:framing-error", &["4096", "4097"]);
+
     logged(&broker, &["4096", "4097"]);
     // A different limit applies before `open`.
     let mut peer = Peer::connect(broker.amqp());
     let reply = peer.log_in().say(&8193u32.to_be_bytes()).until("close");
     assert_error(&reply, "amqp:connection:framing-error", &["8192", "8193"]);
+
     // SASL frames have a third limit. SASL cannot carry the error, so it appears only in the log.
     let mut peer = Peer::connect(broker.amqp());
     let all = peer
@@ -158,12 +169,14 @@ fn wrong_protocol_headers_and_tls() {
             .collect::<Vec<_>>(),
         [("header", 3)]
     );
+
     logged(&broker, &["AMQP 0-9-1", "AMQP 1.0"]);
     let mut peer = Peer::connect(broker.amqp());
     let all = peer
         .say(b"\x16\x03\x01\x00\xc4\x01\x00\x00\xc0\x03\x03")
         .rest();
     assert_eq!(all.len(), 1);
+
     logged(
         &broker,
         &[
@@ -171,6 +184,7 @@ fn wrong_protocol_headers_and_tls() {
             &broker.amqp().to_string(),
         ],
     );
+
     // The SASL header is sent again where the AMQP header belongs.
     let mut peer = Peer::connect(broker.amqp());
     let login = |out: &mut Vec<u8>| {
@@ -183,6 +197,7 @@ fn wrong_protocol_headers_and_tls() {
             .encode(out);
         });
     };
+
     let mut bytes = SASL_PROTOCOL_HEADER.to_vec();
     login(&mut bytes);
     bytes.extend_from_slice(&SASL_PROTOCOL_HEADER);
@@ -215,6 +230,7 @@ fn bad_logins() {
             }
             .encode(out);
         });
+
         let all = peer.rest();
         assert_eq!(
             all.last().map(|heard| &*heard.state),
@@ -238,6 +254,7 @@ fn unimplemented_features_are_reported_as_such() {
         target: Some(target),
         ..Attach::default()
     };
+
     let plain = || AttachTarget::Target(Target::default());
     let exchange = Source {
         address: Some("/exchanges/prices"),
@@ -247,6 +264,7 @@ fn unimplemented_features_are_reported_as_such() {
         .frame(0, |out| link(0, exchange, plain()).encode(out))
         .until("detach");
     assert_error(&reply, "amqp:not-implemented", &["exchange"]);
+
     let management = Source {
         address: Some("$management"),
         ..Source::default()
@@ -297,16 +315,19 @@ fn a_damaged_journal_exits_with_65_names_file_and_offset_and_is_unchanged() {
     let data = with_messages(dir.path());
     let segment = segments(&data).pop().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
+
     // Corrupt the block of a message in the middle. The segment header and each small block take 4 KiB.
     let at = 15 * 4096 + 80;
     bytes[at] ^= 0xff;
     fs::write(&segment, &bytes).unwrap();
+
     let (code, message) = refused(serve(dir.path(), &[]), dir.path());
     assert_eq!(code, Some(65), "{message}");
     let name = segment.file_name().unwrap().to_str().unwrap();
     for part in [name, "61440", "orders", &data.display().to_string()] {
         assert!(message.contains(part), "{part:?} is not in {message}");
     }
+
     assert_eq!(fs::read(&segment).unwrap(), bytes, "nothing was changed");
     // Once the byte is restored, the broker starts again.
     bytes[at] ^= 0xff;
@@ -321,6 +342,7 @@ fn a_journal_without_its_store_file_exits_with_65() {
     let data = with_messages(dir.path());
     let store = fs::read(data.join("STORE")).unwrap();
     fs::remove_file(data.join("STORE")).unwrap();
+
     let before = segments(&data);
     let (code, message) = refused(serve(dir.path(), &[]), dir.path());
     assert_eq!(code, Some(65), "{message}");
@@ -329,11 +351,13 @@ fn a_journal_without_its_store_file_exits_with_65() {
         "{message}"
     );
     assert_eq!(segments(&data), before);
+
     // A truncated STORE file is refused too.
     fs::write(data.join("STORE"), &store[..20]).unwrap();
     let (code, message) = refused(serve(dir.path(), &[]), dir.path());
     assert_eq!(code, Some(65), "{message}");
     assert!(message.contains("STORE"), "{message}");
+
     fs::write(data.join("STORE"), &store).unwrap();
     assert_eq!(Broker::start(dir.path(), &[]).queue("orders")["ready"], 20);
 }

@@ -109,6 +109,7 @@ fn each_verb_in_each_state_has_its_code() {
         Verb::Rollback,
         Verb::Forget,
     ];
+
     // Each row has the verbs sent after the work, the operator's actions, and the expected code for each of `verbs`.
     // Prepared branches are queried after a restart.
     let states: [(&[Verb], &[&str], [i32; 11]); 9] = [
@@ -146,6 +147,7 @@ fn each_verb_in_each_state_has_its_code() {
             [0, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4],
         ),
     ];
+
     let (_dir, mut bench) = bench(&[]);
     let check = |bench: &Bench, (branch, verb, expected): (String, Verb, i32)| {
         assert_eq!(
@@ -154,6 +156,7 @@ fn each_verb_in_each_state_has_its_code() {
             "cell {branch}"
         );
     };
+
     let mut durable = Vec::new();
     for (row, (steps, acts, expected)) in states.into_iter().enumerate() {
         for (column, verb) in verbs.into_iter().enumerate() {
@@ -162,6 +165,7 @@ fn each_verb_in_each_state_has_its_code() {
             for step in steps.iter() {
                 assert_eq!(codes(&mut owner, &branch, [*step]), [0]);
             }
+
             for act in acts {
                 let path = format!("/api/v1/transactions/{}/{act}", xid_in_history(&branch));
                 assert_eq!(
@@ -172,6 +176,7 @@ fn each_verb_in_each_state_has_its_code() {
                     200
                 );
             }
+
             let cell = (branch, verb, expected[column]);
             if steps.len() > 1 {
                 durable.push(cell)
@@ -180,10 +185,12 @@ fn each_verb_in_each_state_has_its_code() {
             }
         }
     }
+
     bench.kill();
     for cell in durable {
         check(&bench, cell);
     }
+
     for (format_id, global_id, expected) in
         [(1, &b"4-0"[..], 0), (2, b"4-0", -4), (1, &[0; 65], -5)]
     {
@@ -208,6 +215,7 @@ fn a_suspended_branch_is_resumed_anywhere_or_ends_with_its_connection() {
     );
     assert_eq!(codes(&mut second, X, [RESUME, END, Verb::Rollback]), [0; 3]);
     assert_eq!(codes(&mut working(&bench, "Y").0, "Y", [SUSPEND]), [0]);
+
     bench.broker().until("the xid is free", |_| {
         codes(&mut second, "Y", [START]) == [0]
     });

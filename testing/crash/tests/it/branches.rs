@@ -47,15 +47,19 @@ fn killed_when_prepared_then_committed() {
     prepared(&mut bench);
     bench.kill();
     assert_eq!(bench.counts(), [2, 2, 2, 4]);
+
     let mut manager = bench.manager();
     let mut k = bench.client("k");
     assert_eq!(k.browse(QUEUE).unwrap(), [2, 3]);
+
     let r = k.receiver(QUEUE, 10).unwrap();
     assert_eq!(numbers(&k.drain(r).unwrap()), [2, 3], "and nothing else");
     assert_eq!(bench.decide(&mut manager, X, true), 0);
+
     k.grant(r, 10).unwrap();
     assert_eq!(numbers(&k.drain(r).unwrap()), [10, 11]);
     assert!(manager.recover().unwrap().is_empty());
+
     drop((k, manager));
     bench.kill();
     bench.manager();
@@ -80,16 +84,19 @@ fn killed_when_prepared_then_rolled_back() {
         [0, 1, 2, 3],
         "in the old order, with what K has"
     );
+
     k.accept_all(&second).unwrap();
     assert_eq!(bench.counts()[3], 3);
     k.grant(r, 10).unwrap();
     let rest = k.drain(r).unwrap();
     assert_eq!(numbers(&rest), [0, 1, 3]);
+
     // Message 3 may be flagged too, because it is covered by the same dispatch mark as 0 and 1.
     assert!(
         rest[..2].iter().all(|got| got.deliveries == 1),
         "they were seen: {rest:?}"
     );
+
     k.accept_all(&rest).unwrap();
     assert_eq!(bench.counts(), [0, 0, 0, 0]);
     assert_eq!(manager.rollback(X).unwrap(), 0, "remembered");
@@ -104,11 +111,13 @@ fn prepared_for_longer_than_any_timeout() {
     let timeout = format!("transactions.branch_timeout_ms={TIMEOUT_MS}");
     let (_dir, mut bench) = bench(&["--set", &timeout]);
     let manager = prepared(&mut bench);
+
     // Wait well past the timeout, which must not affect a prepared branch, before the kill or after it.
     pause(PAST_TIMEOUT);
     drop(manager);
     bench.kill();
     pause(PAST_TIMEOUT);
+
     let mut manager = bench.manager();
     assert_eq!(manager.recover().unwrap().len(), 1);
     assert_eq!(bench.decide(&mut manager, X, true), 0);
@@ -124,6 +133,7 @@ fn settled_as(bench: &Bench, letters: u64) -> (Vec<(u64, u32)>, Vec<u64>) {
             broker.queue("DLQ")["ready"].as_u64().unwrap_or(0) == letters
                 && broker.queue(QUEUE)["scheduled"] == 0
         });
+
     let mut k = bench.client("k");
     let left = k.take(QUEUE).unwrap();
     let dead = if letters > 0 {
@@ -142,6 +152,7 @@ fn outcomes_other_than_accepted_survive_a_kill_right_after_the_commit() {
     let txn = manager.declare().unwrap();
     settled(&mut manager, &txn);
     assert_eq!(manager.discharge(&txn, false).unwrap(), Answer::Accepted);
+
     bench.kill();
     let (left, dead) = settled_as(&bench, 1);
     assert_eq!(
@@ -149,9 +160,11 @@ fn outcomes_other_than_accepted_survive_a_kill_right_after_the_commit() {
         [1, 2, 4],
         "{left:?}"
     );
+
     // A returned message may have been delivered once more between the commit and the kill.
     assert!((1..=2).contains(&left[0].1) && left[1].1 <= 1, "{left:?}");
     assert_eq!(dead, [0]);
+
     bench.kill();
     assert_eq!(
         settled_as(&bench, 0),
@@ -172,6 +185,7 @@ fn outcomes_other_than_accepted_are_undone_by_a_kill_before_the_commit() {
         broker.queue(QUEUE)["removing"] == 4
     });
     bench.kill();
+
     let (left, dead) = settled_as(&bench, 0);
     assert_eq!(
         left.iter().map(|(number, _)| *number).collect::<Vec<_>>(),
@@ -195,14 +209,17 @@ fn other_outcomes_of_a_prepared_branch_survive_starts_and_happen_with_its_commit
         settled(&mut manager, &txn);
         assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
         assert_eq!(bench.prepare(&mut manager, X), 0);
+
         for _ in 0..2 {
             bench.kill();
             assert_eq!(bench.counts(), [1, 0, 4, 5], "nothing has happened");
         }
+
         let mut manager = bench.manager();
         assert_eq!(bench.decide(&mut manager, X, commit), 0);
         bench.kill();
         let (left, dead) = settled_as(&bench, u64::from(commit));
+
         // Ignore message 4, which may be flagged because the others' dispatch mark covers it.
         let left: Vec<_> = left
             .into_iter()
@@ -225,6 +242,7 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
     let mut manager = bench.manager();
     assert_eq!(bench.decide(&mut manager, X, true), 0);
     assert_eq!(left(&bench), [2, 3, 10, 11]);
+
     let mut application = bench.client("application");
     worked(&mut application);
     drop(application);
@@ -263,6 +281,7 @@ fn force_compaction(bench: &Bench) {
         }
         assert_eq!(load.take("other").unwrap().len(), 8);
     };
+
     round();
     bench
         .broker()
@@ -281,6 +300,7 @@ fn killed_again_and_again_while_recovering() {
     drop(prepared(&mut bench));
     force_compaction(&bench);
     bench.stop();
+
     for after_ms in [3, 6, 10, 15, 25] {
         if after_ms == 10 {
             bench.start();
@@ -292,16 +312,19 @@ fn killed_again_and_again_while_recovering() {
             Duration::from_millis(after_ms) * if bench.has_database() { 8 } else { 1 },
         );
     }
+
     bench.start();
     assert_eq!(bench.counts(), [2, 2, 2, 4]);
     let mut manager = bench.manager();
     assert_eq!(manager.recover().unwrap().len(), 1);
     assert_eq!(bench.client("b").browse(QUEUE).unwrap(), [2, 3]);
     assert_eq!(bench.decide(&mut manager, X, true), 0);
+
     drop(manager);
     bench.kill();
     // Receiving also verifies the checksum of each body.
     assert_eq!(left(&bench), [2, 3, 10, 11]);
+
     let mut manager = bench.manager();
     assert_eq!(
         manager.commit(X, false).unwrap(),
@@ -333,17 +356,21 @@ fn two_branches_interleaved_on_a_queue() {
     let first = manager.another_control().unwrap();
     let two = manager.begin("Y").unwrap();
     let r = manager.receiver(QUEUE, 4).unwrap();
+
     for got in manager.receive(r, 4).unwrap() {
         manager
             .accept(Some(if got.number % 2 == 0 { &one } else { &two }), &got)
             .unwrap();
     }
+
     assert_eq!(manager.end("Y", flags::SUCCESS).unwrap(), 0);
     manager.control(first);
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
+
     for branch in [X, "Y"] {
         assert_eq!(bench.prepare(&mut manager, branch), 0);
     }
+
     drop(manager);
     bench.kill();
     let mut manager = bench.manager();
@@ -363,14 +390,17 @@ fn a_branch_that_runs_into_its_timeout() {
     let r = manager.receiver(QUEUE, 1).unwrap();
     let got = manager.receive(r, 1).unwrap();
     manager.accept(Some(&txn), &got[0]).unwrap();
+
     let mut k = bench.client("k");
     let theirs = k.receiver(QUEUE, 1).unwrap();
     // Flush the manager's acknowledgement. Its connection stays open while the branch times out.
     manager.turn(Duration::from_millis(1)).unwrap();
+
     let again = k.receive(theirs, 1).unwrap();
     assert_eq!((again[0].number, again[0].deliveries), (0, 1));
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 106, "XA_RBTIMEOUT");
     assert_eq!(manager.prepare(X).unwrap(), 106);
+
     k.accept_all(&again).unwrap();
     assert_eq!(bench.counts(), [0, 0, 0, 0]);
     bench.nothing_in_doubt();
@@ -385,6 +415,7 @@ fn prepared_without_work_and_with_volatile_work_only() {
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
     assert_eq!(bench.prepare(&mut manager, X), 3, "XA_RDONLY");
     assert!(manager.recover().unwrap().is_empty());
+
     let txn = manager.begin("Y").unwrap();
     for number in 0..2 {
         assert_eq!(
@@ -394,10 +425,12 @@ fn prepared_without_work_and_with_volatile_work_only() {
             Answer::Staged
         );
     }
+
     assert_eq!(manager.end("Y", flags::SUCCESS).unwrap(), 0);
     assert_eq!(bench.prepare(&mut manager, "Y"), 0);
     drop(manager);
     bench.kill();
+
     let mut manager = bench.manager();
     assert_eq!(bench.decide(&mut manager, "Y", true), 0);
     assert_eq!(bench.counts(), [0, 0, 0, 0]);
@@ -416,6 +449,7 @@ fn an_operator_decides_a_prepared_branch() {
         drop(prepared(&mut bench));
         let (status, answer) = bench.operator(act);
         assert_eq!(status, 200, "{answer}");
+
         bench.kill();
         let mut manager = bench.manager();
         assert_eq!(
@@ -428,11 +462,13 @@ fn an_operator_decides_a_prepared_branch() {
             code,
             "XA_HEUR*, whatever it asks for"
         );
+
         drop(manager);
         bench.kill();
         let mut manager = bench.manager();
         assert_eq!(manager.forget(X).unwrap(), 0);
         assert!(manager.recover().unwrap().is_empty());
+
         bench.kill();
         bench.nothing_in_doubt();
         assert_eq!(left(&bench), after);
@@ -446,6 +482,7 @@ fn two_connections_join_one_branch() {
     let mut one = bench.client("one");
     let mut two = bench.client("two");
     assert_eq!(one.broker(), two.broker(), "isSameRM");
+
     fill(&mut one, 0..1);
     let txn = one.begin(X).unwrap();
     let joined = two.start(X, flags::JOIN, 0).unwrap().unwrap();
@@ -461,6 +498,7 @@ fn two_connections_join_one_branch() {
     );
     assert_eq!(two.end(X, flags::SUCCESS).unwrap(), 0);
     assert_eq!(bench.prepare(&mut two, X), 0);
+
     drop((one, two));
     bench.kill();
     let mut manager = bench.manager();
@@ -483,6 +521,7 @@ fn a_queue_with_prepared_entries_is_deleted() {
         if others {
             assert_eq!(manager.send(Some(&txn), "out", 10).unwrap(), Answer::Staged);
         }
+
         assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
         assert_eq!(bench.prepare(&mut manager, X), 0);
         drop(manager);
@@ -491,6 +530,7 @@ fn a_queue_with_prepared_entries_is_deleted() {
                 .broker()
                 .request("DELETE", &format!("/api/v1/queues/{QUEUE}?{query}"), "")
         };
+
         let (status, answer) = delete(&bench, "");
         assert_eq!(
             (status, &answer["code"]),
@@ -499,6 +539,7 @@ fn a_queue_with_prepared_entries_is_deleted() {
         );
         assert_eq!(delete(&bench, "force=true").0, 409, "a reason is needed");
         assert_eq!(bench.counts()[2], 1);
+
         let (status, answer) = delete(&bench, "force=true&reason=closed&who=ann");
         assert_eq!(status, 200, "{answer}");
         bench.kill();
@@ -510,10 +551,12 @@ fn a_queue_with_prepared_entries_is_deleted() {
             "XA_HEURMIX where another queue did as it was told, else XA_HEURRB"
         );
         assert_eq!(manager.forget(X).unwrap(), 0);
+
         drop(manager);
         bench.kill();
         bench.nothing_in_doubt();
         assert_eq!(bench.broker().queue(QUEUE), Value::Null);
+
         let out = bench.client("k").take("out").unwrap();
         assert_eq!(out, if others { vec![(10, 0)] } else { vec![] });
     }

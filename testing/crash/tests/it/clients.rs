@@ -14,6 +14,7 @@ fn filled(dir: &std::path::Path, limit: u32, messages: usize) -> Broker {
     let (status, answer) =
         broker.request("PUT", &path, &format!(r#"{{"max_deliveries":{limit}}}"#));
     assert_eq!(status, 201, "{answer}");
+
     let mut producer = Producer {
         most: messages,
         ..Producer::new(1, QUEUE, 100, 200)
@@ -55,9 +56,11 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
             came[1..].iter().all(|one| one.deliveries == 0),
             "never seen, never redelivered"
         );
+
         for one in came[1..].iter().rev() {
             reader.decide(one, Verdict::Release).expect("ours");
         }
+
         reader
             .decide(
                 &came[0],
@@ -70,6 +73,7 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
         reader.answered().expect("the broker answers");
         reader.grant(10).expect("a link of ours");
     }
+
     let came = reader.take(9).expect("they come");
     assert_eq!(numbers(&came), (1..10).collect::<Vec<_>>());
     assert!(
@@ -95,6 +99,7 @@ fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
         drop(reader);
         broker.until("it is gone", |broker| broker.queue(QUEUE)["acquired"] == 0);
     }
+
     only_dead_letter(&broker, 0);
     assert_eq!(broker.queue(QUEUE)["depth"], 149, "nothing is deleted");
     let mut reader = Reader::open(&broker, QUEUE, 149).expect("the broker lives");

@@ -37,6 +37,7 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     let mut broker = Broker::start(dir.path(), &[]);
     let pair = Pair::start(broker.amqp());
     pair.goes_on().unwrap();
+
     let proxy = Proxy::start(broker.amqp(), 2).unwrap();
     let before = broker.descriptors();
     let mut clients = [
@@ -58,6 +59,7 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     broker.until("connections go back to the pair's two", |broker| {
         broker.status()["connections"] == 2
     });
+
     // Allow for the files that the journal opens as it grows.
     assert!(
         broker.descriptors() <= before + 8,
@@ -66,6 +68,7 @@ fn a_session_is_cut_after_each_of_its_bytes() {
     );
     assert!(broker.alive());
     assert_eq!(pair.finish().unwrap().judge(), Vec::<String>::new());
+
     for (way, client) in &mut clients {
         let mut rest = Consumer::new(client.queue, 100);
         rest.life = u32::MAX;
@@ -85,12 +88,14 @@ fn a_session_is_cut_after_each_of_its_bytes() {
             client.books.confirmed() > 0 && client.books.sent[&client.id].contains(&false),
             "{way:?}: cuts met sends"
         );
+
         let mut wrong = client.books.judge();
         // Order is not guaranteed here: a reset connection may still hold a message while the next one receives its
         // successor.
         wrong.retain(|line| !line.starts_with("order"));
         assert_eq!(wrong, Vec::<String>::new(), "{way:?}");
     }
+
     let log = broker.log();
     assert!(!log.contains(" ERROR "), "{log}");
 }

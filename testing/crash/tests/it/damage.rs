@@ -37,6 +37,7 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         let segments = filled(dir.path());
         let (file, at) = segments.body(number).expect("it is in the log");
         Segments::flip(&file, at + 100);
+
         let broker = Broker::start(dir.path(), &[]);
         let mut reader = Reader::open(&broker, QUEUE, 100).expect("the broker lives");
         let came = reader.take(MESSAGES - 1).expect("the others come");
@@ -46,9 +47,11 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
                 .filter(|n| *n != number)
                 .collect::<Vec<_>>()
         );
+
         for one in came.iter() {
             reader.decide(one, Verdict::Accept).expect("ours");
         }
+
         reader.answered().expect("the broker answers");
         let queue = broker.queue(QUEUE);
         assert_eq!(
@@ -56,6 +59,7 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
             (&1.into(), &1.into()),
             "{queue}"
         );
+
         broker.signal(Signal::TERM);
         let ended = broker.end();
         let log_count = ended
@@ -76,12 +80,14 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         let segments = filled(dir.path());
         let blocks = segments.blocks();
         assert!(blocks.len() > MESSAGES, "each has a block of its own");
+
         let (file, at) = blocks[blocks.len() / 2].clone();
         let whole = std::fs::read(&file).expect("it can be read");
         Segments::flip(&file, at + place);
         let ended = Broker::from_command(dir.path(), serve(dir.path(), &[])).err();
         let ended = ended.unwrap_or_else(|| panic!("a start on a log with a hole, byte {place}"));
         assert_eq!(ended.code, Some(65), "byte {place}: {}", ended.log);
+
         let last = ended.last();
         let name = file
             .file_name()
@@ -91,6 +97,7 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
             last.contains("is damaged at byte") && last.contains(name),
             "byte {place}: {last}"
         );
+
         // Restore the file, as an operator would.
         std::fs::write(&file, whole).expect("it can be written");
         let broker = Broker::start(dir.path(), &[]);

@@ -56,6 +56,7 @@ fn is_refused(mut files: Snapshot, damaged: &str, messages: usize) -> bool {
         fs::create_dir_all(data.join(name).parent().unwrap()).unwrap();
         fs::write(data.join(name), bytes).unwrap();
     }
+
     match Broker::from_command(dir.path(), serve(dir.path(), &SMALL)) {
         Ok(broker) => {
             assert_eq!(broker.queue("orders")["depth"], messages, "{damaged}");
@@ -96,11 +97,13 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
             broker.end();
         }
     }
+
     let mut whole = snapshot(&dir.path().join("data"));
     // Keep only one spare segment, because they are all alike.
     let mut spares = 0..;
     whole.retain(|name, _| !name.starts_with("pool/") || spares.next() == Some(0));
     assert!(whole.contains_key("ckpt.A"));
+
     for (name, bytes) in &whole {
         let head = bytes.len().min(512);
         let versions = [
@@ -111,6 +114,7 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
             Some(vec![0; bytes.len()]),
             Some(vec![0xa5; bytes.len()]),
         ];
+
         let is_needed =
             name == "STORE" || name.starts_with("journal/") || name.starts_with("large/");
         for (n, version) in versions.into_iter().enumerate() {
@@ -124,6 +128,7 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
             );
         }
     }
+
     for folder in ["journal/", "large/", "pool/"] {
         let mut files = whole.clone();
         files.retain(|name, _| !name.starts_with(folder));
@@ -143,6 +148,7 @@ fn a_setting_starts_the_broker_without_the_file_of_a_large_message() {
     send(&broker, &mut producer, 1, 100);
     broker.kill();
     fs::remove_dir_all(dir.path().join("data/large")).unwrap();
+
     let broker = Broker::start(dir.path(), &["--set", "data.allow_damaged_messages=true"]);
     assert_eq!(
         Reader::open(&broker, "orders", 10)
@@ -152,6 +158,7 @@ fn a_setting_starts_the_broker_without_the_file_of_a_large_message() {
             .number,
         1
     );
+
     broker.until("the loss is counted", |broker| {
         broker.queue("orders")["damaged"] == 1
     });
@@ -174,9 +181,11 @@ fn a_second_broker_is_refused_with_the_holders_pid_whatever_happened_to_the_lock
         );
         fs::remove_file(dir.path().join("broker.log")).unwrap();
     };
+
     assert_refused();
     fs::remove_file(dir.path().join("data/LOCK")).unwrap();
     assert_refused();
+
     fs::write(dir.path().join("data/LOCK"), "1").unwrap();
     assert_refused();
 }
@@ -187,10 +196,12 @@ fn a_broker_follows_its_moved_directory_and_ends_when_it_is_deleted() {
     let broker = Broker::start(dir.path(), &SMALL);
     let mut producer = producer();
     fs::rename(dir.path().join("data"), moved.path().join("data")).unwrap();
+
     let _successor = Broker::start(dir.path(), &SMALL);
     send(&broker, &mut producer, 20, 100_000);
     send(&broker, &mut producer, 1, LARGE);
     broker.kill();
+
     let broker = Broker::start(moved.path(), &SMALL);
     take_all_and_judge(&broker, producer);
     broker.until("the journal is deleted", |_| {
@@ -217,6 +228,7 @@ fn only_the_owner_can_access_new_files() {
     send(&broker, &mut producer(), 1, LARGE);
     broker.signal(rustix::process::Signal::TERM);
     broker.end();
+
     for path in tree(&dir.path().join("data")) {
         let expected = if path.is_dir() { 0o700 } else { 0o600 };
         assert_eq!(
@@ -248,6 +260,7 @@ fn kills_leave_the_directory_within_one_segment_of_a_new_one() {
         // Every other run leaves a message in its segment.
         send(&broker, &mut producer, life % 2, 100);
         broker.kill();
+
         let bytes: u64 = tree(&dir.path().join("data"))
             .iter()
             .map(|path| path.metadata().unwrap().len())

@@ -58,11 +58,13 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
                 }
             }
         });
+
         let waited = scope.spawn(|| {
             broker.until("producers have resumed", |_| {
                 confirmed.load(Ordering::Relaxed) >= 3
             });
             filler.into_iter().for_each(fill_to_the_last_byte);
+
             let mut polls = 0;
             broker.until("the alarm lasts", |broker| {
                 polls = if has_alarm_or_refill(broker, filler) {
@@ -73,10 +75,12 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
                 polls > 25
             });
         });
+
         if waited.join().is_err() {
             broker.signal(rustix::process::Signal::KILL);
         }
         stop.store(true, Ordering::Relaxed);
+
         // A large message that was being written when the disk filled up waits for space, and must then complete.
         if let Some(filler) = filler.filter(|_| size > 1 << 20) {
             std::fs::remove_file(filler).unwrap();
@@ -102,6 +106,7 @@ fn fill_and_empty(flush_path: &str) {
     let _tmpfs = given.is_none().then(|| SmallDisk::new(&data, 32));
     let filler = data.join("filler");
     let mut bench = Bench::new(dir.path(), &["--set", flush_path]);
+
     for cycle in 0..10 {
         let by_another = cycle % 2 == 1;
         let size = [100_000, 5_000, 1_100_000][cycle % 3];
@@ -111,6 +116,7 @@ fn fill_and_empty(flush_path: &str) {
         for queue in ["purged", "deleted"] {
             assert_eq!(manager.send(None, queue, 0).unwrap(), Answer::Accepted);
         }
+
         let txn = manager.begin(&branch).unwrap();
         assert_eq!(
             manager.send(Some(&txn), "decided", 7).unwrap(),
@@ -128,6 +134,7 @@ fn fill_and_empty(flush_path: &str) {
             } else {
                 bench.stop();
             }
+
             fill_to_the_last_byte(&filler);
             bench.start();
             bench
@@ -136,21 +143,25 @@ fn fill_and_empty(flush_path: &str) {
                     has_alarm_or_refill(broker, Some(&filler))
                 });
         }
+
         fill_to_the_last_byte(&filler);
         let mut manager = bench.manager();
         assert_eq!(bench.decide(&mut manager, &branch, commit), 0);
         assert_eq!(manager.take("decided").unwrap().len(), usize::from(commit));
+
         let broker = bench.broker();
         for path in ["purged/messages", "deleted?force"] {
             let (status, body) = broker.request("DELETE", &format!("/api/v1/queues/{path}"), "");
             assert_eq!(status / 100, 2, "{path}: {body}");
         }
+
         assert!(broker.queue("purged")["depth"] == 0 && broker.queue("deleted").is_null());
         print!("cycle {cycle}, bodies of {size} bytes, filled by another process: {by_another}: ");
         take_all_and_judge(broker, producer);
         if !by_another {
             broker.until("draining alone ends the alarm", |broker| !has_alarm(broker));
         }
+
         std::fs::remove_file(&filler).unwrap();
         broker.until("the alarm ends", |broker| !has_alarm(broker));
     }

@@ -30,6 +30,7 @@ fn a_run_with_two_kills_is_judged_and_clean() {
         verdict.counted >= 2 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000,
         "{verdict}"
     );
+
     for code in [
         "I1", "I2", "I3", "I4", "I5", "I6", "I7", "I9", "I10", "I12", "I13", "I14", "I15",
     ] {
@@ -42,6 +43,7 @@ fn a_run_with_two_kills_is_judged_and_clean() {
             "{code}: {verdict}"
         );
     }
+
     assert_eq!(
         std::fs::read_dir(dir.path()).unwrap().count(),
         0,

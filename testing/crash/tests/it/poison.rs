@@ -33,6 +33,7 @@ fn take(
             reader.grant(credit)?;
         }
     }
+
     reader.answered()?;
     Ok((seen, reader))
 }
@@ -128,10 +129,12 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
             );
             taken.extend(numbers(&seen));
         }
+
         let broker = crash.start(dir.path());
         broker.until("it is a dead letter", |broker| {
             broker.queue("DLQ")["depth"] == 1
         });
+
         let left = (MESSAGES - POISON - 1) as usize;
         assert_eq!(
             broker.queue(QUEUE)["depth"],
@@ -139,6 +142,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
             "credit {credit}\n{}",
             broker.log_tail()
         );
+
         let (seen, _reader) =
             take(&broker, QUEUE, credit, left, None).expect("the broker lives on");
         assert_eq!(
@@ -146,6 +150,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
             (POISON + 1..MESSAGES).collect::<Vec<_>>(),
             "the others flow, in order"
         );
+
         let (dead, _reader) = take(&broker, "DLQ", 1, 1, None).expect("the broker lives on");
         let expected = Read {
             number: POISON,
@@ -154,6 +159,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
             ..dead[0]
         };
         assert_eq!(dead, [expected]);
+
         broker.logged(&["did not shut down gracefully"]);
         broker.logged(&["is quarantined"]);
         taken.sort_unstable();
@@ -173,11 +179,13 @@ fn a_message_accepted_at_the_fourth_start_is_not_quarantined() {
     for _ in 0..3 {
         life(dir.path(), 100, Crash::CountedAbort);
     }
+
     let broker = Crash::CountedAbort.start(dir.path());
     // The acknowledgements of earlier messages were never confirmed, so the crashes may have lost them.
     let left = broker.queue(QUEUE)["depth"].as_u64().expect("a number");
     let first = MESSAGES - left;
     assert!(first <= POISON, "{left} messages are left");
+
     let (seen, _reader) =
         take(&broker, QUEUE, 100, left as usize, None).expect("the broker lives on");
     assert_eq!(numbers(&seen), (first..MESSAGES).collect::<Vec<_>>());
@@ -209,15 +217,18 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
                     .eq((0..count).map(|n| (n, u32::from(start > 0))))
             );
             assert!(broker.queue("DLQ").is_null(), "start {start}");
+
             // Isolation would cost a flush for every 32 messages, or for each one.
             let flushes = broker.status()["store"]["flushes"].as_u64().unwrap();
             assert!(flushes <= 10, "{flushes} flushes at start {start}");
+
             if start == 0 {
                 Crash::CountedAbort.end(broker)
             } else {
                 broker.kill()
             }
         }
+
         // The kills must not have used up the messages' delivery attempts.
         let broker = Broker::start(dir.path(), &["--set", SMALL_SEGMENTS]);
         let mut reader = Reader::open(&broker, QUEUE, 1).unwrap();

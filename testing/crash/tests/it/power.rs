@@ -51,6 +51,7 @@ impl Stage {
             Producer::new(2, "orders", 500, 2_000),
             Producer::new(3, "orders", 3, 1_200_000),
         ];
+
         let consumer = Consumer::new("orders", 300);
         Stage {
             dir,
@@ -76,6 +77,7 @@ impl Stage {
             "--set",
             "data.segment_bytes=2097152",
         ];
+
         serve(
             self.dir.path(),
             &[
@@ -115,6 +117,7 @@ impl Stage {
                 (producer, end)
             })
         });
+
         let producers = producers.collect();
         let mut consumer = std::mem::replace(&mut self.consumer, Consumer::new("orders", 0));
         let consumer = {
@@ -185,15 +188,18 @@ impl Stage {
             end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
             self.producers.push(producer);
         }
+
         broker.until("the queue is empty", |broker| {
             broker.queue("orders")["depth"] == 0 || running.consumer.is_finished()
         });
         running.done.store(true, Ordering::Relaxed);
+
         let (consumer, end) = running
             .consumer
             .join()
             .expect("the consumer does not panic");
         end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
+
         let sent: BTreeMap<u32, Vec<bool>> = self
             .producers
             .into_iter()
@@ -204,6 +210,7 @@ impl Stage {
             "a healthy message was dead-lettered\n{}",
             broker.log_tail()
         );
+
         let books = Books {
             sent,
             received: consumer.received,
@@ -214,6 +221,7 @@ impl Stage {
             books.confirmed(),
             books.received.len()
         );
+
         let wrong = books.judge();
         assert!(
             wrong.is_empty(),
@@ -231,6 +239,7 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
     let (mut random, seed) = Random::from_environment(0x706f_7765);
     let mut stage = Stage::new();
     println!("PACKHORSE_CRASH_SEED={seed}");
+
     let mut cuts = Cuts::default();
     let mut came = 0;
     for _ in 0..LIVES {
@@ -248,6 +257,7 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
         cuts += stage.cut(broker, Some(&mut random));
         stage.broken(running);
     }
+
     println!(
         "{cuts}; {came} at a request that was chosen; {:?}",
         stage.layer.traffic()
@@ -278,18 +288,21 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
     let (mut random, seed) = Random::from_environment(0x7374_6172);
     println!("PACKHORSE_CRASH_SEED={seed}");
     let mut came = 0;
+
     // Cut the power while a new store is being created. Nothing was confirmed, and the next start must create it.
     for n in 0..16 {
         let mut stage = Stage::new();
         came += u32::from(cut_start(&mut stage, &mut random, n / 2));
         stage.start();
     }
+
     // Then cut the power during starts on a store that holds messages.
     let mut stage = Stage::new();
     stage.live_and_lose();
     for n in 0..24 {
         came += u32::from(cut_start(&mut stage, &mut random, n / 4));
     }
+
     println!("{came} of 40 at a request that was chosen");
     assert!(came > 10, "starts were not met: {came}");
     stage.finish();
@@ -322,6 +335,7 @@ fn fail_under_load(stage: &mut Stage, fault: Fault) {
     let running = stage.run(&broker);
     stage.until_confirmed(&broker, 1000);
     stage.layer.fail(fault);
+
     let since = stage
         .layer
         .until_failed(TIMEOUT)
@@ -336,6 +350,7 @@ fn fail_under_load(stage: &mut Stage, fault: Fault) {
     );
     stage.broken(running);
     assert_eq!(ended.code, Some(70), "{}", ended.log);
+
     let last = ended.last();
     assert!(
         last.contains("the storage failed") && last.contains("start again"),
@@ -375,12 +390,14 @@ fn small_direct_writes_survive_power_cuts_and_failures() {
     let &[io_uring, _] = flush_paths() else {
         panic!("needs io_uring");
     };
+
     let mut stage = Stage::new();
     stage.producers = vec![
         Producer::new(1, "orders", 10, 200),
         Producer::new(2, "orders", 10, 2_000),
     ];
     stage.flush_path = io_uring;
+
     for (op, pages) in [
         (Faulty::Sync, Pages::Dropped),
         (Faulty::Sync, Pages::Dirty),
@@ -389,6 +406,7 @@ fn small_direct_writes_survive_power_cuts_and_failures() {
         stage.live_and_lose();
         fail_under_load(&mut stage, fault(op, "journal/", 1, pages));
     }
+
     let log = stage.start().log();
     assert!(
         log.contains("flushed through io_uring") && !log.contains("flushed by threads"),
@@ -464,6 +482,7 @@ fn a_start_on_a_failing_disk_exits_with_70_and_changes_nothing() {
         &mut stage,
         fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped),
     );
+
     for (op, path) in [
         (Faulty::Sync, ""),
         (Faulty::SyncFolder, ""),
@@ -483,6 +502,7 @@ fn a_start_on_a_failing_disk_exits_with_70_and_changes_nothing() {
         assert_eq!(ended.code, Some(70), "{op:?}: {}", ended.log);
         stage.layer.heal();
     }
+
     stage.live_and_lose();
     stage.finish();
 }

@@ -50,6 +50,7 @@ fn reload_signals_are_logged_and_the_broker_keeps_running() {
         ]);
         assert_eq!(broker.get("/readyz").0, 200);
     }
+
     broker.signal(Signal::QUIT);
     assert_eq!(broker.end().code, Some(0));
     assert!(!dir.path().join("ready.json").exists());
@@ -61,6 +62,7 @@ fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
     let name = dir.path().join("notify").display().to_string();
     let by_path = unix::SocketAddr::from_pathname(&name);
     let by_name = unix::SocketAddr::from_abstract_name(&name);
+
     for (prefix, address) in [("", by_path), ("@", by_name)] {
         let manager = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
         manager.set_read_timeout(TIMEOUT).unwrap();
@@ -69,10 +71,12 @@ fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
             let length = manager.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).into_owned()
         };
+
         let mut messages =
             std::iter::repeat_with(receive).filter(|text| !text.starts_with("EXTEND_TIMEOUT"));
         let mut command = serve(dir.path(), &SMALL);
         command.env("NOTIFY_SOCKET", format!("{prefix}{name}"));
+
         let broker = Broker::from_command(dir.path(), command).unwrap();
         assert!(
             messages
@@ -80,6 +84,7 @@ fn the_service_manager_is_notified_by_path_and_by_abstract_name() {
                 .unwrap()
                 .starts_with("READY=1\nSTATUS=ready amqp=")
         );
+
         broker.signal(Signal::TERM);
         assert_eq!(messages.next().unwrap(), "STOPPING=1\n");
         assert_eq!(broker.end().code, Some(0));
@@ -95,6 +100,7 @@ fn a_peer_cannot_forge_a_log_line() {
         command
             .args(["--log-format", format, "--log-level", "debug"])
             .env("PACKHORSE_DATA_DIR", "elsewhere");
+
         let broker = Broker::from_command(dir.path(), command).unwrap();
         broker.logged(&["WARN", "did you mean PACKHORSE_DATA__DIR?"]);
         let mut peer = Peer::connect(broker.amqp());
@@ -109,6 +115,7 @@ fn a_peer_cannot_forge_a_log_line() {
         drop(peer);
         broker.logged(&["forged"]);
         broker.signal(Signal::TERM);
+
         for line in broker.end().log.lines() {
             assert!(
                 !line.starts_with("forged")
@@ -146,6 +153,7 @@ fn a_full_disk_under_the_log_and_the_ready_file_prevents_neither_start_nor_stop(
     });
     broker.signal(Signal::TERM);
     assert_eq!(broker.end().code, Some(0));
+
     let log = fs::read_to_string(run.join("log")).unwrap();
     let lines: Vec<serde_json::Value> = log
         .lines()
@@ -180,6 +188,7 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
     let broker = start_from_shell(dir.path(), r#"ulimit -n 96; exec "$@""#);
     let mut producer = Peer::begun(broker.amqp());
     producer.sender(0, "q").until_credit();
+
     let amqp = connect_until_refused(broker.amqp(), &SASL_PROTOCOL_HEADER, &SASL_PROTOCOL_HEADER);
     let http = connect_until_refused(
         broker.http(),
@@ -197,6 +206,7 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
         "{} descriptors",
         broker.descriptors()
     );
+
     broker.logged(&["new connections", "ulimit -n"]);
     // Send enough that the store has to open several new segments.
     let message = [
@@ -204,6 +214,7 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
         &vec![1; 512 << 10],
     ]
     .concat();
+
     for delivery in 0..8 {
         assert_eq!(
             producer

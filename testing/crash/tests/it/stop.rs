@@ -59,6 +59,7 @@ impl Load {
             received,
             orderly,
         } = self;
+
         let [stop, done] = [(); 2].map(|()| leak(AtomicBool::new(false)));
         let producers = producers.into_iter().map(|mut producer| {
             std::thread::spawn(move || {
@@ -66,6 +67,7 @@ impl Load {
                 (producer, end)
             })
         });
+
         let producers = producers.collect();
         let consumer = std::thread::spawn(move || {
             let end = consumer.run(to, done, received);
@@ -110,6 +112,7 @@ impl Running {
             seen.push(end.expect_err("the broker is gone"));
             producers.push(producer);
         }
+
         let (mut consumer, end) = self.consumer.join().expect("the consumer does not panic");
         seen.push(end.expect_err("the broker is gone"));
         consumer.life += 1;
@@ -135,15 +138,18 @@ impl Running {
             end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
             producers.push(producer);
         }
+
         broker.until("the queue is empty", |broker| {
             broker.queue("orders")["depth"] == 0
         });
         self.done.store(true, Ordering::Relaxed);
+
         let (consumer, end) = self.consumer.join().expect("the consumer does not panic");
         end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
         broker.until("no file of a large message is left", |broker| {
             broker.large_files() == 0
         });
+
         let (confirmed, received, orderly) = self.load;
         Load {
             producers,
@@ -167,6 +173,7 @@ fn judge(load: Load, seed: u64) {
             .filter(|receipt| receipt.deliveries > 0)
             .count()
     };
+
     println!(
         "{sent} sent, {} confirmed, {} received, {again} of them flagged",
         books.confirmed(),
@@ -202,6 +209,7 @@ fn a_graceful_shutdown_under_load_notifies_all_clients_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--shards", "2"];
     let mut load = Load::new();
+
     for life in 0..LIVES {
         let broker = Broker::start(dir.path(), &flags);
         let before = load.confirmed.load(Ordering::Relaxed);
@@ -209,9 +217,11 @@ fn a_graceful_shutdown_under_load_notifies_all_clients_and_loses_nothing() {
         broker.until("confirms come", |_| running.confirmed() > before);
         sleep_randomly(&mut random, 1, 250);
         broker.signal(Signal::TERM);
+
         let ended = broker.end();
         assert_eq!(ended.code, Some(0), "{}", ended.log);
         assert!(ended.last().ends_with("stopped"), "{}", ended.last());
+
         let (next, seen) = running.broken();
         for broken in seen {
             match broken {
@@ -222,9 +232,11 @@ fn a_graceful_shutdown_under_load_notifies_all_clients_and_loses_nothing() {
                 other => panic!("a client was not told, it saw {other:?}"),
             }
         }
+
         load = next;
         load.orderly.push(life);
     }
+
     let broker = Broker::start(dir.path(), &flags);
     let running = load.run(broker.amqp());
     let load = running.finish(&broker);

@@ -68,6 +68,7 @@ pub(crate) fn take_all_and_judge(broker: &Broker, producer: Producer) {
         broker.queue("orders")["depth"] == 0 || consumer.is_finished()
     });
     done.store(true, Ordering::Relaxed);
+
     let (consumer, end) = consumer.join().unwrap();
     end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
     let books = Books {
@@ -76,6 +77,7 @@ pub(crate) fn take_all_and_judge(broker: &Broker, producer: Producer) {
         orderly: Vec::new(),
     };
     assert_eq!(books.judge(), Vec::<String>::new());
+
     println!(
         "{} confirmed, {} received",
         books.confirmed(),
@@ -91,9 +93,11 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
     broker.until("confirms come", |_| {
         confirmed.load(Ordering::Relaxed) > 1000
     });
+
     let pid = broker.facts()["pid"]
         .as_i64()
         .and_then(|pid| Pid::from_raw(pid as i32));
+
     // Writes beyond this limit fail, as on a broken disk. They also raise `SIGXFSZ`, which does not terminate the
     // broker.
     let none = Rlimit {
@@ -101,6 +105,7 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
         maximum: Some(4096),
     };
     prlimit(pid, Resource::Fsize, none).unwrap();
+
     let ended = broker.end();
     assert_eq!(ended.code, Some(70), "{}", ended.log);
     assert!(
@@ -108,12 +113,14 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
         "{}",
         ended.last()
     );
+
     let errors = ended
         .log
         .lines()
         .filter(|line| line.contains("ERROR"))
         .count();
     assert_eq!(errors, 1, "one line: {}", ended.log);
+
     let (producer, end) = worker.join().unwrap();
     assert!(
         matches!(end, Err(Broken::Lost(_) | Broken::Closed { .. })),
@@ -132,6 +139,7 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
     let _disk = SmallDisk::new(&data, 32);
     let filler = data.join("filler");
     std::fs::write(&filler, vec![1; 16 << 20]).unwrap();
+
     let flags = ["--set", "data.segment_bytes=1048576"];
     let broker = Broker::start(dir.path(), &flags);
     // These messages need more than the 16 MiB that are free, but fit once the filler is removed.
@@ -146,9 +154,11 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
     });
     assert!(seen < 9_000, "it all went onto a disk that is smaller");
     assert_eq!(broker.get("/healthz").0, 200, "waiting is not failing");
+
     println!("full at {seen} of 9,000");
     let alarms = broker.status()["alarms"].clone();
     assert_eq!(alarms[0]["code"], "disk-full", "{alarms}");
+
     let log_count = |broker: &Broker, text: &str| {
         broker
             .log()
@@ -161,6 +171,7 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
     });
     std::fs::remove_file(&filler).unwrap();
     broker.until("it goes on", |_| confirmed.load(Ordering::Relaxed) == 9_000);
+
     let (producer, end) = worker.join().unwrap();
     end.unwrap();
     broker.until("the operator is told", |broker| {
@@ -172,6 +183,7 @@ fn a_full_disk_pauses_confirms_until_space_is_freed() {
         1,
         "once, not at each attempt"
     );
+
     broker.kill();
     let broker = Broker::start(dir.path(), &flags);
     take_all_and_judge(&broker, producer);
@@ -187,6 +199,7 @@ fn a_start_on_a_full_disk_exits_with_70_and_states_the_space_needed() {
         .err()
         .expect("2 MiB are no room for a segment");
     assert_eq!(ended.code, Some(70), "{}", ended.log);
+
     let last = ended.last();
     assert!(
         last.contains("no space")

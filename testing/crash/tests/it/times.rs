@@ -32,6 +32,7 @@ pub(crate) fn send_delayed(to: SocketAddr) -> Instant {
             .producer("later")
             .await
             .unwrap();
+
         // Each conversion between clocks may round by a millisecond.
         let not_before = Instant::now() + DELAY - Duration::from_millis(5);
         producer

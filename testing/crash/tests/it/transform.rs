@@ -23,6 +23,7 @@ fn messages_forwarded_in_transactions_arrive_exactly_once_under_kills() {
         environment,
         life_ms: 100,
     };
+
     let figures = run(&plan).unwrap_or_else(|why| panic!("PACKHORSE_CRASH_SEED={seed}: {why}"));
     assert!(figures.is_clean(), "PACKHORSE_CRASH_SEED={seed}: {figures}");
     assert!(

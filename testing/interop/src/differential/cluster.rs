@@ -109,6 +109,7 @@ pub(super) fn lag(source: &Source) -> Duration {
     else {
         return Duration::ZERO;
     };
+
     let transfer =
         Duration::from_micros(u64::from(LARGE_BODY_BYTES) * 8) / conditions.megabits_per_second;
     transfer + 2 * (conditions.delay + conditions.flush)

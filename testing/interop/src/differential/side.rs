@@ -250,6 +250,7 @@ impl Side {
             let restart_follows = phase + 1 < phases.len();
             json!({"name": name, "steps": phases[phase], "restartFollows": restart_follows})
         });
+
         for (index, answer) in group.iter().zip(self.call("run", scripts.collect(), pace)?) {
             match answer {
                 Json::Array(values) if values.len() == runs[*index].phases[phase].len() => {
@@ -271,6 +272,7 @@ impl Side {
         let scripts = finished
             .iter()
             .map(|index| json!({"name": runs[*index].name}));
+
         for (index, answer) in finished
             .iter()
             .zip(self.call("finish", scripts.collect(), pace)?)

@@ -31,6 +31,7 @@ fn compare_frame(line: &str) -> Result<usize> {
     if encoded != bytes {
         return Err(format!("{frame:?} is encoded differently").into());
     }
+
     let ours = format!("{frame:?}")
         .replace("Some(", "")
         .replace(['_', '"'], "")

@@ -126,6 +126,7 @@ impl Rig<'_> {
                 text.trim()
             );
         }
+
         println!("{passed} passed, {failed} failed, {skipped} skipped");
         failed == 0
     }

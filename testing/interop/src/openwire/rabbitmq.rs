@@ -31,6 +31,7 @@ pub(super) fn run(rig: &Rig<'_>, client: &str) -> Outcome {
             .port()
             .to_string(),
     );
+
     let output = command.arg(rig.cache.join("rabbitmq")).output()?;
     let [out, errors] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));

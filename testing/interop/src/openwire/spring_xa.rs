@@ -25,6 +25,7 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
     let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else {
         return Ok(None);
     };
+
     let ports = [ReservedPort::any(), ReservedPort::any()];
     let log = tempfile::tempdir()?;
     let store = (mode == Mode::CoreWithStandby).then(|| database.create_database("broker"));
@@ -33,9 +34,11 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
         settings.extend(store.clone().map(|url| ("PACKHORSE_STORE__URL", url)));
         rig.broker(&settings).map_err(|error| error.to_string())
     };
+
     let mut broker = start(&ports[0])?;
     let mut takeovers = 0;
     broker.operate(&["queue", "create", "orders", "--max-deliveries", "0"])?;
+
     // Many kills in a row must not turn an order into a dead letter.
     let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
     let mut example = install::xa_example(rig.cache)?;
@@ -52,6 +55,7 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
         format!("--spring.datasource.password={PASSWORD}"),
         format!("--narayana.log-dir={}", log.path().display()),
     ]);
+
     if mode != Mode::OpenWire {
         // The checks' own class path has the Artemis starter.
         let at = example
@@ -61,6 +65,7 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
             .ok_or("the example has no class path")?
             + 1;
         example.arguments[at].extend([":", &rig.java.arguments[at]]);
+
         let standby = store
             .as_ref()
             .map(|_| format!(",tcp://{}", ports[1].address()))
@@ -73,11 +78,13 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
             ),
         ]);
     }
+
     let strike = |broker: &mut Broker| {
         if store.is_none() {
             return broker.kill_and_restart();
         }
         takeovers += 1;
+
         let port = &ports[takeovers % 2];
         std::thread::scope(|scope| {
             let standby = scope.spawn(|| start(port));
@@ -89,6 +96,7 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
                 .map(|standby| *broker = standby)
         })
     };
+
     let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills, strike)?;
     let exports = broker
         .nodes()
@@ -143,12 +151,14 @@ fn work(
             .collect();
         import(broker, "orders", &new)?;
         orders += new.len();
+
         let target = done + random.usize(20..BACKLOG / 4);
         until("progress", || {
             application
                 .check_alive()
                 .and(Ok(count("orders")? >= target))
         })?;
+
         let kills_application = kill % 3 != 1;
         let kills_broker = kill % 3 != 0;
         if kills_application {
@@ -157,12 +167,14 @@ fn work(
         if kills_broker {
             strike(broker)?;
         }
+
         in_doubt += u32::from(has_prepared(broker)?);
         if kills_application {
             drop(application);
             application = Jvm::start(example, &[])?;
         }
     }
+
     until("the last order and for recovery", || {
         application.check_alive()?;
         let (_, queue) = broker.queue("orders")?.unwrap_or_default();

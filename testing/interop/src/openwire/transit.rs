@@ -38,6 +38,7 @@ fn travel(rig: &Rig<'_>, mut first: Broker) -> Outcome {
     if !export(&second, "copies")?.iter().zip(&sent).all(is_same) {
         return Err("the import or the lane has changed a message".into());
     }
+
     rig.java(
         &bridge(rig, &second, "amqp", sent.len())?,
         &["receive", "copies"],
@@ -84,6 +85,7 @@ fn check_listing(broker: &Broker) -> Result<()> {
     if short["body"] != TEXT.1 || large["properties"]["i"] != -3 || !has_preview {
         return Err(format!("unexpected listing {page}").into());
     }
+
     Ok(broker.operate(&[
         "message",
         "show",
@@ -97,6 +99,7 @@ fn check_edit(broker: &Broker, original: &Json) -> Result<()> {
     edited["body"] = "bridle".into();
     broker.operate(&["queue", "create", "edited"])?;
     import(broker, "edited", std::slice::from_ref(&edited))?;
+
     let stored = &export(broker, "edited")?[0];
     let is_kept = ["body", "message_id", "properties", "priority"]
         .iter()

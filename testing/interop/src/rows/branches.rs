@@ -64,6 +64,7 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     open(cell, "before", 100)?;
     let names = [1, 2, 3].map(|qualifier| Xid::of(cell, qualifier));
     let mut log = Vec::new();
+
     for (number, xid) in names.iter().enumerate() {
         let from = number as u64 * SOME;
         works(cell, "before", xid, from, &to)?;
@@ -72,6 +73,7 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
             log.push(xid.clone());
         }
     }
+
     cell.counters(&[
         ("prepared_out", 2 * SOME),
         ("removing", ALL),
@@ -89,6 +91,7 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
             recovered(cell, "after")?
         ));
     }
+
     cell.counters(&[
         ("prepared_out", 2 * SOME),
         ("depth", ALL),
@@ -98,12 +101,14 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     says(cell, "after", "prepare", &names[2], NOT_THERE)?;
     says(cell, "after", "commit", &names[0], OK)?;
     says(cell, "after", "rollback", &names[1], OK)?;
+
     // As a manager asks again whose connection broke before the answer came.
     says(cell, "after", "commit", &names[0], OK)?;
     says(cell, "after", "rollback", &names[1], OK)?;
     if !recovered(cell, "after")?.is_empty() {
         return Err("branches that are decided are recovered".into());
     }
+
     consumes(cell, &to, &[(0, SOME, 0)])?;
     let queue = cell.queue.clone();
     consumes(
@@ -111,6 +116,7 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
         &queue,
         &[(SOME, SOME, 1), (2 * SOME, ALL - 2 * SOME, 1)],
     )?;
+
     for queue in [&queue, &to] {
         cell.counters_of(
             queue,
@@ -148,6 +154,7 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
         if verb == "commit" {
             says(cell, "before", "prepare", &xid, OK)?;
         }
+
         let command = json!({"do": "xa", "resource": "before", "verb": verb, "xid": xid.json()});
         let answer = cell.killed_amid(&command, delay_ms)?;
         let answered = answer.is_ok_and(|answer| answer["code"] == OK);
@@ -165,6 +172,7 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
                 "a {verb} was answered: {answered}; recovered are {found:?}"
             ));
         }
+
         let done = verb == "commit" || listed;
         if done {
             says(cell, "after", "commit", &xid, OK)?;
@@ -174,6 +182,7 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
         if !recovered(cell, "after")?.is_empty() {
             return Err(format!("{xid:?} is over, and recovered"));
         }
+
         let left = cell.depth_of(&cell.queue)?;
         let there = cell.depth_of(&to)?;
         if (left, there) != if done { (ALL - SOME, SOME) } else { (ALL, 0) } {
@@ -222,10 +231,12 @@ pub(crate) fn rollback(cell: &mut Cell<'_>) -> Check {
     starts(cell, "r", &xid, 0, OK)?;
     all_counted(&takes(cell, "r", SOME)?, 2)?;
     ends(cell, "r", &xid, FAIL, OK)?;
+
     let answer = xa(cell, "r", "prepare", Some(&xid), json!({}))?;
     if !(100..=107).contains(&code(&answer)?) {
         return Err(format!("a branch whose work failed was prepared: {answer}"));
     }
+
     close(cell, "r")?;
     let queue = cell.queue.clone();
     consumes(cell, &queue, &[(0, SOME, 3), (SOME, ALL - SOME, 0)])?;
@@ -248,11 +259,13 @@ pub(crate) fn join(cell: &mut Cell<'_>) -> Check {
     open(cell, "one", 100)?;
     open(cell, "two", 100)?;
     open_at(cell, "else", &elsewhere, 100)?;
+
     for (other, same) in [("two", true), ("one", true), ("else", false)] {
         if xa(cell, "one", "same", None, json!({"other": other}))?["same"] != same {
             return Err(format!("isSameRM of one and {other} is not {same}"));
         }
     }
+
     let xid = Xid::of(cell, 1);
     let unknown = Xid::of(cell, 2);
     starts(cell, "one", &xid, 0, OK)?;
@@ -292,6 +305,7 @@ pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
             format!("{}{last}", "80".repeat(63)),
         )
     };
+
     let all = [longest("00"), longest("01"), longest("ff")];
     for (number, xid) in all.iter().enumerate() {
         starts(cell, "r", xid, 0, OK)?;
@@ -299,6 +313,7 @@ pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
         ends(cell, "r", xid, SUCCESS, OK)?;
         says(cell, "r", "prepare", xid, OK)?;
     }
+
     for bad in [
         Xid(7, "61".repeat(65), String::new()),
         Xid(7, "61".into(), "62".repeat(65)),
@@ -307,6 +322,7 @@ pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
         starts(cell, "r", &bad, 0, INVALID)?;
         says(cell, "r", "prepare", &bad, INVALID)?;
     }
+
     let mut paged = Vec::new();
     for flags in [START_SCAN, 0, 0, END_SCAN] {
         let page = xids(&xa(cell, "r", "recover", None, json!({"flags": flags}))?)?;
@@ -315,12 +331,14 @@ pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
         }
         paged.extend(page);
     }
+
     if paged != all {
         return Err(format!("recovered are {paged:?}, prepared {all:?}"));
     }
     for xid in &all {
         says(cell, "r", "commit", xid, OK)?;
     }
+
     consumes(cell, &queue, &[(0, 3 * SOME, 0)])?;
     close(cell, "r")
 }
@@ -336,6 +354,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     for name in ["prepared", "late"] {
         xa(cell, name, "timeout", None, json!({"seconds": 8}))?;
     }
+
     works(cell, "prepared", &prepared, 0, &to)?;
     says(cell, "prepared", "prepare", &prepared, OK)?;
     starts(cell, "late", &late, 0, OK)?;
@@ -346,6 +365,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
         ("prepared_out", SOME),
         ("removing", 2 * SOME),
     ])?;
+
     // The second is over when these are there again.
     cell.counters(&[("ready", ALL - SOME), ("removing", SOME)])?;
     ends(cell, "late", &late, SUCCESS, ROLLED_BACK_TIMEOUT)?;
@@ -353,6 +373,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("prepared_out", SOME), ("depth", ALL)])?;
     says(cell, "late", "commit", &prepared, OK)?;
     consumes(cell, &to, &[(0, SOME, 0)])?;
+
     let queue = cell.queue.clone();
     consumes(
         cell,
@@ -385,6 +406,7 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
             "--who",
             "ann",
         ])?;
+
         // Decided is decided, before the manager has said a word.
         cell.counters(&[("prepared_out", 0), ("acknowledged_total", SOME)])?;
         cell.counters_of(&to, &[("prepared_in", 0), ("depth", SOME)])?;
@@ -393,6 +415,7 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
                 "{xid:?} is decided heuristically, and not recovered alone"
             ));
         }
+
         says(cell, "r", "commit", &xid, answer)?;
         says(cell, "r", "rollback", &xid, answer)?;
         says(cell, "r", "forget", &xid, OK)?;
@@ -401,6 +424,7 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
             return Err(format!("{xid:?} is forgotten, and recovered"));
         }
     }
+
     consumes(cell, &to, &[(0, SOME, 0)])?;
     let queue = cell.queue.clone();
     consumes(
@@ -566,11 +590,13 @@ fn consumes(cell: &mut Cell<'_>, queue: &str, runs: &[(u64, u64, u64)]) -> Check
     cell.call(
         json!({"do": "receiver", "session": name, "link": name, "address": queue, "prefetch": ALL}),
     )?;
+
     for (from, count, deliveries) in runs {
         let messages = cell.receive(&name, *count, "accept")?;
         in_order(&messages, *from, 1024)?;
         all_counted(&messages, *deliveries)?;
     }
+
     cell.receive_nothing(&name)?;
     cell.call(json!({"do": "close", "connection": name}))
         .map(|_| ())

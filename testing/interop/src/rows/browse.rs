@@ -71,6 +71,7 @@ fn drained(cell: &mut Cell<'_>, link: &str, available: u64) -> Check<Vec<Arrived
         messages = cell.receive(link, first, "accept")?;
         cell.call(json!({"do": "drain", "link": link}))?;
     }
+
     messages.extend(cell.receive_within(link, MANY + 100, "accept", QUIET_MS)?);
     Ok(messages)
 }

@@ -29,6 +29,7 @@ pub(crate) fn polling(cell: &mut Cell<'_>) -> Check {
         }
         packhorse_test_support::pause(std::time::Duration::from_millis(100));
     }
+
     Err(format!(
         "{MAX_POLLS} polls did not fetch {MESSAGES} messages\n{}",
         other.log_tail()

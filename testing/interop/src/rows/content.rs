@@ -33,10 +33,12 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
         .take((MANY as usize).max(distinct.len()))
         .cloned()
         .collect();
+
     let recorder = Recorder::start(cell.broker.amqp())?;
     cell.connect(([127, 0, 0, 1], recorder.port()).into(), None)?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.sender("out", "")?;
+
     let answer = cell.call(json!({"do": "send_specs", "link": "out", "messages": sent}))?;
     let count = sent.len() as u64;
     if answer["accepted"].as_u64() != Some(count) {
@@ -45,6 +47,7 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
             answer["accepted"], answer["others"]
         ));
     }
+
     cell.receiver("in", "", 100)?;
     let answer =
         cell.call(json!({"do": "receive", "link": "in", "count": count, "timeout_ms": PATIENCE_MS, "detail": true}))?;
@@ -52,6 +55,7 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
     if seen.len() as u64 != count {
         return Err(format!("{} of {count} messages came", seen.len()));
     }
+
     // All were there before the receiver was: higher priorities come first, otherwise as sent.
     let mut order: Vec<usize> = (0..sent.len()).collect();
     order
@@ -72,6 +76,7 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
             out.len()
         ));
     }
+
     for (at, out) in order.iter().zip(&out) {
         same_bytes(&into[*at], out, cell.broker.is_ours())
             .map_err(|difference| format!("message {at}, on the wire: {difference}"))?;
@@ -90,6 +95,7 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
             hex(&came.bare)
         ));
     }
+
     if sent.message_annotations != came.message_annotations {
         let sent = hex(&sent.message_annotations);
         let came = hex(&came.message_annotations);
@@ -100,10 +106,12 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
             "delivery annotations outlived their hop: {annotations:?}"
         ));
     }
+
     let field = |sections: &Sections, index: usize, default: Value| match &sections.header {
         Some(header) if header.field(index) != &Value::Null => header.field(index).clone(),
         _ => default,
     };
+
     for (index, name, default) in [
         (0, "durable", Value::Bool(false)),
         (1, "priority", Value::Number(4)),
@@ -114,12 +122,14 @@ fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
             return Err(format!("{name} {sent:?} became {came:?}"));
         }
     }
+
     match (field(&sent, 2, Value::Null), field(&came, 2, Value::Null)) {
         (Value::Number(sent), Value::Number(came)) if came <= sent => {}
         // Zero means no expiry with us; a peer may drop or keep it.
         (Value::Null | Value::Number(0), Value::Null | Value::Number(0)) => {}
         (sent, came) => return Err(format!("ttl {sent:?} became {came:?}")),
     }
+
     match field(&came, 4, Value::Number(0)) {
         Value::Number(0) => Ok(()),
         count => Err(format!("delivery-count is {count:?} at first")),
@@ -157,11 +167,13 @@ mod tests {
         assert_eq!(same_bytes(&BARE, &BARE, true), Ok(()));
         assert!(same_bytes(&durable, &BARE, true).is_err());
         assert!(same_bytes(&BARE, &[&BARE[..4], &[8]].concat(), true).is_err());
+
         let annotated = with(&[0x00, 0x53, 0x72, 0xc1, 1, 0]);
         assert!(same_bytes(&annotated, &BARE, true).is_err());
         let for_one_hop = with(&[0x00, 0x53, 0x71, 0xc1, 1, 0]);
         assert_eq!(same_bytes(&for_one_hop, &BARE, true), Ok(()));
         assert!(same_bytes(&BARE, &for_one_hop, true).is_err());
+
         let seen_before = with(&[
             0x00, 0x53, 0x70, 0xc0, 7, 5, 0x40, 0x40, 0x40, 0x40, 0x52, 1,
         ]);

@@ -12,6 +12,7 @@ pub(crate) fn auto_created(cell: &mut Cell<'_>) -> Check {
     {
         return Err(format!("before the attach the queue answers {status}"));
     }
+
     cell.open()?;
     cell.sender("out", "")?;
     if let Some((status, facts)) = cell.broker.get(&path)?
@@ -21,6 +22,7 @@ pub(crate) fn auto_created(cell: &mut Cell<'_>) -> Check {
             "after the attach the queue answers {status}: {facts}"
         ));
     }
+
     cell.send("out", Batch::of(MANY))?;
     take_all(cell, MANY, 1024).map(|_| ())
 }
@@ -41,6 +43,7 @@ fn durability(cell: &mut Cell<'_>, durable: bool) -> Check {
         durable: Some(durable),
         ..Batch::of(MANY)
     })?;
+
     for message in take_all(cell, MANY, 1024)? {
         if message.durable != durable {
             return Err(format!(
@@ -78,6 +81,7 @@ pub(crate) fn unsettled(cell: &mut Cell<'_>) -> Check {
     cell.sender("out", "unsettled")?;
     cell.send("out", Batch::of(MANY))?;
     cell.receiver("in", "unsettled", MANY)?;
+
     let messages = cell.receive("in", MANY, "hold")?;
     in_order(&messages, 0, 1024)?;
     cell.counters(&[
@@ -103,6 +107,7 @@ pub(crate) fn in_flight(cell: &mut Cell<'_>) -> Check {
         },
     )?;
     cell.receiver("in", "", COUNT)?;
+
     let messages = cell.receive("in", COUNT, "hold")?;
     in_order(&messages, 0, 64)?;
     cell.counters(&[("acquired", COUNT), ("ready", 0), ("acknowledged_total", 0)])?;

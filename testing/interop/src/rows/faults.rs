@@ -58,6 +58,7 @@ pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
     cell.broker.kill_and_restart()?;
     cell.client.reset()?;
     cell.open()?;
+
     let kept = if cell.kind.says_not_durable() || !cell.broker.is_ours() {
         MANY
     } else {
@@ -65,6 +66,7 @@ pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
     };
     cell.counters(&[("ready", kept), ("depth", kept)])?;
     cell.receiver("in", "", 100)?;
+
     let messages = cell.receive("in", kept, "accept")?;
     in_order(&messages, 0, 1024)?;
     cell.receive_nothing("in")?;
@@ -85,6 +87,7 @@ pub(crate) fn kill_duplicate_id(cell: &mut Cell<'_>) -> Check {
     cell.fill(all)?;
     cell.fill(all)?;
     cell.receiver("in", "", 100)?;
+
     let messages = cell.receive("in", MANY + 10, "accept")?;
     in_order(&messages, 0, 1024)?;
     cell.receive_nothing("in")?;
@@ -103,6 +106,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
             ..Batch::of(COUNT)
         },
     );
+
     command["progress"] = json!(MANY);
     let broker = &mut *cell.broker;
     let answer = cell.client.call_with(&command, &mut |event| {
@@ -112,6 +116,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
             Ok(())
         }
     })?;
+
     let confirmed: BTreeSet<i64> = answer["confirmed"]
         .as_array()
         .into_iter()
@@ -124,10 +129,12 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
             confirmed.len()
         ));
     }
+
     cell.broker.restart()?;
     cell.client.reset()?;
     cell.open()?;
     cell.receiver("in", "", 1000)?;
+
     let path = format!("/api/v1/queues/{}", cell.queue);
     let mut left = cell
         .broker
@@ -135,6 +142,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
         .and_then(|(_, facts)| facts["depth"].as_u64());
     let mut last = -1;
     let mut missing = confirmed.clone();
+
     while left != Some(0) {
         // Somebody else's broker does not tell how many there are: then silence is the end.
         let messages =
@@ -142,6 +150,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
         if messages.is_empty() {
             break;
         }
+
         left = left.map(|left| left - messages.len() as u64);
         for message in messages {
             if message.number <= last {
@@ -152,6 +161,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
             missing.remove(&last);
         }
     }
+
     match missing.first() {
         None => Ok(()),
         Some(first) => Err(format!(
@@ -173,6 +183,7 @@ pub(crate) fn kill_unsettled(cell: &mut Cell<'_>) -> Check {
     cell.client.reset()?;
     cell.open()?;
     cell.receiver("second", "", 100)?;
+
     let messages = cell.receive("second", MANY, "accept")?;
     in_order(&messages, 0, 1024)?;
     if cell.broker.is_ours() {

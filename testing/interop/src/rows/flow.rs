@@ -30,6 +30,7 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
     cell.sender("out", "")?;
     cell.send("out", Batch::of(MANY))?;
     cell.receiver("in", "", 0)?;
+
     let mut messages = Vec::new();
     if cell.kind.grants_credit() {
         cell.call(json!({"do": "credit", "link": "in", "count": MANY + 100}))?;
@@ -40,6 +41,7 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
         };
         messages = cell.receive("in", first, "accept")?;
     }
+
     cell.call(json!({"do": "drain", "link": "in"}))?;
     // JMS drains at each receive, so there the exact number is asked for.
     let asked = if cell.kind.grants_credit() {
@@ -54,6 +56,7 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
             messages.len()
         ));
     }
+
     in_order(&messages, 0, 1024)?;
     cell.counters(&[
         ("ready", 0),
@@ -74,6 +77,7 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
         cell.receive_nothing("in")?;
         cell.call(json!({"do": "credit", "link": "in", "count": 1}))?;
     }
+
     let messages = cell.receive("in", 1, "accept")?;
     in_order(&messages, MANY, 1024)?;
     cell.counters_at_rest(MANY + 1)
@@ -85,6 +89,7 @@ pub(crate) fn prefetch(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
     cell.receiver("in", "", AHEAD)?;
+
     let ahead = if cell.kind.prefetch_waits_for_the_application() {
         AHEAD
     } else {
@@ -135,6 +140,7 @@ fn many(cell: &mut Cell<'_>, sessions: &[String]) -> Check {
         cell.call(json!({"do": "sender", "session": session, "link": format!("out{number}"), "address": address}))?;
         cell.call(json!({"do": "receiver", "session": session, "link": format!("in{number}"), "address": address, "prefetch": 5}))?;
     }
+
     for number in 0..sessions.len() {
         cell.send(
             &format!("out{number}"),
@@ -144,10 +150,12 @@ fn many(cell: &mut Cell<'_>, sessions: &[String]) -> Check {
             },
         )?;
     }
+
     for number in 0..sessions.len() {
         let messages = cell.receive(&format!("in{number}"), each, "accept")?;
         in_order(&messages, number as u64 * each, 1024)?;
     }
+
     for number in 0..sessions.len() {
         let counters = [
             ("depth", 0),

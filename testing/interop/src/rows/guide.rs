@@ -25,6 +25,7 @@ pub(crate) fn example(cell: &mut Cell<'_>) -> Check {
     if !guide.contains(&format!("```text\n{first}```")) {
         return Err(format!("the guide does not show this output:\n{first}"));
     }
+
     cell.broker.operate(&[
         "send",
         "topic://prices",
@@ -33,6 +34,7 @@ pub(crate) fn example(cell: &mut Cell<'_>) -> Check {
         &cell.broker.amqp().to_string(),
     ])?;
     cell.broker.kill_and_restart()?;
+
     let second = run(&recipe, cell)?;
     if second.contains("subscription: while away") {
         Ok(())
@@ -51,13 +53,16 @@ fn run(recipe: &Recipe, cell: &Cell<'_>) -> Check<String> {
             .stdin(Stdio::null())
             .stdout(output.reopen()?)
             .spawn()?;
+
         let deadline = Instant::now() + TIMEOUT;
         while process.try_wait()?.is_none() && Instant::now() < deadline {
             packhorse_test_support::pause(Duration::from_millis(20));
         }
+
         process.kill()?;
         Ok((process.wait()?, fs::read_to_string(output)?))
     };
+
     let (status, output) = run().map_err(|error| format!("{}: {error}", recipe.program))?;
     if status.success() {
         Ok(output)
@@ -78,6 +83,7 @@ mod tests {
             .unwrap();
             text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
         };
+
         let examples = [
             "java/src/main/java/example/Application.java",
             "java/src/main/java/example/Listeners.java",
@@ -86,6 +92,7 @@ mod tests {
             "go/main.go",
         ]
         .map(|path| read(&format!("examples/{path}")));
+
         for block in read("guides/clients.md").split("```").skip(1).step_by(2) {
             let (language, code) = block.split_once('\n').unwrap();
             assert!(

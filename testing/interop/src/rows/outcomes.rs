@@ -31,6 +31,7 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.fill(Batch::of(MANY))?;
     cell.receiver_with_credit("in", MANY)?;
+
     let messages = cell.receive("in", MANY, "reject")?;
     in_order(&messages, 0, 1024)?;
     cell.counters(&[
@@ -51,10 +52,12 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
             messages.len()
         ));
     }
+
     in_order(&messages, 0, 1024)?;
     for message in &messages {
         same_body(message, 1024)?;
     }
+
     if cell.broker.is_ours() {
         for payload in delivered(&recorder)?.iter().skip(before) {
             let annotations = wire::sections(payload)?.message_annotations;
@@ -65,6 +68,7 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
             if !matches!(&reason, Value::Text(text) if !text.is_empty()) {
                 return Err(format!("a dead letter without its reason: {annotations:?}"));
             }
+
             if origin != Value::Text(cell.queue.clone()) {
                 return Err(format!(
                     "a dead letter says it came from {origin:?}, not {}",

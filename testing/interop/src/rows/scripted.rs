@@ -35,6 +35,7 @@ pub(crate) fn check(cell: &mut Cell<'_>, listener: &str, websocket: bool) -> Che
             "name": cell.queue, "count": MANY,
         }))
     };
+
     run(cell, "send")?;
     cell.broker.kill_and_restart()?;
     run(cell, "receive")?;

@@ -36,6 +36,7 @@ pub(crate) fn tls_external(cell: &mut Cell<'_>) -> Check {
         command["key"] = json!(files.key);
         command
     });
+
     // Without a usable mechanism, each client reports something else.
     if cell.call(wrong).is_ok() {
         return Err("the certificate of an unknown user was accepted".into());
@@ -67,6 +68,7 @@ fn with_password(cell: &mut Cell<'_>, scheme: &str, mechanism: &str) -> Check {
     let mut command = connect(cell, &ca, scheme, mechanism)?;
     command["user"] = json!(USER);
     command["password"] = json!("wrong");
+
     let expected = match cell.kind {
         Kind::QpidJms => "JMSSecurityException",
         Kind::Proton | Kind::Rhea => "amqp:unauthorized-access",
@@ -81,6 +83,7 @@ fn with_password(cell: &mut Cell<'_>, scheme: &str, mechanism: &str) -> Check {
             ));
         }
     }
+
     command["password"] = json!(PASSWORD);
     exchange(cell, command)
 }
@@ -98,6 +101,7 @@ fn exchange(cell: &mut Cell<'_>, connect: Json) -> Check {
         take_all(cell, count, size)?;
         cell.detach("in")?;
     }
+
     cell.call(json!({"do": "close", "connection": "c"}))
         .map(drop)
 }

@@ -18,6 +18,7 @@ pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
     let queue = queue.as_str();
     witness(cell, queue)?;
     cell.sender("out", "")?;
+
     let mut sent = 0;
     for count in [SOME, SOME / 2] {
         declare(cell, "t")?;
@@ -38,6 +39,7 @@ pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
         ])?;
         cell.receive_nothing("seen")?;
         commit(cell, "t")?;
+
         let messages = cell.receive("seen", count, "accept")?;
         in_order(&messages, sent, 1024)?;
         all_counted(&messages, 0)?;
@@ -76,6 +78,7 @@ pub(crate) fn send_abort(cell: &mut Cell<'_>) -> Check {
         },
     )?;
     commit(cell, "t")?;
+
     let messages = cell.receive("seen", SOME / 2, "accept")?;
     in_order(&messages, SOME, 1024)?;
     cell.receive_nothing("seen")?;
@@ -88,11 +91,13 @@ pub(crate) fn send_large(cell: &mut Cell<'_>) -> Check {
     let queue = cell.queue.clone();
     witness(cell, &queue)?;
     cell.sender("out", "")?;
+
     let batches = [(0, 3, 1 << 20), (3, 2, 10 << 20)].map(|(from, count, size)| Batch {
         from,
         size,
         ..Batch::of(count)
     });
+
     for ending in [abort, commit] {
         declare(cell, "t")?;
         for batch in batches {
@@ -107,12 +112,14 @@ pub(crate) fn send_large(cell: &mut Cell<'_>) -> Check {
         ending(cell, "t")?;
         cell.counters(&[("staged", 0)])?;
     }
+
     for Batch {
         from, count, size, ..
     } in batches
     {
         in_order(&cell.receive("seen", count, "accept")?, from, size)?;
     }
+
     cell.receive_nothing("seen")?;
     cell.counters_at_rest(5)
 }
@@ -123,6 +130,7 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
     let queue = cell.queue.clone();
     witness(cell, &queue)?;
     cell.sender("out", "settled")?;
+
     for (from, ending) in [
         (0, abort as fn(&mut Cell<'_>, &str) -> Check),
         (SOME, commit),
@@ -141,6 +149,7 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
         ending(cell, "t")?;
         cell.counters(&[("staged", 0)])?;
     }
+
     in_order(&cell.receive("seen", SOME, "accept")?, SOME, 1024)?;
     cell.receive_nothing("seen")?;
     cell.counters_at_rest(SOME)
@@ -156,6 +165,7 @@ pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     cell.fill(Batch::of(3 * EACH))?;
     cell.receiver_with_credit("in", 3 * EACH)?;
+
     for ending in [abort, commit] {
         declare(cell, "t")?;
         said(cell, EACH)?;
@@ -170,11 +180,13 @@ pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
             cell.call(json!({"do": "credit", "link": "in", "count": 3 * EACH}))?;
         }
     }
+
     cell.counters(&[
         ("depth", 2 * EACH),
         ("dead_lettered_total", EACH),
         ("acknowledged_total", 0),
     ])?;
+
     let messages = cell.receive("in", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
     // What an abort gives back was seen.
@@ -215,6 +227,7 @@ pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
             cell.counters(&[("ready", SOME), ("removing", 0), ("acquired", 0)])?;
         }
     }
+
     // The commit leaves with the link what was not decided.
     cell.counters(&[
         ("ready", SOME - TAKEN),
@@ -242,6 +255,7 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     cell.call(json!({"do": "session", "connection": "c", "session": "plain"}))?;
     cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": queue}))?;
     cell.receiver_with_credit("in", SOME)?;
+
     let mut done = 0;
     for settled in [true, false] {
         cell.send(
@@ -251,6 +265,7 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
                 ..Batch::of(SOME)
             },
         )?;
+
         for (count, ending) in [(0, "abort"), (1, "abort"), (2, "commit")] {
             declare_so(cell, "t", settled)?;
             let messages = cell.receive("in", SOME, "hold")?;
@@ -258,6 +273,7 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
             all_counted(&messages, count)?;
             cell.call(json!({"do": "settle", "link": "in", "outcome": "accept", "txn": "t"}))?;
             cell.counters(&[("ready", 0), ("depth", SOME), ("acknowledged_total", done)])?;
+
             if ending == "abort" {
                 // A consumer with credit would get them at once, which is right too: the counters are asked first.
                 abort(cell, "t")?;
@@ -269,10 +285,12 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
             } else {
                 commit(cell, "t")?;
             }
+
             if cell.kind.grants_credit() {
                 cell.call(json!({"do": "credit", "link": "in", "count": SOME}))?;
             }
         }
+
         done += SOME;
         cell.counters_at_rest(done)?;
     }
@@ -288,12 +306,14 @@ pub(crate) fn rollback_order(cell: &mut Cell<'_>) -> Check {
     cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": queue}))?;
     cell.send("fill", Batch::of(SOME))?;
     cell.receiver("in", "", SOME / 2)?;
+
     for seen in [SEEN, 2 * SEEN, SEEN] {
         declare(cell, "t")?;
         in_order(&receive_in(cell, "in", "t", seen)?, 0, 1024)?;
         abort(cell, "t")?;
         cell.counters(&[("removing", 0), ("depth", SOME), ("acknowledged_total", 0)])?;
     }
+
     declare(cell, "t")?;
     let messages = receive_in(cell, "in", "t", SOME)?;
     in_order(&messages, 0, 1024)?;
@@ -313,6 +333,7 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": from}))?;
     cell.send("fill", Batch::of(SOME))?;
     witness(cell, &to)?;
+
     let session = if cell.kind.transactions_are_of_one_session() {
         "s"
     } else {
@@ -320,6 +341,7 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     };
     cell.call(json!({"do": "sender", "session": session, "link": "out", "address": to}))?;
     cell.receiver_with_credit("in", SOME)?;
+
     for count in [0, 1] {
         declare(cell, "t")?;
         let messages = receive_in(cell, "in", "t", SOME)?;
@@ -328,6 +350,7 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
         send_in(cell, "out", "t", Batch::of(SOME))?;
         cell.counters_of(&to, &[("staged", SOME), ("depth", 0)])?;
         cell.counters(&[("removing", SOME), ("depth", SOME)])?;
+
         if count == 0 {
             abort(cell, "t")?;
             cell.counters(&[("removing", 0), ("depth", SOME)])?;
@@ -340,6 +363,7 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
             commit(cell, "t")?;
         }
     }
+
     in_order(&cell.receive("seen", SOME, "accept")?, 0, 1024)?;
     cell.counters_at_rest(SOME)?;
     cell.counters_of(
@@ -362,6 +386,7 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
     cell.receiver_with_credit("in", 4 * EACH)?;
     declare(cell, "lost")?;
     declare(cell, "kept")?;
+
     for (number, txn) in ["lost", "kept", "lost", "kept"].into_iter().enumerate() {
         let from = number as u64 * EACH;
         in_order(&receive_in(cell, "in", txn, EACH)?, from, 1024)?;
@@ -377,6 +402,7 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
             )?;
         }
     }
+
     cell.counters(&[("removing", 4 * EACH), ("depth", 4 * EACH)])?;
     abort(cell, "lost")?;
     commit(cell, "kept")?;
@@ -386,11 +412,13 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
         ("acknowledged_total", 2 * EACH),
     ])?;
     cell.receiver("again", "", 2 * EACH)?;
+
     for from in [0, 2 * EACH] {
         let messages = cell.receive("again", EACH, "accept")?;
         in_order(&messages, from, 1024)?;
         all_counted(&messages, 1)?;
     }
+
     cell.counters_at_rest(4 * EACH)?;
     if cell.kind.sends_in_transactions() {
         witness(cell, &to)?;
@@ -451,6 +479,7 @@ fn rolled_back_by(cell: &mut Cell<'_>, end: impl FnOnce(&mut Cell<'_>) -> Check)
         send_in(cell, "out", "t", Batch::of(SOME))?;
         cell.counters_of(&to, &[("staged", SOME)])?;
     }
+
     cell.counters(&[("removing", SOME), ("depth", SOME), ("ready", 0)])?;
     end(cell)?;
     cell.counters(&[
@@ -472,6 +501,7 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
     declare(cell, "over")?;
     commit(cell, "over")?;
     declare(cell, "open")?;
+
     for txn in ["forged", "over"] {
         if cell.kind.sends_in_transactions() {
             let answer = send_answered(cell, "out", txn, Batch::of(1));
@@ -484,12 +514,14 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
                     .reads_no_outcome_outside_a_transaction()
                     .is_some_and(|says| error.contains(says)),
             };
+
             if !refused {
                 return Err(format!(
                     "a message sent in a transaction that is {txn} was answered {answer:?}"
                 ));
             }
         }
+
         if cell.kind.discharges_any_id() {
             refused(
                 cell,
@@ -502,12 +534,14 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
                 UNKNOWN,
             )?;
         }
+
         let link = format!("in.{txn}");
         cell.receiver_with_credit(&link, 1)?;
         receive_in(cell, &link, txn, 1)?;
         let next = json!({"do": "receive", "link": link, "count": 1, "timeout_ms": PATIENCE_MS, "settle": "accept"});
         refused(cell, next, UNKNOWN)?;
     }
+
     commit(cell, "open")?;
     cell.counters(&[
         ("staged", 0),
@@ -533,6 +567,7 @@ pub(crate) fn kill(cell: &mut Cell<'_>) -> Check {
     {
         return Err("a commit at a broker that is dead was answered".into());
     }
+
     cell.broker.restart()?;
     cell.client.reset()?;
     cell.open()?;
@@ -543,6 +578,7 @@ pub(crate) fn kill(cell: &mut Cell<'_>) -> Check {
     };
     cell.counters(&[("ready", SOME / 2), ("depth", SOME / 2), ("removing", 0)])?;
     cell.receiver("again", "", SOME)?;
+
     let messages = cell.receive("again", SOME / 2, "accept")?;
     in_order(&messages, SOME / 2, 1024)?;
     all_counted(&messages, 1)?;
@@ -563,6 +599,7 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
         let to = format!("{}.to", cell.queue);
         transacted(cell)?;
         cell.call(json!({"do": "session", "connection": "c", "session": "plain"}))?;
+
         let from = cell.queue.clone();
         cell.call(json!({"do": "sender", "session": "plain", "link": "fill", "address": from}))?;
         cell.send("fill", Batch::of(SOME))?;
@@ -573,6 +610,7 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
             cell.call(json!({"do": "sender", "session": "s", "link": "out", "address": to}))?;
             send_in(cell, "out", "t", Batch::of(SOME))?;
         }
+
         let answered = cell
             .killed_amid(
                 &json!({"do": "discharge", "txn": "t", "fail": false}),
@@ -581,6 +619,7 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
             .is_ok();
         cell.broker.restart()?;
         cell.client.reset()?;
+
         let left = cell.depth_of(&from)?;
         let there = cell.depth_of(&to)?;
         let moved = if cell.kind.sends_in_transactions() {
@@ -588,6 +627,7 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
         } else {
             0
         };
+
         let all = (left, there) == (0, moved);
         let nothing = (left, there) == (SOME, 0);
         if !(all || nothing && !answered) {
@@ -618,6 +658,7 @@ pub(crate) fn kill_outcomes(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.counters(&[("depth", 2 * EACH), ("ready", 2 * EACH), ("removing", 0)])?;
     cell.receiver("again", "", 2 * EACH)?;
+
     let messages = cell.receive("again", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
     // What was released comes first; both may have been given out once more, behind the commit.
@@ -630,6 +671,7 @@ pub(crate) fn kill_outcomes(cell: &mut Cell<'_>) -> Check {
             wrong.number
         ));
     }
+
     cell.receive_nothing("again")?;
     cell.receiver_of("DLQ", "dead", "", EACH)?;
     in_order(&cell.receive("dead", EACH, "accept")?, 0, 1024)
@@ -653,6 +695,7 @@ pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
     cell.call(command)?;
     cell.call(json!({"do": "session", "connection": "c", "session": "s"}))?;
     cell.call(json!({"do": "coordinator", "session": "s", "link": "coordinator"}))?;
+
     let to = half_way(cell)?;
     cell.broker.kill_and_restart()?;
     proxy.aim(cell.broker.amqp());
@@ -661,6 +704,7 @@ pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
         json!({"do": "discharge", "txn": "t", "fail": false}),
         "TransactionRolledBackException",
     )?;
+
     // The witness sees the broker without what the client believes; its own connection does not come back by itself.
     witness_as(cell, "after", &to)?;
     in_order(&cell.receive("after", SOME / 2, "accept")?, 0, 1024)?;
@@ -699,6 +743,7 @@ fn half_way(cell: &mut Cell<'_>) -> Check<String> {
     cell.send("fill", Batch::of(SOME))?;
     cell.call(json!({"do": "sender", "session": "s", "link": "out", "address": to}))?;
     cell.receiver_with_credit("in", SOME)?;
+
     for from in [0, SOME / 2] {
         declare(cell, "t")?;
         in_order(&receive_in(cell, "in", "t", SOME / 2)?, from, 1024)?;
@@ -713,10 +758,12 @@ fn half_way(cell: &mut Cell<'_>) -> Check<String> {
                 },
             )?;
         }
+
         if from == 0 {
             commit(cell, "t")?;
         }
     }
+
     cell.counters(&[("removing", SOME / 2), ("acknowledged_total", SOME / 2)])?;
     if cell.kind.sends_in_transactions() {
         cell.counters_of(&to, &[("staged", SOME / 2), ("ready", SOME / 2)])?;

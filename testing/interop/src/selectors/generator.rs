@@ -198,6 +198,7 @@ impl Generator<'_> {
             "i LIKE '1'",
             "b <> 1",
         ]);
+
         // False, or unknown without the property.
         let is_rewritten = self.explicit.contains(&Rule::UnlikeTypes) && !text.contains(" IN ");
         if is_rewritten {

@@ -26,6 +26,7 @@ pub(crate) fn compare(java: &Recipe) -> Result<bool, Box<dyn Error>> {
                 .map(|(message, selector)| format!("{selector}{message}\n"))
                 .collect::<String>(),
         )?;
+
         let mut results = output.lines();
         let agreeing = differing
             .extract_if(.., |(_, ours)| results.next() == Some(ours))
@@ -37,10 +38,12 @@ pub(crate) fn compare(java: &Recipe) -> Result<bool, Box<dyn Error>> {
             ))
         );
     }
+
     for (seed, ours) in &differing {
         let (message, selector) = generate(*seed, &[]);
         println!("FAILED: only Packhorse gives {ours} for {selector} on{message}");
     }
+
     let failed = differing.len();
     println!("{CASES} selectors, {failed} unexplained differences");
     println!(

@@ -86,6 +86,7 @@ impl Campaign {
             done: 0,
             broken: None,
         };
+
         let shared = Shared {
             campaign: self,
             path,
@@ -216,6 +217,7 @@ fn describe(failure: &Failure, commit: &str) -> String {
         failure.breach,
         failure.replay()
     );
+
     for fault in failure.faults.iter().flatten() {
         text.push_str(&format!(
             "\n    {:>6} {:>10} µs {} {}",
@@ -356,6 +358,7 @@ fn shrink_faults(
             false
         }
     };
+
     let found = if fails(&numbers) {
         Some(shrink::shrink(numbers, MAX_SHRINK_RUNS, fails))
     } else {

@@ -90,6 +90,7 @@ impl Outcome {
         );
         write_totals(&mut text, &self.totals);
         write_counts(&mut text, &self.hits, &self.cells);
+
         for Occurred {
             number,
             at_us,
@@ -99,6 +100,7 @@ impl Outcome {
         {
             let _written = writeln!(text, "fault {number} {at_us} {} {host}", kind.name());
         }
+
         for breach in &self.breaches {
             let _written = writeln!(
                 text,
@@ -107,6 +109,7 @@ impl Outcome {
                 breach.what.replace('\n', "⏎")
             );
         }
+
         text.push_str("end\n");
         text
     }
@@ -201,6 +204,7 @@ mod tests {
             kind: Kind::FlipBody,
             host: "n1".into(),
         });
+
         let text = outcome.write();
         let text = text.strip_suffix("end\n").expect("the last line");
         assert_eq!(Outcome::read(text), Some(outcome));

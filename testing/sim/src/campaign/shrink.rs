@@ -24,6 +24,7 @@ pub(crate) fn shrink(
                 break;
             }
         }
+
         match smaller {
             Some(without) => {
                 kept = without;

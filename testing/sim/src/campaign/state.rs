@@ -238,6 +238,7 @@ mod tests {
             state.add(&outcome(seed));
             assert!(state.is_done(seed));
         }
+
         assert_eq!(state.done, BTreeMap::from([(1, 2), (5, 7), (9, 9)]));
         assert_eq!((state.seeds(), state.ranges().as_str()), (6, "1–2, 5–7, 9"));
         assert!(!state.is_done(3) && !state.is_done(8) && !state.is_done(10));
@@ -260,6 +261,7 @@ mod tests {
             kind: Kind::Kill,
             host,
         };
+
         let breach = Breach::new("I1", "I1 lost: x\n  sent a:1".into());
         state.failures.push(Failure {
             seed: 4,

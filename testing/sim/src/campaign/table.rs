@@ -59,6 +59,7 @@ pub(crate) fn gaps(
                 kind.name()
             ));
         }
+
         if cells[kind as usize].iter().all(|count| *count == 0) {
             gaps.push(format!(
                 "blind: no entry changed its state during {}",
@@ -79,6 +80,7 @@ pub(crate) fn gaps(
                 | Event::DecideRetain
                 | Event::RetainInterrupted
         );
+
         if count == 0 && is_required(event) && !is_scripted_only {
             gaps.push(format!(
                 "blind: no entry in state {state:?} ever took {event:?}"

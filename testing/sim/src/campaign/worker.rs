@@ -34,6 +34,7 @@ pub fn work() -> std::io::Result<()> {
             }
         }
     });
+
     let mut out = std::io::stdout().lock();
     for line in std::io::stdin().lock().lines() {
         let line = line?;
@@ -42,6 +43,7 @@ pub fn work() -> std::io::Result<()> {
                 "a worker does not understand `{line}`"
             )));
         };
+
         let _watched = begin.send(true);
         let before = cpu_us();
         let verdict = trial(&settings);
@@ -143,6 +145,7 @@ impl Worker {
             None => format!("{seed}\n"),
             Some(faults) => format!("{seed} {}\n", list(faults)),
         };
+
         // If the worker has exited, the write fails and the read below sees the end of its output.
         let _written = child
             .stdin
@@ -150,6 +153,7 @@ impl Worker {
             .expect("it is piped")
             .write_all(line.as_bytes());
         let mut text = String::new();
+
         loop {
             let before = text.len();
             if out.read_line(&mut text)? == 0 {
@@ -161,6 +165,7 @@ impl Worker {
                 };
                 return Ok(Outcome::aborted(seed, why));
             }
+
             if &text[before..] == "end\n" {
                 text.truncate(before);
                 let reported = Outcome::read(&text).filter(|outcome| outcome.seed == seed);
@@ -203,6 +208,7 @@ mod tests {
             ..Settings::new(12)
         };
         assert_eq!(parse_request(&format!("12 {}", list(&[3, 17]))), Some(few));
+
         let none = Settings {
             faults: Some(vec![]),
             ..Settings::new(12)

@@ -40,6 +40,7 @@ pub(super) fn draw(settings: &Settings) -> Plan {
             cluster.seeds = vec![address_of(1)];
         }
     }
+
     let mut reserve: Vec<Fault> = (0..draw.range(2, 6) as u32)
         .map(|number| fault(&mut draw, number, count, FAULTS_US, weight))
         .collect();
@@ -50,6 +51,7 @@ pub(super) fn draw(settings: &Settings) -> Plan {
             .is_none_or(|kept| kept.contains(&fault.number))
     });
     reserve.sort_by_key(|fault| std::cmp::Reverse((fault.at_us, fault.number)));
+
     let (clients, topics, faults, actions) = Default::default();
     Plan {
         hosts,

@@ -69,11 +69,13 @@ impl Topology {
             .map(|name| format!("{SHARED_PREFIX}{name}"))
             .collect();
         let return_delay_ms = [0, 20, 200, 1_000][draw.below(4)];
+
         for (host, setup) in hosts.iter_mut().enumerate() {
             setup.queues.clone_from(&queues);
             setup.node.network.lanes.return_delay_ms = return_delay_ms;
             setup.node.network.cluster = (self == Topology::Cluster).then(|| cluster_member(host));
         }
+
         let last = hosts.len() - 1;
         if self == Topology::Cluster {
             hosts[last].joins_at_us = if draw.chance(60) {
@@ -83,12 +85,14 @@ impl Topology {
             };
             return;
         }
+
         let mut edges: Vec<_> = (0..last)
             .map(|from| (from, from + 1 + draw.below(last - from)))
             .collect();
         if self != Topology::Pipeline && !edges.contains(&(0, last)) && draw.chance(50) {
             edges.push((0, last));
         }
+
         for (from, to) in edges {
             let (dialer, peer, direction) = if draw.chance(60) {
                 (from, to, BridgeDirection::Push)
@@ -117,6 +121,7 @@ impl Topology {
         } else {
             [0, 20, 60][draw.below(3)]
         };
+
         for client in clients {
             match &mut client.role {
                 Role::Consume(consumer) if consumer.takes_ordinary_messages() => {

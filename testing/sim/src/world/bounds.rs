@@ -36,6 +36,7 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
     let mut filter = LaneFilter::default();
     let elapsed_ms = (world.now_us - since_us).div_ceil(1_000);
     filter.queue = Some(queue.to_owned());
+
     // There is no reply within the turn if mail between shards is slow.
     let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else {
         return true;
@@ -43,6 +44,7 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
     let Reply::Network(NetworkReply::Lanes { lanes, .. }) = reply else {
         panic!("not a list of lanes: {reply:?}")
     };
+
     lanes.iter().any(|lane| {
         !lane.outgoing
             && lane
@@ -63,6 +65,7 @@ impl World {
             .people
             .iter()
             .any(|person| person.protocol != Protocol::Amqp);
+
         for (host, name) in self.operators.limited.clone() {
             // A graceful shutdown stores waiting pre-settled messages regardless of the limit.
             if self.hosts[host]
@@ -72,10 +75,12 @@ impl World {
             {
                 continue;
             }
+
             let key = (host, self.hosts[host].starts, name.clone());
             let Some(queue) = self.queue(host, &name) else {
                 continue;
             };
+
             let limits = queue.settings.limits;
             let count = queue.counters.depth + queue.counters.staged;
             let before = previous
@@ -84,6 +89,7 @@ impl World {
             let first_count = before.map_or(count, |reading| reading.first_count);
             let is_bounded =
                 limits.on_full == OnFull::Reject || limits.on_full == OnFull::Block && !overflows;
+
             if let (Some(before), Some(max)) = (before, limits.max_messages)
                 && is_bounded
                 && count > before.count.max(2 * max)
@@ -104,6 +110,7 @@ impl World {
                     self.breaches.push(Breach::new("audit", text));
                 }
             }
+
             self.operators.readings.insert(
                 key,
                 Reading {

@@ -91,6 +91,7 @@ impl Director {
         else {
             return false;
         };
+
         director.operator.read_replies(world);
         director
             .replacement
@@ -101,11 +102,13 @@ impl Director {
         {
             set_links(world, &links, false);
         }
+
         if let Some(stage) = director.advance(world) {
             world.note(|_| format!("the cluster enters the stage {stage:?}"));
             director.stage = stage;
             director.since_us = world.now_us;
         }
+
         world.books.cluster.is_sending = matches!(director.stage, Stage::Faults | Stage::Calm(_))
             || director.partition.is_some();
         world.director = Some(director);
@@ -138,6 +141,7 @@ impl Director {
                 for fault in world.faults.iter_mut() {
                     fault.at_us += world.now_us;
                 }
+
                 world.arm_fault();
                 Some(Stage::Faults)
             }
@@ -161,6 +165,7 @@ impl Director {
                     );
                     world.breaches.push(Breach::new("liveness", what));
                 }
+
                 oracle.end_quiet_period(world.now_us);
                 Some(Stage::Reconnecting)
             }
@@ -197,6 +202,7 @@ impl Director {
         while draw.chance(30) {
             self.operator.change(world, draw);
         }
+
         if draw.chance(10) {
             disconnect(world, |person| {
                 matches!(person.role, Role::Subscribe(_) | Role::Publish(_)) && draw.chance(50)
@@ -205,6 +211,7 @@ impl Director {
         if self.replacement.is_none() && draw.chance(2) {
             self.replacement = Some(Replacement::new(draw.below(count)));
         }
+
         if self.partition.is_none() && draw.chance(6) {
             // Some partitions outlast the timeouts of requests between nodes.
             let us = if draw.chance(if self.rule == Rule::ClientId { 20 } else { 3 }) {
@@ -370,6 +377,7 @@ impl Request {
                 .commands
                 .push((ShardId(id as u16 % shards), id, command));
         }
+
         world.want_turn(host, 1);
         Request {
             id,
@@ -387,6 +395,7 @@ impl Request {
         {
             return Poll::Pending;
         }
+
         world.note(|_| {
             format!(
                 "operator hears of {}: {:.300}",

@@ -102,6 +102,7 @@ impl World {
                 start,
             },
         );
+
         let kind = Kind::ALL
             .into_iter()
             .find(|kind| name.split('#').next() == Some(kind.name()));
@@ -226,6 +227,7 @@ impl World {
                 && !socket.left
                 && !socket.closing
         };
+
         let is_busy = |stream: &usize| {
             self.net
                 .get(*stream)
@@ -244,6 +246,7 @@ impl World {
             kind, host, seed, ..
         } = fault;
         let mut draw = Draw::new(seed, 1);
+
         match kind {
             Kind::Delay
             | Kind::Cut
@@ -559,6 +562,7 @@ impl World {
                 times,
             })
         });
+
         let mut draw = Draw::new(fault.seed, 2);
         let (us, recovery) = match fault.kind {
             Kind::DiskBroken => (draw.range(50_000, 400_000), Recovery::Replace),
@@ -646,6 +650,7 @@ impl World {
         let Some(process) = &self.hosts[host].process else {
             return false;
         };
+
         let durable = {
             use packhorse_store::Store;
             process

@@ -89,12 +89,14 @@ impl History<'_> {
                 queue: &subscription_name(index),
             });
         }
+
         for host in 0..self.hosts.len() {
             for name in self.hosts[host].setup.queues.clone() {
                 let queue = queue_name(host, &name);
                 self.put(&Event::Drained { queue: &queue });
             }
         }
+
         for host in 0..self.hosts.len() {
             let queue = queue_name(host, "DLQ");
             self.put(&Event::Drained { queue: &queue });

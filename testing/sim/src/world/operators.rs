@@ -153,6 +153,7 @@ impl Operators {
                 change.lifts = false;
             }
         }
+
         self.gone.remove(&queue);
         self.limited.insert(queue.clone());
         LimitChange {
@@ -491,6 +492,7 @@ impl World {
         // Shard 0 is the coordinator of all branches.
         let shard = ShardId(if asked.decides.is_some() { 0 } else { shard });
         self.asked += 1;
+
         let id = self.asked;
         self.note(|_| format!("operator asks {id}: {command:?}"));
         self.operators.asked.insert(id, asked);

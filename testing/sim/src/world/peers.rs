@@ -39,6 +39,7 @@ impl Aim {
             return Some(fault);
         }
         self.attempts += 1;
+
         let moving = hosts.iter().map(|host| {
             let node = &host.process.as_ref()?.node;
             Some(
@@ -47,6 +48,7 @@ impl Aim {
                     .sum(),
             )
         });
+
         let before = std::mem::replace(&mut self.moving, moving.collect());
         let source = before
             .iter()
@@ -80,6 +82,7 @@ impl World {
                 && !self.partitions.isolated
                 && !self.partitions.pairs.contains(&(host, *peer))
         };
+
         let Some(peer) = (0..self.hosts.len())
             .find(|peer| address_of(*peer) == *address)
             .filter(is_reachable)
@@ -95,6 +98,7 @@ impl World {
             }
             return self.want_turn(host, 200);
         };
+
         let peer_shard = self.draw.below(usize::from(self.hosts[peer].setup.shards)) as u16;
         let dialer = (host, shard.0, self.hosts[host].starts);
         let listener = (peer, peer_shard, self.hosts[peer].starts);
@@ -144,12 +148,14 @@ impl World {
                     .iter()
                     .all(|report| report.totals.moving == 0)
             });
+
         let streams: Vec<_> = hosts.flat_map(|host| self.net.peer_streams(host)).collect();
         if is_at_rest && !self.partitions.isolated {
             for (stream, _) in streams.iter() {
                 self.cut(*stream);
             }
         }
+
         self.partitions.isolated = is_at_rest;
         is_at_rest && streams.is_empty()
     }

@@ -209,6 +209,7 @@ impl World {
                 hold_us: 2_000,
                 accepts: 100,
             };
+
             for name in queues {
                 let of_dead_letters = name == "DLQ" && purpose == Use::Consume;
                 let purpose = if of_dead_letters {
@@ -235,6 +236,7 @@ impl World {
             .iter()
             .enumerate()
             .filter(|(_, listener)| listener.is_durable);
+
         for (index, host) in durable
             .map(|(index, listener)| (index, listener.host))
             .collect::<Vec<_>>()
@@ -538,6 +540,7 @@ impl World {
             .iter()
             .filter(|active| !active.over)
             .count();
+
         parts.push(format!(
             "{present} clients are there, {busy} of them are not done, {} faults are to come, {active_faults} last",
             self.faults.len()

@@ -57,6 +57,7 @@ impl World {
                 format!("{name} ended with 70 and no disk failed: {what}"),
             ));
         }
+
         self.terminate(host, End::Process(CrashMode::Kill));
         let wait = self.draw.range(2_000, 80_000);
         self.start_in(host, wait);
@@ -113,6 +114,7 @@ impl World {
         if self.hosts[host].is_up() || self.hosts[host].starts_at != Some(self.now_us) {
             return;
         }
+
         // The machine has power again, and resets the connections that it had before.
         for stream in 0..self.net.count() {
             let one = self.net.get_mut(stream);
@@ -121,6 +123,7 @@ impl World {
                 self.arm_net(at, stream, Way::ToClient);
             }
         }
+
         self.log.kill(host);
         match self.hosts[host].start(self.now_us) {
             Ok(()) => {
@@ -149,6 +152,7 @@ impl World {
                 CrashMode::Torn(4096),
                 CrashMode::Torn(usize::MAX),
             ][(seed % 4) as usize];
+
             let mode = match self.hosts[host].seam.take_disk_termination() {
                 Some(Death::Kill) => CrashMode::Kill,
                 Some(Death::Power(mode)) => mode,
@@ -167,12 +171,14 @@ impl World {
             );
             self.breaches.push(Breach::new("start", what));
         }
+
         if self.breaches.len() > 5 {
             // Give up. The broker's messages are unreachable, so record its queues as empty.
             self.history().drained_at(host);
             self.phase = super::Phase::Done;
             return;
         }
+
         // Between two attempts, the failed disk loses the same state as in any restart of the process.
         let disk = self.hosts[host].disk.take().expect("it was refused");
         self.hosts[host].disk = Some(disk.crash(CrashMode::Kill, seed));
@@ -192,6 +198,7 @@ impl World {
         let Some(process) = self.hosts[host].process.as_mut() else {
             return;
         };
+
         let inputs = shards.into_iter().map(|shard| {
             process.stopping.get_or_insert(0);
             (ShardId(shard), Input::Stop)
@@ -224,6 +231,7 @@ impl World {
         {
             return;
         }
+
         let closed_us = self.hosts[host].stop();
         self.operators.ended(host);
         self.history().change(host, BrokerChange::Exit(Some(0)));

@@ -98,6 +98,7 @@ impl Script {
         for setup in hosts.iter_mut() {
             setup.queues = queues.iter().map(|name| (*name).to_owned()).collect()
         }
+
         let settings = Settings {
             shards: Some(shards),
             notes: true,
@@ -112,6 +113,7 @@ impl Script {
             reserve: Vec::new(),
             actions: Vec::new(),
         };
+
         let mut world = World::of(&settings, plan);
         world.phase = Phase::Script;
         let random = Draw::new(seed, 6);
@@ -213,6 +215,7 @@ impl Script {
             ways.into_iter()
                 .all(|(way, gone)| gone || net.is_idle(stream, way))
         };
+
         let answered = people
             .iter()
             .all(|person| match (&person.role, person.stage) {
@@ -223,6 +226,7 @@ impl Script {
                 }
                 _ => false,
             });
+
         let quiet = processes
             .iter()
             .all(|process| !process.paused && process.ready.is_empty() && process.sim.quiet());
@@ -651,11 +655,13 @@ impl Script {
         let Some(report) = self.queue(queue) else {
             return Vec::new();
         };
+
         let count = (report.counters.depth - report.counters.damaged) as usize;
         let who = self.client();
         let receiver = self.consumer(who, queue, 100);
         let mut accepted = 0;
         let mut credited = 100;
+
         while accepted < count {
             let came = self.receive(receiver, accepted, 1);
             for got in came {
@@ -667,6 +673,7 @@ impl Script {
                 self.grant(receiver, 100);
             }
         }
+
         self.rest();
         let got = self.got(receiver).to_vec();
         self.close(who);
@@ -684,6 +691,7 @@ impl Script {
         });
         self.world.dismiss();
         self.world.enter(Phase::Leaving);
+
         let seed = self.world.seed;
         let shards = self.shards;
         let verdict = self.world.run();

@@ -12,11 +12,13 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
         let sender = script.producer(who, Q);
         script.send(sender, 20);
         script.rest();
+
         let durable = script.machine().durable_block();
         let point = [Point::AfterSync, Point::DuringSync][script.draw(0, 1) as usize];
         script
             .machine()
             .arm(BatchKind::Enqueue, point, 1, Death::Kill);
+
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
         script.send_shaped(
             sender,
@@ -26,6 +28,7 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             },
         );
         script.until("the broker ends", |s| !s.machine().is_armed());
+
         // Simulate a bad sector or a torn write.
         let hit = if script.draw(0, 1) == 0 {
             script.machine().flip_tail(durable)
@@ -33,10 +36,12 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             script.machine().tear_tail(durable)
         };
         assert!(hit, "there is a block above {durable}");
+
         script.until("the broker runs", |s| s.machine().is_running());
         assert_eq!(script.confirmed(sender).len(), 20);
         let all = script.drain(Q);
         assert!(all.iter().all(|got| got.whole));
+
         // The 21st message survives if the damage hit only the padding of the block's last unit.
         assert!(all.len() == 20 || all.len() == 21);
         assert_eq!(numbers(&all), (0..all.len() as u64).collect::<Vec<_>>());
@@ -52,11 +57,13 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         filled(script, Q, 30);
         let starts = script.machine().starts();
         assert!(script.flip_header());
+
         script.until("a start is refused", |s| s.machine().starts() > starts);
         assert!(
             !script.machine().is_running(),
             "it does not run on a log that has a hole"
         );
+
         let report = script
             .notes()
             .find(|note| note.contains("is refused"))
@@ -66,6 +73,7 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
             report.contains("is damaged at byte") && report.contains(".seg"),
             "{report}"
         );
+
         // The simulated operator restores the file.
         script.until("the broker runs", |s| s.machine().is_running());
         let all = script.drain(Q);
@@ -84,6 +92,7 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
             script.send(sender, 8);
             script.rest();
         }
+
         let (_, lost) = script.flip_body().expect("there are bodies");
         restarted(script);
         let who = script.client();
@@ -91,12 +100,14 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         let came = script.receive(receiver, 0, 39);
         script.rest();
         assert_eq!(script.got(receiver).len(), 39);
+
         let expected: Vec<u64> = (0..40).filter(|number| *number != lost).collect();
         assert_eq!(numbers(&came), expected, "all others, in order");
         assert!(
             came.iter().all(|got| got.whole),
             "a damaged body is not given out"
         );
+
         let counters = script.queue(Q).expect("it is there").counters;
         assert_eq!(
             (counters.damaged, counters.depth, counters.acquired),
@@ -107,6 +118,7 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
                 .notes()
                 .any(|note| note.contains("is damaged: its body failed its checksum"))
         );
+
         crate::decide(
             script,
             receiver,

@@ -25,6 +25,7 @@ fn an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             script.send(sender, 2);
             script.rest();
             script.machine().arm(BatchKind::Enqueue, point, 1, death);
+
             let size = sizes[script.draw(0, sizes.len() as u64 - 1) as usize];
             script.send_shaped(
                 sender,
@@ -39,11 +40,13 @@ fn an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
                 [0, 1],
                 "{point:?} {death:?}: the third message was not confirmed"
             );
+
             let got = script.drain(Q);
             assert!(
                 got.iter().all(|got| got.whole && got.deliveries == 0),
                 "{point:?} {death:?}: {got:?}"
             );
+
             let there = got.len() == 3;
             assert_eq!(
                 numbers(&got),
@@ -62,6 +65,7 @@ fn an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             torn[1] += 2 * runs as usize - kept.get();
         }
     }
+
     assert!(
         torn.iter().all(|count| *count > 0),
         "what is torn is there or not: {torn:?}"
@@ -78,6 +82,7 @@ fn a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
             let receiver = script.consumer(who, Q, 100);
             let held = script.receive(receiver, 0, 100);
             assert_eq!(numbers(&held), (0..100).collect::<Vec<_>>());
+
             script.kill(death);
             restarted(script);
             let all = script.drain(Q);
@@ -90,6 +95,7 @@ fn a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_ranges() {
                 all[..100].iter().all(|got| got.deliveries == 1),
                 "what was in flight is flagged, once"
             );
+
             // A dispatch mark covers 256 sequence numbers, and one mark was enough for the 100 deliveries.
             assert!(
                 all[256..].iter().all(|got| got.deliveries == 0),
@@ -118,6 +124,7 @@ fn an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered() {
                 !script.got(receiver)[0].answered,
                 "{point:?} {death:?}: there was no answer"
             );
+
             let left = script.drain(Q);
             let gone = left.len() == 1;
             assert_eq!(
@@ -145,6 +152,7 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
             filled(script, Q, 2);
             let who = script.client();
             let receiver = script.consumer(who, Q, 1);
+
             for attempt in 0..3 {
                 let came = script.receive(receiver, attempt, 1);
                 assert_eq!((came[0].number, came[0].deliveries as usize), (0, attempt));
@@ -159,6 +167,7 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
                     script.rest();
                 }
             }
+
             if end.is_some() {
                 restarted(script);
             }
@@ -171,6 +180,7 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
                 [0][..usize::from(moved)],
                 "{end:?}: in one place, once"
             );
+
             let expected = end.map_or(Some(true), |(point, death)| is_kept(point, death));
             assert_eq!(moved, expected.unwrap_or(moved), "{end:?}");
             for letter in &dead {
@@ -211,6 +221,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
                                 );
                                 break;
                             }
+
                             script.decide(receiver, got.delivery, Verdict::Accept);
                             script.until("it is accepted for sure", |s| {
                                 s.got(receiver)[seen - 1].answered
@@ -220,19 +231,23 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
                                 script.grant(receiver, 1);
                             }
                         }
+
                         script.kill(death);
                         restarted(script);
                     }
+
                     assert_eq!(taken, POISON, "each that came before it was taken once");
                     script.until("it is a dead letter", |s| {
                         s.queue("DLQ").is_some_and(|q| q.counters.ready == 1)
                     });
+
                     let rest = script.drain(Q);
                     assert_eq!(
                         numbers(&rest),
                         (POISON + 1..24).collect::<Vec<_>>(),
                         "the others flow, in order"
                     );
+
                     let dead = script.drain("DLQ");
                     assert_eq!(
                         (numbers(&dead), dead[0].reason.as_deref()),
@@ -263,6 +278,7 @@ fn kills_and_power_cuts_dead_letter_no_healthy_message() {
             script.kill(death);
             restarted(script);
         }
+
         assert!(script.queue("DLQ").is_none());
         assert_eq!(numbers(&script.drain(Q)), [0, 1, 2]);
     });
@@ -304,6 +320,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     let receiver = script.consumer(other, Q, 2_000);
     script.send(sender, 20);
     script.rest();
+
     let mut seen = 0;
     let mut was_armed = false;
     for round in 0..load.rounds {
@@ -314,6 +331,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
         } else if was_armed && !script.machine().is_armed() {
             break;
         }
+
         for _ in 0..20 {
             let size = script.draw(40, load.most_bytes) as usize;
             script.send_shaped(
@@ -324,9 +342,11 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
                 },
             );
         }
+
         script.send(waiting, 1);
         script.wait(2_000);
         let came = script.got(receiver)[seen..].to_vec();
+
         // Some messages stay unacknowledged.
         seen += came.len();
         let done: Vec<_> = came
@@ -335,6 +355,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
             .collect();
         decide(&mut script, receiver, &done, Verdict::Accept);
     }
+
     let died = was_armed && !script.machine().is_armed();
     if died {
         script.until("the broker runs again", |s| s.machine().is_running());
@@ -345,10 +366,12 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
             .filter(|got| got.answered)
             .map(|got| got.number)
             .collect();
+
         let confirmed = script.confirmed(sender);
         assert!(confirmed.len() >= 20, "there was no load");
         let there = numbers(&script.drain(Q));
         assert!(there.is_sorted() && there.iter().all(|number| !answered.contains(number)));
+
         let asked: Vec<u64> = script
             .got(receiver)
             .iter()
@@ -359,6 +382,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
             .iter()
             .find(|number| !there.contains(number) && !asked.contains(number));
         assert_eq!(missing, None, "seed {seed}, operation {n}, {when:?}");
+
         let waited = numbers(&script.drain("waiting"));
         assert!(
             waited.is_sorted()
@@ -370,6 +394,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     } else {
         script.machine().disarm();
     }
+
     script.finish();
     died
 }
@@ -421,11 +446,13 @@ fn a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
             fits: DiskOp::is_cold_write,
             after_compaction: false,
         };
+
         let checkpointing = Load {
             fits: is_checkpoint_op,
             after_compaction: true,
             ..copying
         };
+
         for (load, n) in (1..=3)
             .map(|n| (copying, n))
             .chain((1..=6).map(|n| (checkpointing, n)))
@@ -449,6 +476,7 @@ fn one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
         (Verb::Sync, Effect::Unsynced),
         (Verb::Write, Effect::Error),
     ];
+
     for (number, (verb, effect)) in faults.into_iter().enumerate() {
         worlds(6_400 + 10 * number as u64, 6, |script| {
             let who = script.client();
@@ -459,18 +487,22 @@ fn one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
                 script.send(sender, 10);
                 script.wait(1_500);
             }
+
             script.trouble(verb, effect);
             let struck = script.machine().starts();
             while script.machine().starts() == struck {
                 script.send(sender, 5);
                 script.wait(1_000);
             }
+
             script.until("the broker runs again", |s| s.machine().is_running());
             let confirmed = script.confirmed(sender);
             assert_eq!(script.exits(), [70], "{verb:?} {effect:?}");
+
             let there = numbers(&script.drain(Q));
             assert!(there.is_sorted());
             assert!(confirmed.len() >= 20, "there was no load: {confirmed:?}");
+
             let missing = confirmed.iter().find(|number| !there.contains(number));
             assert_eq!(missing, None, "{verb:?} {effect:?}");
         });

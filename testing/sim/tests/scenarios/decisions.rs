@@ -28,9 +28,11 @@ fn an_operator_decides_a_prepared_branch() {
                         None,
                         "{end:?}: no answer came"
                     );
+
                     await_running(script);
                     let there = script.counts(Q) == [4, 0, 0, 4];
                     assert_eq!(there, is_kept(point, death).unwrap_or(there), "{end:?}");
+
                     // The operator retries. A decision that was already durable is not applied again.
                     assert_eq!(
                         script.decide_by_operator(&fixture.x, commit),
@@ -40,6 +42,7 @@ fn an_operator_decides_a_prepared_branch() {
                 } else {
                     assert_eq!(script.decide_by_operator(&fixture.x, commit), Some(true));
                 }
+
                 script.kill(death);
                 restarted(script);
                 let manager = assert_recovers(script, &[&fixture.x]);
@@ -53,14 +56,17 @@ fn an_operator_decides_a_prepared_branch() {
                     script.coordinator(manager).decide(&fixture.x, commit),
                     outcome
                 );
+
                 script.kill(death);
                 restarted(script);
                 let manager = assert_recovers(script, &[&fixture.x]);
                 assert_eq!(script.coordinator(manager).forget(&fixture.x), Some(0));
                 assert_eq!(script.coordinator(manager).recover(), []);
+
                 script.kill(death);
                 restarted(script);
                 assert_recovers(script, &[]);
+
                 let after = if commit {
                     ["m2", "m3", "n0", "n1"]
                 } else {
@@ -85,6 +91,7 @@ fn killed_around_a_forget() {
                 None,
                 "{point:?} {death:?}"
             );
+
             await_running(script);
             let manager = script.manager();
             let forgotten = script.coordinator(manager).recover().is_empty();
@@ -119,6 +126,7 @@ fn two_connections_join_one_branch() {
             script.coordinator(controls[1]).start(&x, flags::JOIN),
             Some(0)
         );
+
         let joined = script.coordinator(controls[1]).tx();
         script.accept_in(&tx, receiver, got[0].delivery);
         script.send_in(&joined, sender, 1);
@@ -136,6 +144,7 @@ fn two_connections_join_one_branch() {
             Some(0)
         );
         assert_eq!(script.coordinator(controls[1]).prepare(&x), Some(0));
+
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&x]);
@@ -166,6 +175,7 @@ fn losing_either_joined_connection_rolls_back_the_work_of_both() {
                 script.coordinator(controls[1]).start(&x, flags::JOIN),
                 Some(0)
             );
+
             let joined = script.coordinator(controls[1]).tx();
             script.accept_in(&tx, receiver, got[0].delivery);
             script.send_in(&joined, sender, 1);
@@ -173,6 +183,7 @@ fn losing_either_joined_connection_rolls_back_the_work_of_both() {
             script.cut(clients[at]);
             script.until("it leaves", |s| !s.is_there(clients[at]));
             script.rest();
+
             let left = controls[1 - at];
             assert_eq!(
                 script.coordinator(left).end(&x, flags::SUCCESS),
@@ -180,6 +191,7 @@ fn losing_either_joined_connection_rolls_back_the_work_of_both() {
                 "XA_RBCOMMFAIL"
             );
             assert_eq!(script.coordinator(left).prepare(&x), Some(101));
+
             script.close(clients[1 - at]);
             script.rest();
             assert_eq!(
@@ -207,22 +219,26 @@ fn a_queue_with_prepared_entries_is_deleted() {
             if others {
                 script.send_in(&tx, sender, 1);
             }
+
             assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
             assert_eq!(script.coordinator(control).prepare(&x), Some(0));
             script.close(who);
             script.rest();
             assert_eq!(script.delete(Q, false), Err("queue-in-doubt"));
             assert_eq!(script.counts(Q), [0, 0, 1, 1]);
+
             script.delete(Q, true).expect("it is insisted on");
             script.kill(death);
             restarted(script);
             let manager = assert_recovers(script, &[&x]);
+
             // XA_HEURMIX if the other queue committed its part, and XA_HEURRB otherwise.
             assert_eq!(
                 script.coordinator(manager).commit(&x),
                 Some(if others { 5 } else { 6 })
             );
             assert_eq!(script.coordinator(manager).forget(&x), Some(0));
+
             script.kill(death);
             restarted(script);
             assert_recovers(script, &[]);
@@ -245,6 +261,7 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
             let sender = script.producer(who, "other");
             let got = script.receive(receiver, 0, 2);
             let mut txs = Vec::new();
+
             for counter in [1, 2] {
                 let tx = script.coordinator(control).declare();
                 script.accept_in(&tx, receiver, got[counter as usize - 1].delivery);
@@ -253,6 +270,7 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
                 if counter == 2 {
                     script.machine().arm(BatchKind::Commit, point, 1, death);
                 }
+
                 let answer = script.coordinator(control).commit_as(&tx, counter);
                 assert_eq!(
                     answer,
@@ -261,6 +279,7 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
                 );
                 txs.push(tx);
             }
+
             await_running(script);
             let who = script.client_of(session, 2);
             let control = script.control(who);
@@ -273,11 +292,13 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
                 "{point:?} {death:?}"
             );
             assert_eq!(script.counts(Q), [u64::from(!kept), 0, 0, u64::from(!kept)]);
+
             if !kept {
                 // The client retries the work. Commit number 2 is used up, so only number 3 succeeds.
                 let receiver = script.consumer(who, Q, 1);
                 let again = script.receive(receiver, 0, 1);
                 assert_eq!((again[0].number, again[0].deliveries), (1, 1));
+
                 let sender = script.producer(who, "other");
                 for (counter, fine) in [(2, false), (3, true)] {
                     let tx = script.coordinator(control).declare();
@@ -292,6 +313,7 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
                     );
                 }
             }
+
             script.rest();
             assert_eq!(script.counts(Q), [0; 4]);
             assert_eq!(script.drain("other").len(), 2, "each once");
@@ -311,6 +333,7 @@ fn a_retried_one_phase_commit_reports_the_earlier_outcome() {
                 None,
                 "{point:?} {death:?}"
             );
+
             await_running(script);
             let manager = assert_recovers(script, &[]);
             let kept = script.counts(Q) == [4, 0, 0, 4] && fixture.browse(script)[0] == "m2";
@@ -323,6 +346,7 @@ fn a_retried_one_phase_commit_reports_the_earlier_outcome() {
                 script.coordinator(manager).commit_one_phase(&fixture.x),
                 Some(if kept { 0 } else { -4 })
             );
+
             let after = if kept {
                 ["m2", "m3", "n0", "n1"]
             } else {
@@ -387,6 +411,7 @@ fn commit_over_fifty_queues(
     if script.coordinator(control).start(x, flags::NONE) != Some(0) {
         return false;
     }
+
     let tx = script.coordinator(control).tx();
     for (nth, receiver) in receivers.iter().enumerate() {
         script.accept_in(&tx, *receiver, deliveries[nth]);
@@ -401,6 +426,7 @@ fn commit_over_fifty_queues(
             );
         }
     }
+
     script.coordinator(control).end(x, flags::SUCCESS) == Some(0)
         && script.coordinator(control).prepare(x) == Some(0)
         && script.coordinator(control).commit(x) == Some(0)
@@ -417,6 +443,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         (When::During, Death::Power(CrashMode::Lose)),
     ];
     const ALL: u64 = HALF as u64;
+
     let names = |half: &str| {
         (0..HALF)
             .map(|nth| format!("{half}-{nth:02}"))
@@ -428,6 +455,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
     let mut in_doubt = 0;
     let mut committed = 0;
     let mut nothing = 0;
+
     for (number, end) in ENDS.into_iter().enumerate() {
         let seed = 4_500 + number as u64;
         let mut script = Script::new(seed, 1 + (seed % 2) as u16, &all);
@@ -438,6 +466,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
                 let sender = script.producer(writer, queue);
                 script.send(sender, 1);
             }
+
             script.rest();
             script.close(writer);
             let x = script.branch();
@@ -447,12 +476,14 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
                 script.machine().disarm();
                 script.kill(end.1);
             }
+
             await_running(&mut script);
             let manager = script.manager();
             let listed = script.coordinator(manager).recover();
             let adds = sums(&mut script, &ins);
             let removes = sums(&mut script, &outs);
             let heard = script.heard(&x);
+
             if listed.contains(&x) {
                 in_doubt += 1;
                 assert_eq!(
@@ -481,16 +512,19 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
                     "{end:?} {n}: it never was"
                 );
             }
+
             script.close(manager.client());
             for queue in &all {
                 script.drain(queue);
             }
+
             if over {
                 break;
             }
         }
         script.finish();
     }
+
     // Crashes must have occurred before the prepare, between the prepare and the commit, and after the commit.
     assert!(
         nothing >= 5 && in_doubt >= 3 && committed >= 5,
@@ -523,10 +557,12 @@ fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
         // Raise the delivery limit, because a message may be rolled back many times.
         script.create(Q, 100_000);
         filled(script, Q, DEATHS);
+
         // The decision log maps each branch to its message and whether to commit. Only this log survives a manager's
         // crash.
         let mut log: BTreeMap<Branch, (u64, bool)> = BTreeMap::new();
         let mut rolled_back = 0;
+
         for death in 0..=DEATHS {
             let manager = script.manager();
             for x in script.coordinator(manager).recover() {
@@ -534,16 +570,19 @@ fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
                 rolled_back += u64::from(!commit);
                 assert_eq!(script.coordinator(manager).decide(&x, commit), Some(0));
             }
+
             if death == DEATHS {
                 break;
             }
             let x = script.branch();
             let number = prepare_transfer(script, manager, &x);
+
             // Sometimes the manager dies before it has logged a decision.
             if script.draw(0, 4) > 0 {
                 let commit = script.draw(0, 4) < 3;
                 log.insert(x, (number, commit));
             }
+
             script.kill_client(manager.client());
             if script.draw(0, 5) == 0 {
                 with_broker.set(with_broker.get() + 1);
@@ -552,6 +591,7 @@ fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
                 restarted(script);
             }
         }
+
         let mut expected: Vec<u64> = log
             .values()
             .filter(|(_, commit)| *commit)
@@ -559,14 +599,17 @@ fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
             .collect();
         expected.sort_unstable();
         committed.set(committed.get() + expected.len());
+
         let rest: Vec<u64> = (0..DEATHS)
             .filter(|number| expected.binary_search(number).is_err())
             .collect();
         assert_eq!(rolled_back, rest.len() as u64);
+
         let who = script.client();
         let receiver = script.consumer(who, Q, 200);
         let left = script.receive(receiver, 0, rest.len());
         assert_eq!(numbers(&left), rest, "what was rolled back, in order");
+
         decide(script, receiver, &left, Verdict::Accept);
         assert_eq!(
             script.drain("other").len(),

@@ -56,6 +56,7 @@ pub(crate) fn worked(script: &mut Script) -> Fixture {
     let sender = script.producer(writer, Q);
     script.send(sender, 4);
     script.rest();
+
     let m = script.number_of(sender);
     script.close(writer);
     let who = script.client();
@@ -69,6 +70,7 @@ pub(crate) fn worked(script: &mut Script) -> Fixture {
     for one in &got {
         script.accept_in(&tx, receiver, one.delivery);
     }
+
     script.send_in(&tx, sender, 2);
     assert_eq!(script.coordinator(app).end(&x, flags::SUCCESS), Some(0));
     let fixture = Fixture { x, app, got, m, n };
@@ -107,6 +109,7 @@ fn killed_when_prepared_then_committed() {
         script.kill(death);
         restarted(script);
         assert_eq!(script.counts(Q), [2, 2, 2, 4]);
+
         let manager = assert_recovers(script, &[&fixture.x]);
         assert_eq!(fixture.browse(script), ["m2", "m3"]);
         let k = script.client();
@@ -119,11 +122,13 @@ fn killed_when_prepared_then_committed() {
             "and nothing else"
         );
         assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
+
         script.receive(r, 2, 2);
         script.rest();
         assert_eq!(fixture.names(script.got(r)), COMMITTED);
         assert!(script.got(r)[2..].iter().all(|got| got.deliveries == 0));
         assert_eq!(script.coordinator(manager).recover(), []);
+
         script.kill(death);
         restarted(script);
         assert_recovers(script, &[]);
@@ -149,10 +154,12 @@ fn killed_when_prepared_then_rolled_back() {
             let held = script.receive(r, 0, 1);
             assert_eq!(fixture.names(&held), ["m2"]);
             assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0));
+
             script.rest();
             assert_eq!(script.counts(Q), [3, 0, 0, 4]);
             // Browsers also see the message that consumer `k` holds.
             assert_eq!(fixture.browse(script), ROLLED_BACK);
+
             let rest = if gives_back {
                 decide(script, r, &held, Verdict::Release);
                 script.rest();
@@ -162,6 +169,7 @@ fn killed_when_prepared_then_rolled_back() {
                 decide(script, r, &held, Verdict::Accept);
                 &["m0", "m1", "m3"]
             };
+
             for (at, name) in rest.iter().enumerate() {
                 script.rest();
                 assert_eq!(script.counts(Q)[3], (rest.len() - at) as u64);
@@ -171,6 +179,7 @@ fn killed_when_prepared_then_rolled_back() {
                 assert!(came[0].deliveries == 1 || at > 1, "it was seen: {came:?}");
                 decide(script, r, &came, Verdict::Accept);
             }
+
             script.rest();
             assert_eq!(script.counts(Q), [0; 4]);
             assert_eq!(
@@ -214,6 +223,7 @@ fn killed_before_the_prepare_is_durable() {
                 None,
                 "{point:?} {death:?}"
             );
+
             await_running(script);
             let manager = assert_recovers(script, &[]);
             assert_eq!(
@@ -221,6 +231,7 @@ fn killed_before_the_prepare_is_durable() {
                 Some(-4),
                 "XAER_NOTA"
             );
+
             let k = script.client();
             let r = script.consumer(k, Q, 10);
             let came = script.receive(r, 0, 4);
@@ -229,6 +240,7 @@ fn killed_before_the_prepare_is_durable() {
                 came[..2].iter().all(|got| got.deliveries == 1),
                 "they were seen: {came:?}"
             );
+
             decide(script, r, &came, Verdict::Accept);
             script.rest();
         });
@@ -257,6 +269,7 @@ fn killed_when_the_prepare_is_durable_but_unanswered() {
                 None,
                 "{point:?} {death:?}"
             );
+
             await_running(script);
             let manager = script.manager();
             let there = !script.coordinator(manager).recover().is_empty();
@@ -264,6 +277,7 @@ fn killed_when_the_prepare_is_durable_but_unanswered() {
                 there || is_kept(point, death).is_none(),
                 "{point:?} {death:?}"
             );
+
             listed.set(listed.get() + usize::from(there));
             assert_eq!(
                 script.counts(Q),
@@ -280,6 +294,7 @@ fn killed_when_the_prepare_is_durable_but_unanswered() {
             either[1] += 2 * runs as usize - listed.get();
         }
     }
+
     assert!(
         either.iter().all(|count| *count > 0),
         "what is torn is there or not: {either:?}"
@@ -305,12 +320,14 @@ fn decided(
         None,
         "{point:?} {death:?}"
     );
+
     await_running(script);
     assert_eq!(
         fixture.names(script.got(r)),
         ["m2", "m3"],
         "{point:?} {death:?}: nothing was seen of it"
     );
+
     let manager = script.manager();
     let kept = script.coordinator(manager).recover().is_empty();
     assert_eq!(
@@ -383,6 +400,7 @@ fn killed_when_the_decision_is_durable_and_not_applied() {
             }
         }
     }
+
     assert!(
         either.iter().all(|count| *count > 0),
         "what is torn is there or not: {either:?}"
@@ -417,6 +435,7 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
         |script, control| script.kill_client(control.client()),
         |script, control| script.close(control.client()),
     ];
+
     for (number, end) in ends.into_iter().enumerate() {
         worlds(3_000 + 10 * number as u64, 2, |script| {
             let fixture = prepared(script);
@@ -424,6 +443,7 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
             let manager = assert_recovers(script, &[&fixture.x]);
             assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
             assert_eq!(fixture.drain(script), COMMITTED);
+
             let fixture = worked(script);
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
@@ -433,6 +453,7 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
                 Some(101),
                 "XA_RBCOMMFAIL"
             );
+
             let left = script.drain(Q);
             assert_eq!(fixture.names(&left), ROLLED_BACK);
             // The two messages that the branch had acknowledged count as delivered, even after a graceful close.
@@ -451,6 +472,7 @@ fn force_compaction(script: &mut Script) {
     let before = script.machine().compacted();
     let sender = script.producer(load, "other");
     let waiting = script.producer(load, "waiting");
+
     for _ in 0..5 {
         script.send(waiting, 1);
         for _ in 0..10 {
@@ -465,6 +487,7 @@ fn force_compaction(script: &mut Script) {
         assert_eq!(script.drain("other").len(), 10);
         script.wait(40_000);
     }
+
     assert!(
         script.machine().compacted() >= before + 3,
         "{} segments after {before}",
@@ -488,12 +511,14 @@ fn killed_again_and_again_while_recovering() {
             let fixture = prepared(script);
             force_compaction(script);
             script.kill(death);
+
             for round in 0..5 {
                 if round == 2 {
                     restarted(script);
                     force_compaction(script);
                     script.kill(death);
                 }
+
                 let starts = script.machine().starts();
                 let n = script.draw(1, 12);
                 script.machine().kill_start(
@@ -509,15 +534,18 @@ fn killed_again_and_again_while_recovering() {
                     hits += 1;
                 }
             }
+
             script.until("the broker runs", |s| s.machine().is_running());
             assert_eq!(script.counts(Q), [2, 2, 2, 4]);
             let manager = assert_recovers(script, &[&fixture.x]);
             assert_eq!(fixture.browse(script), ["m2", "m3"]);
             assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
+
             script.kill(death);
             restarted(script);
             // Each body carries its own checksum, which `drain` verifies.
             assert_eq!(fixture.drain(script), COMMITTED);
+
             let manager = assert_recovers(script, &[]);
             assert_eq!(
                 script.coordinator(manager).commit(&fixture.x),
@@ -544,6 +572,7 @@ fn rolled_back_among_messages_that_came_later() {
                 script.kill(death);
                 restarted(script);
             }
+
             let manager = assert_recovers(script, &[&fixture.x]);
             assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0));
             let all = script.drain(Q);
@@ -567,6 +596,7 @@ fn two_branches_interleaved_on_a_queue() {
         for (at, one) in got.iter().enumerate() {
             script.accept_in(&txs[at % 2], receiver, one.delivery);
         }
+
         for at in 0..2 {
             assert_eq!(
                 script
@@ -579,6 +609,7 @@ fn two_branches_interleaved_on_a_queue() {
                 Some(0)
             );
         }
+
         script.kill(death);
         restarted(script);
         let [x, y] = &branches;
@@ -589,6 +620,7 @@ fn two_branches_interleaved_on_a_queue() {
             std::slice::from_ref(x)
         );
         assert_eq!(script.coordinator(manager).rollback(x), Some(0));
+
         let left = script.drain(Q);
         assert_eq!(crate::numbers(&left), [0, 2]);
         assert!(left.iter().all(|got| got.deliveries == 1), "{left:?}");

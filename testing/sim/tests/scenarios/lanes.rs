@@ -151,6 +151,7 @@ fn consume(script: &mut Script, queue: &str, count: usize, prefetch: usize) -> V
             taken += got.len();
         }
     }
+
     leave(script, who);
     script.got(receiver).to_vec()
 }

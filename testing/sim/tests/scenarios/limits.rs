@@ -40,6 +40,7 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
         let other_max = limited(script, "other");
         let before = script.draw(0, max);
         filled(script, Q, before);
+
         let who = script.client();
         let branch = script.branch();
         let control = script.control(who);
@@ -49,6 +50,7 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
             let got = script.receive(receiver, 0, 1);
             script.accept_in(&tx, receiver, got[0].delivery);
         }
+
         let mut fits = true;
         for (name, capacity) in [(Q, 2 * max - before), ("other", 2 * other_max)] {
             let sender = script.producer(who, name);
@@ -56,6 +58,7 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
             script.send_in(&tx, sender, count);
             fits &= count <= capacity;
         }
+
         script.coordinator(control).end(&branch, flags::SUCCESS);
         assert_at_most(script, Q, 2 * max);
         assert_at_most(script, "other", 2 * other_max);
@@ -83,10 +86,12 @@ fn branches_that_together_fill_a_queue_all_reach_their_end() {
                 branch,
             ));
         }
+
         for (_, sender, tx, _) in &branches {
             let count = script.draw(max, 3 * max);
             script.send_in(tx, *sender, count);
         }
+
         for (control, _, _, branch) in &branches {
             assert!(
                 script
@@ -96,6 +101,7 @@ fn branches_that_together_fill_a_queue_all_reach_their_end() {
             );
             assert_at_most(script, Q, 2 * max);
         }
+
         for (control, _, _, branch) in &branches {
             script.coordinator(*control).rollback(branch);
         }
@@ -111,10 +117,12 @@ fn producers_attached_beforehand_stay_within_twice_the_limit() {
             let who = script.client();
             senders.push(script.producer(who, Q));
         }
+
         script.rest();
         for sender in senders.iter() {
             script.send(*sender, 3);
         }
+
         script.wait(200_000);
         let who = script.client();
         let receiver = script.consumer(who, Q, 60);

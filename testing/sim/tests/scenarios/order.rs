@@ -16,6 +16,7 @@ fn messages_returned_in_random_order_regain_their_positions() {
         let receiver = script.consumer(who, Q, 900);
         let mut held = script.receive(receiver, 0, 900);
         assert_eq!(numbers(&held), (0..900).collect::<Vec<_>>());
+
         script.shuffle(&mut held);
         let (back, gone) = held.split_at(500);
         for (at, got) in back.iter().enumerate() {
@@ -29,10 +30,12 @@ fn messages_returned_in_random_order_regain_their_positions() {
                 Verdict::Accept,
             );
         }
+
         decide(script, receiver, gone, Verdict::Accept);
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
         assert_eq!((counters.depth, counters.acquired), (1_600, 0));
+
         let mut expected = numbers(back);
         expected.sort_unstable();
         let all = script.drain(Q);
@@ -58,11 +61,13 @@ fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
         let clients = [(); 3].map(|()| script.client());
         let receivers = clients.map(|who| script.consumer(who, Q, 0));
         let mut seen = [0; 3];
+
         for round in 0..3 {
             // Deliver the whole queue, spread over the three consumers.
             for receiver in receivers {
                 script.grant(receiver, 33 + round);
             }
+
             let before: usize = seen.iter().sum();
             let out = 100.min(3 * (33 + round) as usize);
             script.until("all are out", |s| {
@@ -72,6 +77,7 @@ fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
             for receiver in receivers {
                 script.grant(receiver, 0);
             }
+
             script.rest();
             let mut held: Vec<(usize, Got)> = Vec::new();
             for (at, receiver) in receivers.into_iter().enumerate() {
@@ -79,6 +85,7 @@ fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
                 seen[at] += came.len();
                 held.extend(came.into_iter().map(|got| (at, got)));
             }
+
             assert!(held.len() >= 99);
             script.shuffle(&mut held);
             for (at, got) in &held {
@@ -95,9 +102,11 @@ fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
             }
             script.rest();
         }
+
         for who in clients {
             script.close(who);
         }
+
         let all = script.drain(Q);
         assert_eq!(numbers(&all), (0..100).collect::<Vec<_>>());
     });
@@ -111,6 +120,7 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
         filled(script, Q, 10);
         let who = script.client();
         let receiver = script.consumer(who, Q, 10);
+
         for attempt in 0..3 {
             let mut came = script.receive(receiver, 10 * attempt, 10);
             assert_eq!(numbers(&came), (0..10).collect::<Vec<_>>());
@@ -119,6 +129,7 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
                 came[1..].iter().all(|got| got.deliveries == 0),
                 "never seen, never redelivered"
             );
+
             script.rest();
             // The application has seen only the first message. The client releases those that it had prefetched.
             let ahead = came.split_off(1);
@@ -127,12 +138,14 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
             script.rest();
             script.grant(receiver, 10);
         }
+
         let came = script.receive(receiver, 30, 9);
         assert_eq!(numbers(&came), (1..10).collect::<Vec<_>>());
         assert!(
             came.iter().all(|got| got.deliveries == 0),
             "the first time, not again: {came:?}"
         );
+
         decide(script, receiver, &came, Verdict::Accept);
         let dead = script.drain("DLQ");
         assert_eq!(
@@ -161,26 +174,31 @@ fn returned_messages_are_ordered_by_priority_and_then_by_sequence() {
                 },
             );
         }
+
         script.rest();
         let expected: Vec<u64> = (1..40).step_by(2).chain((0..40).step_by(2)).collect();
         let clients = [script.client(), script.client()];
+
         // Each consumer gets both priorities. They leave in the same turn, one by a detach and one by a close.
         let receivers = clients.map(|who| script.consumer(who, Q, 17));
         script.until("both have theirs", |s| {
             receivers.iter().all(|r| s.got(*r).len() == 17)
         });
         script.rest();
+
         let high = script
             .got(receivers[0])
             .iter()
             .chain(script.got(receivers[1]))
             .filter(|got| got.number % 2 == 1);
         assert_eq!(high.count(), 20, "the higher ones first");
+
         script.freeze();
         script.detach(receivers[0]);
         script.close(clients[1]);
         script.thaw();
         script.rest();
+
         let all = script.drain(Q);
         assert_eq!(numbers(&all), expected);
         assert!(
@@ -199,9 +217,11 @@ fn a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
         let clients = [script.client(), script.client()];
         let first = script.consumer(clients[0], Q, 10);
         script.receive(first, 0, 10);
+
         let second = script.consumer(clients[1], Q, 10);
         let held = script.receive(second, 0, 10);
         assert_eq!(numbers(&held), (10..20).collect::<Vec<_>>());
+
         script.cut(clients[0]);
         decide(script, second, &held, Verdict::Accept);
         script.grant(second, 20);
@@ -215,12 +235,14 @@ fn a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
             again.iter().all(|got| got.deliveries == 1),
             "after a cut none can be known unseen"
         );
+
         // Cut again. Of the messages that were held twice, only the oldest reaches the delivery limit.
         script.cut(clients[1]);
         script.until("it leaves", |s| !s.is_there(clients[1]));
         script.until("the oldest goes", |s| {
             s.queue("DLQ").is_some_and(|dlq| dlq.counters.ready == 1)
         });
+
         let left = script.drain(Q);
         assert_eq!(numbers(&left), (1..10).collect::<Vec<_>>());
         assert!(left.iter().all(|got| got.deliveries == 1));
@@ -246,11 +268,13 @@ fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
             script.kill_client(who);
             script.rest();
         }
+
         assert_eq!(
             numbers(&script.drain(Q)),
             (1..150).collect::<Vec<_>>(),
             "nothing is deleted"
         );
+
         let dead = script.drain("DLQ");
         assert_eq!(
             (numbers(&dead), dead[0].reason.as_deref()),
@@ -304,6 +328,7 @@ fn the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
         |script, control, _| script.cut(control.client()),
         |script, control, x| script.coordinator(control).post_decision(x, false),
     ];
+
     for (number, end) in ends.into_iter().enumerate() {
         worlds(5_560 + number as u64, 1, |script| {
             filled(script, Q, HALF);
@@ -320,12 +345,14 @@ fn the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
             for got in &held {
                 script.accept_in(&tx, holds, got.delivery);
             }
+
             script.send_in(&tx, adds, HALF);
             assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
             end(script, control, &x);
             flows_meanwhile(script, sender, receiver);
             script.rest();
             assert_eq!(script.counts(Q), [HALF, 0, 0, HALF]);
+
             script.close(holder);
             let all = script.drain(Q);
             assert_eq!(
@@ -354,6 +381,7 @@ mod long {
             script.send(sender, 10_000);
             script.rest();
         }
+
         let receiver = script.consumer(who, Q, 2 * RETURNS as u32);
         let mut held = script.receive(receiver, 0, 2 * RETURNS);
         script.shuffle(&mut held);
@@ -361,6 +389,7 @@ mod long {
         decide(&mut script, receiver, back, FAILED);
         decide(&mut script, receiver, gone, Verdict::Accept);
         script.rest();
+
         let mut expected = numbers(back);
         expected.sort_unstable();
         expected.extend(held.len() as u64..MESSAGES);
@@ -371,6 +400,7 @@ mod long {
                 .map(|(_, number)| number)
                 .eq(&expected)
         );
+
         let drained = script.drain(Q);
         assert!(numbers(&drained) == expected);
         assert!(

@@ -16,11 +16,13 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
         let receivers = clients.map(|who| script.consumer(who, Q, 20));
         let mut settled = [0; 2];
         let mut sent = 0;
+
         for _ in 0..100 {
             script.rest();
             script.freeze();
             let count = script.draw(1, 6);
             sent += count;
+
             for _ in 0..count {
                 let persistent = script.draw(0, 1) == 0;
                 script.send_shaped(
@@ -31,14 +33,17 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
                     },
                 );
             }
+
             for (at, receiver) in receivers.into_iter().enumerate() {
                 let open = script.got(receiver)[settled[at]..].to_vec();
                 settled[at] += open.len();
                 decide(script, receiver, &open, Verdict::Accept);
+
                 // Settle a delivery that this same turn is about to make, and settle a finished one again.
                 let last = script.got(receiver).last().map(|got| got.delivery);
                 let next = last.map_or(0, |last| last + 1) + script.draw(0, 2) as u32;
                 script.claim(clients[at], next, next.is_multiple_of(2));
+
                 let over = script
                     .got(receiver)
                     .iter()
@@ -53,17 +58,20 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
             }
             script.thaw();
         }
+
         script.rest();
         for (at, receiver) in receivers.into_iter().enumerate() {
             let open = script.got(receiver)[settled[at]..].to_vec();
             decide(script, receiver, &open, Verdict::Accept);
         }
+
         script.rest();
         let seen: Vec<u64> = receivers
             .iter()
             .flat_map(|r| numbers(script.got(*r)))
             .collect();
         assert_eq!(seen.len() as u64, sent, "each came once");
+
         let counters = script.queue(Q).expect("it is there").counters;
         assert_eq!(
             (
@@ -93,6 +101,7 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
             if script.draw(0, 2) > 0 {
                 script.freeze();
             }
+
             script.send(sender, 2);
             count += 2;
             script.grant(receiver, 30);
@@ -100,6 +109,7 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
                 let us = script.draw(1, 1_500);
                 script.wait(us);
             }
+
             script.grant(also, 30);
             match round % 4 {
                 0 => script.detach(receiver),
@@ -110,12 +120,14 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
                     script.end_session(who);
                 }
             }
+
             script.thaw();
             let us = script.draw(0, 3_000);
             script.wait(us);
             script.close(who);
             script.until("the client leaves", |s| !s.is_there(who));
             script.rest();
+
             let counters = script.queue(Q).expect("it is there").counters;
             assert_eq!(
                 (counters.ready, counters.acquired, counters.depth),
@@ -123,6 +135,7 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
                 "round {round}"
             );
         }
+
         let all = script.drain(Q);
         assert_eq!(
             numbers(&all),
@@ -142,11 +155,13 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
         let other = script.client();
         let rescuer = script.consumer(other, Q, 0);
         let mut rescued = 0;
+
         for round in 0..30 {
             let count = script.draw(1, 6) as usize;
             let who = script.client();
             let receiver = script.consumer(who, Q, 10);
             let persistent = script.draw(0, 1) == 0;
+
             for _ in 0..count {
                 script.send_shaped(
                     sender,
@@ -156,18 +171,21 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
                     },
                 );
             }
+
             let mut held = script.receive(receiver, 0, count);
             script.rest();
             script.grant(rescuer, 100);
             if script.draw(0, 1) == 0 {
                 script.freeze();
             }
+
             script.shuffle(&mut held);
             let accepted_count = script.draw(0, count as u64) as usize;
             let how = script.draw(0, 3);
             if how == 3 {
                 script.single(who, 10_000);
             }
+
             decide(script, receiver, &held[..accepted_count], Verdict::Accept);
             let us = if how < 2 { 2 } else { script.draw(2, 600) };
             script.wait(us);
@@ -177,18 +195,21 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
                 // The bytes in transit are lost, possibly in the middle of a frame.
                 _ => script.cut(who),
             }
+
             script.thaw();
             script.until("the client leaves", |s| !s.is_there(who));
             script.rest();
             let back: Vec<Got> = script.got(rescuer)[rescued..].to_vec();
             rescued += back.len();
             decide(script, rescuer, &back, Verdict::Accept);
+
             let back_numbers: BTreeSet<u64> = numbers(&back).into_iter().collect();
             assert_eq!(
                 back_numbers.len(),
                 back.len(),
                 "round {round}: each comes back once"
             );
+
             let answered: Vec<u64> = script
                 .got(receiver)
                 .iter()
@@ -199,6 +220,7 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
                 answered.iter().all(|n| !back_numbers.contains(n)),
                 "round {round}: what was answered is gone"
             );
+
             let unsettled = &held[accepted_count..];
             assert!(
                 unsettled
@@ -206,12 +228,14 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
                     .all(|got| back_numbers.contains(&got.number)),
                 "round {round}: the others are there"
             );
+
             // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest
             // counts as an attempt.
             assert!(
                 back.iter().all(|got| got.deliveries == u32::from(how != 1)),
                 "round {round}, {how}: {back:?}"
             );
+
             if how < 2 {
                 let accepted = &held[..accepted_count];
                 assert!(
@@ -221,9 +245,11 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
                     "round {round}: it was in time"
                 );
             }
+
             script.rest();
             let counters = script.queue(Q).expect("it is there").counters;
             assert_eq!((counters.depth, counters.acquired), (0, 0), "round {round}");
+
             script.grant(rescuer, 0);
             script.rest();
         }
@@ -241,12 +267,14 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
         script.rest();
         script.grant(receiver, 1);
         script.decide(receiver, first.delivery, FAILED);
+
         let second = script.receive(receiver, 1, 1).remove(0);
         assert_eq!(
             (second.number, second.deliveries),
             (0, 1),
             "the same message, in another delivery"
         );
+
         // Settle the previous delivery, and delivery ids that have not been used.
         for delivery in [
             first.delivery,
@@ -266,22 +294,27 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
                 );
             }
         }
+
         script.decide(receiver, second.delivery, Verdict::Accept);
         script.rest();
         assert!(script.got(receiver)[1].answered, "the right word counts");
+
         // Accept the delivery a second time, and then release it.
         for accept in [true, false] {
             script.claim(who, second.delivery, accept);
         }
+
         script.grant(receiver, 2);
         let more = script.receive(receiver, 2, 2);
         assert_eq!(numbers(&more), [1, 2]);
+
         // After a link detaches, dispositions for its deliveries are ignored.
         script.detach(receiver);
         script.rest();
         for got in &more {
             script.claim(who, got.delivery, true);
         }
+
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
         assert_eq!(
@@ -292,6 +325,7 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
             ),
             (5, 0, 1)
         );
+
         // A restarted broker knows none of these delivery ids, and a new session has its own numbering.
         script.kill(packhorse_sim::Death::Kill);
         crate::restarted(script);
@@ -300,10 +334,12 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
         for delivery in 0..6 {
             script.claim(late, delivery, true);
         }
+
         script.rest();
         assert!(script.is_there(late), "the session lives");
         let again = script.consumer(late, Q, 1);
         assert_eq!(script.receive(again, 0, 1)[0].number, 1);
+
         let rest = script.got(again).to_vec();
         decide(script, again, &rest, Verdict::Release);
         script.close(late);

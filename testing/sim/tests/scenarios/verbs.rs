@@ -15,6 +15,7 @@ fn a_branch_acknowledges_a_delivery_that_another_branch_holds() {
         let fixture = prepared(script);
         let who = fixture.app.client();
         let m0 = fixture.got[0].delivery;
+
         // Settle the same delivery again, both in another branch and outside any branch.
         let y = script.branch();
         let tx = script.coordinator(fixture.app).begin(&y);
@@ -33,6 +34,7 @@ fn a_branch_acknowledges_a_delivery_that_another_branch_holds() {
             "XA_RBINTEGRITY"
         );
         assert_eq!(script.counts(Q), [2, 2, 2, 4], "X is as it was");
+
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&fixture.x]);
@@ -133,6 +135,7 @@ fn a_branch_that_ended_in_failure_cannot_be_prepared() {
         script.accept_in(&tx, receiver, got[0].delivery);
         script.send_in(&tx, sender, 1);
         assert_eq!(script.coordinator(control).end(&x, flags::FAIL), Some(0));
+
         script.rest();
         assert_eq!(script.counts(Q), [2, 0, 0, 2], "it is undone at once");
         assert_eq!(
@@ -141,6 +144,7 @@ fn a_branch_that_ended_in_failure_cannot_be_prepared() {
             "XA_RBROLLBACK"
         );
         assert_eq!(script.coordinator(control).commit(&x), Some(-4));
+
         script.close(who);
         let left = script.drain(Q);
         assert_eq!(numbers(&left), [0, 1]);
@@ -164,10 +168,12 @@ fn a_branch_that_runs_into_its_timeout() {
         let theirs = script.consumer(k, Q, 1);
         let x = script.branch();
         assert_eq!(script.coordinator(control).start_for(&x, 1_000), Some(0));
+
         let tx = script.coordinator(control).tx();
         script.accept_in(&tx, receiver, got[0].delivery);
         script.wait(950_000);
         assert_eq!(script.got(theirs), []);
+
         script.wait(60_000);
         let again = script.got(theirs).to_vec();
         assert_eq!((numbers(&again), again[0].deliveries), (vec![0], 1));
@@ -182,6 +188,7 @@ fn a_branch_that_runs_into_its_timeout() {
             Some(106),
             "remembered for a while"
         );
+
         decide(script, theirs, &again, Verdict::Accept);
         script.rest();
         assert_eq!(script.counts(Q), [0; 4]);
@@ -206,6 +213,7 @@ fn prepared_without_work_and_with_volatile_work_only() {
             "XA_RDONLY"
         );
         assert_eq!(script.coordinator(control).recover(), []);
+
         let tx = script.coordinator(control).begin(&y);
         for _ in 0..2 {
             script.send_shaped_in(
@@ -217,10 +225,12 @@ fn prepared_without_work_and_with_volatile_work_only() {
                 },
             );
         }
+
         assert_eq!(script.coordinator(control).end(&y, flags::SUCCESS), Some(0));
         assert_eq!(script.coordinator(control).prepare(&y), Some(0));
         script.kill(death);
         restarted(script);
+
         let manager = assert_recovers(script, &[&y]);
         assert_eq!(script.coordinator(manager).commit(&y), Some(0));
         assert_eq!(script.counts(Q), [0; 4], "what was not persistent is gone");
@@ -331,12 +341,14 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
         "prepared" | "h-committed" | "h-rolled-back" | "h-mixed" => &["End", "Prepare"],
         other => panic!("the table has a case `{other}`, and nothing here brings a branch there"),
     };
+
     assert_eq!(
         script
             .coordinator(control)
             .start_for(&x, if case == "timed-out" { 1 } else { 0 }),
         Some(0)
     );
+
     let tx = script.coordinator(control).tx();
     match case {
         "timed-out" => script.wait(10_000),
@@ -344,13 +356,16 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
         "h-mixed" => work(script, control, &tx, &[Q, "gone"]),
         _ => work(script, control, &tx, &[Q]),
     }
+
     if case == "idle,stale" {
         script.claim_in(&tx, who, 4_711);
         script.rest();
     }
+
     for verb in verbs {
         assert_eq!(ask(script, control, &x, verb), Some(0), "{case}: {verb}");
     }
+
     match case {
         "lost" => {
             script.close(who);
@@ -386,10 +401,12 @@ fn clear(script: &mut Script, controls: [Control; 2], branch: &Branch) {
             script.coordinator(control).end(branch, flags::SUCCESS);
         }
     }
+
     let stranger = controls[1];
     script.coordinator(stranger).rollback(branch);
     script.coordinator(stranger).forget(branch);
     assert_eq!(script.coordinator(stranger).recover(), []);
+
     for control in controls {
         script.close(control.client());
     }
@@ -406,6 +423,7 @@ fn each_verb_in_each_state() {
             .map(|line| line.split_whitespace().collect::<Vec<_>>());
         let verbs = lines.next().expect("the verbs");
         let mut cells = 0;
+
         for row in lines {
             assert_eq!(row.len(), 12, "{row:?}");
             for (verb, expected) in verbs.iter().zip(&row[1..]) {
@@ -419,12 +437,14 @@ fn each_verb_in_each_state() {
                         restarted(script);
                         control = script.manager();
                     }
+
                     let stranger = script.manager();
                     let asks = if row[0].ends_with(",mine") {
                         control
                     } else {
                         stranger
                     };
+
                     // Only prepared and heuristically completed branches may be listed. `recover` checks that against
                     // the log.
                     script.coordinator(stranger).recover();
@@ -435,6 +455,7 @@ fn each_verb_in_each_state() {
                         "{} {verb} after a death: {death:?}",
                         row[0]
                     );
+
                     script.coordinator(stranger).recover();
                     // Reusing an XID starts a different branch, which the history does not record.
                     let left = if (*verb, *expected) == ("Start", "OK") {
@@ -470,24 +491,28 @@ fn xids_differ_by_format_and_have_length_limits() {
             Some(0),
             "another branch"
         );
+
         for (control, name) in [(one, &names[0]), (two, &names[1])] {
             assert_eq!(
                 script.coordinator(control).end(name, flags::SUCCESS),
                 Some(0)
             );
         }
+
         assert_eq!(script.coordinator(one).rollback(&names[0]), Some(0));
         assert_eq!(
             script.coordinator(one).rollback(&names[1]),
             Some(0),
             "it is still there"
         );
+
         let longest = Branch::unrecorded(1, &[7; 64], &[7; 64]);
         assert_eq!(
             script.coordinator(one).rollback(&longest),
             Some(-4),
             "XAER_NOTA"
         );
+
         for (format, global, qualifier) in [
             (1, &[7; 65][..], &[7; 64][..]),
             (1, &[7; 64], &[7; 65]),
@@ -501,6 +526,7 @@ fn xids_differ_by_format_and_have_length_limits() {
             );
             assert_eq!(script.coordinator(one).rollback(&name), Some(-5));
         }
+
         for control in [one, two] {
             script.close(control.client());
         }
@@ -524,10 +550,12 @@ fn suspended_and_resumed_here_and_from_elsewhere() {
             script.accept_in(&first, receiver, got[0].delivery);
             script.rest();
             assert_eq!(script.coordinator(control).end(&x, flags::SUSPEND), Some(0));
+
             // A message sent under the id of the suspended association belongs to no transaction and is not accepted.
             script.send_in(&first, sender, 1);
             script.rest();
             assert!(script.confirmed(sender).is_empty());
+
             let other = script.manager();
             for asks in [control, other] {
                 assert_eq!(
@@ -537,11 +565,13 @@ fn suspended_and_resumed_here_and_from_elsewhere() {
                 );
                 assert_eq!(script.coordinator(asks).prepare(&x), PROTO);
             }
+
             let resumes = if elsewhere { other } else { control };
             assert_eq!(
                 script.coordinator(resumes).start(&x, flags::RESUME),
                 Some(0)
             );
+
             let tx = script.coordinator(resumes).tx();
             let theirs = script.producer(resumes.client(), Q);
             script.send_in(&tx, theirs, 1);
@@ -549,6 +579,7 @@ fn suspended_and_resumed_here_and_from_elsewhere() {
             assert_eq!(script.coordinator(resumes).end(&x, flags::SUCCESS), Some(0));
             assert_eq!(script.counts(Q)[0], 1);
             assert_eq!(script.coordinator(control).rollback(&x), Some(0));
+
             script.rest();
             assert_eq!(script.counts(Q)[3], 2);
             script.close(who);
@@ -567,6 +598,7 @@ fn a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
         |script, control| script.kill_client(control.client()),
         |script, control| script.cut(control.client()),
     ];
+
     for (number, end) in ends.into_iter().enumerate() {
         worlds(4_020 + number as u64, 1, |script| {
             let fixture = worked(script);
@@ -582,6 +614,7 @@ fn a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
                     .end(&fixture.x, flags::SUSPEND),
                 Some(0)
             );
+
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let other = script.manager();
@@ -590,6 +623,7 @@ fn a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
                 Some(101),
                 "XA_RBCOMMFAIL"
             );
+
             let again = fixture.x.again();
             assert_eq!(
                 script.coordinator(other).start(&again, flags::NONE),

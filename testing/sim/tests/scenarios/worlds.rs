@@ -141,6 +141,7 @@ fn worlds_cover_every_transaction_outcome() {
     let mut decided = 0;
     let mut resumed = 0;
     let mut shared = 0;
+
     for seed in [0, 1, 2, 9, 10, 11, 12, 13, 14] {
         let verdict = run(&Settings::new(seed));
         let sources = verdict
@@ -159,10 +160,12 @@ fn worlds_cover_every_transaction_outcome() {
             shared += usize::from(files.len() > 1);
         }
     }
+
     assert!(
         resumed >= 5 && shared >= 5,
         "{resumed} resumed where they began, {shared} worked in on two connections"
     );
+
     let all = [committed, unknown, other, prepared];
     assert!(
         all.iter().all(|count| *count >= 10) && decided > 0,

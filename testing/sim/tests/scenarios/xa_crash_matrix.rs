@@ -92,6 +92,7 @@ impl Work {
         script.send(sender, 1);
         script.rest();
         script.close(writer);
+
         let who = script.client();
         let control = script.control(who);
         let receiver = script.consumer(who, Q, 1);
@@ -157,6 +158,7 @@ impl Work {
         {
             self.carry_out(script, step);
         }
+
         if cell.step > Step::Prepare {
             self.decision = Some(match cell.step {
                 Step::Commit => true,
@@ -164,6 +166,7 @@ impl Work {
                 _ => script.draw(0, 1) == 0,
             });
         }
+
         if cell.step == Step::Forget {
             let commits = script.draw(0, 1) == 0;
             assert_eq!(script.decide_by_operator(&self.x, commits), Some(true));
@@ -173,6 +176,7 @@ impl Work {
                 .decide(&self.x, self.decision == Some(true));
             assert_eq!(code, Some(heuristic(commits)), "what the manager hears");
         }
+
         match cell.when {
             When::Before => {}
             When::During => {
@@ -185,6 +189,7 @@ impl Work {
             }
             When::After => self.carry_out(script, cell.step),
         }
+
         if (cell.step, cell.when) == (Step::Prepare, When::After) {
             // The manager dies either before it decides, or after it has logged its decision.
             self.decision = [None, Some(true), Some(false)][script.draw(0, 2) as usize];
@@ -228,6 +233,7 @@ impl Work {
             script.heard(x),
             Some(Heard::Asked | Heard::Deciding(_))
         ));
+
         let decision = self.decision.unwrap_or(false);
         let happened = match (self.heuristic, script.heard(x)) {
             (Some(commits), _) => {
@@ -237,12 +243,14 @@ impl Work {
                     "listed before the forget"
                 );
                 assert!(!listed || cell.when != When::After, "not listed after it");
+
                 if listed {
                     let code = script.coordinator(manager).decide(x, decision);
                     // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == Some(-4);
                     assert!(late || code == Some(heuristic(commits)), "{code:?}");
                 }
+
                 let code = script.coordinator(manager).forget(x);
                 assert!(
                     code == Some(0) || (code == Some(-4) && cell.when != When::Before),
@@ -274,6 +282,7 @@ impl Work {
             }
         };
         assert_eq!(script.coordinator(manager).recover(), []);
+
         script.close(manager.client());
         happened
     }
@@ -306,12 +315,14 @@ fn a_branch_is_atomic_under_any_failure_at_any_step() {
                     let mut work = Work::new(&mut script);
                     work.live(&mut script, cell);
                     work.die(&mut script, who);
+
                     let happened = work.recover(&mut script, cell, &mut found);
                     *(if happened {
                         &mut found.committed
                     } else {
                         &mut found.rolled_back
                     }) += 1;
+
                     let there = script.drain(Q);
                     let sent = script.drain(OUT);
                     assert_eq!(
@@ -326,6 +337,7 @@ fn a_branch_is_atomic_under_any_failure_at_any_step() {
             script.finish();
         }
     }
+
     assert_eq!(cells, 105 * TIMES);
     assert!(
         found.listed >= 200 && found.committed >= 200 && found.unanswered >= 50,

@@ -59,6 +59,7 @@ impl Browser {
                     consumer: self.number,
                     crc_ok,
                 });
+
                 // No outcome of a browsed delivery may affect the queue.
                 if !delivery.settled {
                     let verdict = match self.draw.range(0, 4) {
@@ -76,6 +77,7 @@ impl Browser {
                     conn.wire
                         .settle(delivery.link, delivery.number, verdict, None)?;
                 }
+
                 if conn
                     .wire
                     .credit(delivery.link)
@@ -112,6 +114,7 @@ impl Browser {
             self.ending = true;
             return conn.wire.close_receiver(link, None);
         }
+
         self.schedule_next_step(around);
         self.number = around.books.link();
         self.attach_count += 1;
@@ -119,6 +122,7 @@ impl Browser {
             consumer: self.number,
             queue: &self.queue.full,
         });
+
         let address = self.queue.name.as_str();
         let presettled = self.draw.chance(50);
         let receiver = Receiver {

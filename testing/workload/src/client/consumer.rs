@@ -139,11 +139,13 @@ impl Consumer {
                 return Ok(0);
             }
         }
+
         let polls = self.polls && !leaving;
         let poll_is_due = self.poll_at <= around.now_us;
         if polls && poll_is_due {
             self.poll_at = around.now_us + self.draw.range(2_000, 60_000);
         }
+
         for (token, input) in self.receivers.iter_mut().enumerate() {
             match input.state {
                 LinkState::Detached if !leaving && !self.surveyed => {
@@ -159,6 +161,7 @@ impl Consumer {
                     for terms in input.terms.iter_mut() {
                         terms.exclusive &= conn.protocol != Protocol::Core;
                     }
+
                     input.polls = polls;
                     input.attach(conn, token as u64, around)?;
                 }
@@ -186,6 +189,7 @@ impl Consumer {
                 _ => {}
             }
         }
+
         if self.purpose == Use::Survey
             && self
                 .receivers
@@ -197,6 +201,7 @@ impl Consumer {
                 input.detach(conn, around)?;
             }
         }
+
         if (leaving || self.surveyed)
             && self
                 .receivers
@@ -224,6 +229,7 @@ impl Consumer {
             6..=8 => Disruption::Sleep(self.draw.range(2_000, 500_000)),
             _ => Disruption::Settle(which),
         };
+
         match disruption {
             Disruption::Close => {
                 for input in &mut self.receivers {

@@ -175,6 +175,7 @@ impl Desk {
             Question::CommitAs(tx, _) => around.put(&Event::CommitSent { tx: tx.number }),
             Question::Status { .. } => {}
         }
+
         self.found.clear();
         self.put(&question, identity, conn)?;
         self.pending = Some(question);
@@ -222,6 +223,7 @@ impl Desk {
         let Some(question) = self.pending.take() else {
             return Ok(());
         };
+
         match (&question, &said) {
             (Question::Recover { .. }, Said::Code(0, page, more)) => {
                 self.found.extend_from_slice(page);
@@ -230,6 +232,7 @@ impl Desk {
                     self.pending = Some(question);
                     return Ok(());
                 }
+
                 let names: Vec<String> = self.found.iter().map(Branch::name).collect();
                 let event = Event::RecoverList {
                     xids: Some(&names.join(" ")),
@@ -268,6 +271,7 @@ impl Desk {
             }
             _ => {}
         }
+
         self.answers.push(said);
         Ok(())
     }

@@ -169,11 +169,13 @@ impl Helper {
         {
             return Ok(());
         }
+
         self.schedule_next_step(around);
         let crashes = |draw: &mut Draw| !leaving && draw.chance(CRASH_PERCENT);
         if self.state != State::Idle && crashes(&mut self.draw) {
             return Err("the helper dies".into());
         }
+
         self.step(conn, around)?;
         // The request may still reach the broker after this crash.
         if self.state != State::Idle && crashes(&mut self.draw) {
@@ -193,10 +195,12 @@ impl Helper {
                 else {
                     return Ok(());
                 };
+
                 self.board.set(Stage::Taken);
                 self.tx = offer.tx;
                 self.state = State::Entering;
                 self.record_xa(XaVerb::Start, None, around);
+
                 let branch = Branch::new(self.tx, self.host);
                 let (format_id, global_id, branch_qualifier) = branch.parts();
                 let flags = if offer.suspended {
@@ -204,6 +208,7 @@ impl Helper {
                 } else {
                     flags::JOIN
                 };
+
                 let start = XaStart {
                     format_id,
                     global_id,
@@ -224,6 +229,7 @@ impl Helper {
                 } else {
                     flags::SUCCESS
                 };
+
                 self.controller.send_request(
                     conn,
                     &Request::End(XaEnd {

@@ -41,6 +41,7 @@ impl Hostile {
         if around.now_us < self.next_at {
             return Ok(());
         }
+
         self.next_at = around.now_us + self.draw.range(20_000, 200_000);
         if !std::mem::replace(&mut self.attached, true) {
             let address = &self.queue.name;
@@ -55,6 +56,7 @@ impl Hostile {
                 ),
             };
         }
+
         self.write_violation(&mut conn.amqp().raw);
         Ok(())
     }
@@ -65,6 +67,7 @@ impl Hostile {
         let mut amqp = |channel: u16, fill: &dyn Fn(&mut Vec<u8>)| {
             FrameHeader::encode(raw, FrameKind::Amqp, channel, |out| fill(out));
         };
+
         match draw.range(0, 9) {
             0 | 1 => {
                 // A disposition for the deliveries of other clients.
@@ -76,6 +79,7 @@ impl Hostile {
                 } else {
                     Role::Sender
                 };
+
                 let settled = draw.chance(70);
                 let claim = Disposition {
                     role,

@@ -202,6 +202,7 @@ impl In {
         self.attached_ns = around.books.stamp();
         let pulls = self.polls && conn.protocol.is_openwire();
         self.prefetches = conn.protocol != Protocol::Amqp && !pulls;
+
         let receiver = Receiver {
             address: &self.queue.name,
             credit: if pulls { 0 } else { self.settings.credit },
@@ -216,6 +217,7 @@ impl In {
             exclusive: self.terms.is_some_and(|terms| terms.exclusive),
             subscription: None,
         };
+
         conn.wire.open_receiver(link, &receiver)?;
         if self.purpose == Use::Consume {
             let presettled = receiver.presettled;
@@ -227,6 +229,7 @@ impl In {
                 filtered,
             });
         }
+
         self.link = Some(link);
         self.state = LinkState::Attaching;
         if let Some(credit) = conn.wire.credit(link) {
@@ -321,6 +324,7 @@ impl In {
                 "message {message} does not match its consumer's {terms:?}"
             ));
         }
+
         if let Some(bytes) = delivery.amqp() {
             let queue = self.queue.full.as_str();
             let attached_ns = self.attached_ns;
@@ -347,6 +351,7 @@ impl In {
         let queue = self.queue.full.as_str();
         let delivery_count = delivery.count;
         let redelivered = delivery.count > 0 || consumer != self.number;
+
         match self.purpose {
             Use::Consume => around.put(&Event::Recv {
                 message,
@@ -366,6 +371,7 @@ impl In {
             }),
             Use::Survey => around.put(&Event::Present { message, queue }),
         }
+
         if !delivery.settled {
             self.held.push_back(UnsettledDelivery {
                 delivery: delivery.number,
@@ -410,11 +416,13 @@ impl In {
         if self.held.is_empty() || !(due || many || accept_all) {
             return Ok(());
         }
+
         let keep = match (accept_all, due) {
             (true, _) => 0,
             (false, true) => self.held.len().min(self.settings.hold) / 4,
             (false, false) => self.settings.hold,
         };
+
         while self.held.len() > keep {
             let first = self.held.pop_front().expect("there are more than are kept");
             // Sometimes skip the oldest, so that a few deliveries stay unsettled while many later ones are settled.
@@ -424,6 +432,7 @@ impl In {
             } else {
                 first
             };
+
             let verdict = if accept_all
                 || self.purpose == Use::DeadLetters
                 || draw.chance(self.settings.accepts)
@@ -463,6 +472,7 @@ impl In {
             };
             self.settle_delivery(one, verdict, conn, around)?;
         }
+
         self.record_prefetch(conn, around);
         let us = self.settings.hold_us;
         self.settle_at =
@@ -480,6 +490,7 @@ impl In {
         let UnsettledDelivery {
             message, consumer, ..
         } = one;
+
         // Some outcomes other than accepted are sent outside the transaction.
         let inside = verdict == Verdict::Accept
             || conn.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
@@ -518,6 +529,7 @@ impl In {
                 tx: number,
             },
         };
+
         if self.purpose == Use::Consume {
             around.put(&event);
         }
@@ -525,6 +537,7 @@ impl In {
         if rejected && tx.is_none() {
             around.books.contents.note_rejection(message);
         }
+
         let mut modification = Modification::default();
         let mut added = Vec::new();
         let verdict = match verdict {
@@ -542,6 +555,7 @@ impl In {
                     put_symbol(map.next(), &Contents::name(number));
                     put_uint(map.next(), number);
                 });
+
                 let annotations =
                     Map::from_encoded(&added, &Limits::default()).expect("a map was written");
                 Verdict::Annotate {
@@ -556,6 +570,7 @@ impl In {
             }
             verdict => verdict,
         };
+
         conn.wire
             .settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
         if tx.is_some() && verdict != Verdict::Accept {
@@ -566,6 +581,7 @@ impl In {
                 rejected,
             });
         }
+
         if tx.is_none() && self.settings.careful {
             self.unconfirmed.push_back((
                 one.delivery,
@@ -595,6 +611,7 @@ impl In {
         else {
             return;
         };
+
         let (_, message, acknowledged, modification) =
             self.unconfirmed.remove(at).expect("it was just found");
         around
@@ -689,6 +706,7 @@ impl In {
         else {
             return Ok(());
         };
+
         // After a drain every delivery has been recorded, so the broker's detach can be recorded as confirmed.
         let exact = self.state == LinkState::Drained && !self.prefetches;
         // An OpenWire application may have seen a delivery without settling it, which then counts as a failure.
@@ -697,6 +715,7 @@ impl In {
             .iter()
             .filter(|held| held.consumer == self.number)
             .min_by_key(|held| held.delivery);
+
         let seen = oldest
             .filter(|held| conn.protocol.is_openwire() && held.delivery.is_multiple_of(2))
             .copied();
@@ -712,6 +731,7 @@ impl In {
                 tx: None,
             });
         }
+
         if self.purpose == Use::Consume {
             around.put(&Event::Detach {
                 consumer: self.number,
@@ -719,6 +739,7 @@ impl In {
                 confirmed: false,
             });
         }
+
         conn.wire
             .close_receiver(link, seen.map(|held| held.delivery))?;
         self.forget(around);
@@ -748,6 +769,7 @@ impl In {
             }
             _ => {}
         }
+
         self.state = LinkState::Detached;
         self.link = None;
     }
@@ -765,6 +787,7 @@ impl In {
                 confirmed: false,
             });
         }
+
         self.forget(around);
         self.link = None;
         self.state = match self.state {
@@ -782,10 +805,12 @@ impl In {
                 confirmed: false,
             });
         }
+
         let open: Vec<u32> = self.held.drain(..).map(|held| held.delivery).collect();
         for delivery in open.into_iter().take(4) {
             self.remember(delivery);
         }
+
         self.unconfirmed.clear();
         self.returned.clear();
         self.has_partial_delivery = false;
@@ -824,6 +849,7 @@ mod tests {
             press: &mut press,
             wrong: &mut wrong,
         };
+
         let settings = Manner {
             careful: true,
             presettled: false,
@@ -832,10 +858,12 @@ mod tests {
             hold_us: 1,
             accepts: 100,
         };
+
         let mut input = In::new(Queue::new(0, "q0"), Use::Consume, settings);
         input.state = standing;
         input.on_ended(answered, &mut around);
         assert_eq!((input.state, input.link), (LinkState::Detached, None));
+
         let files = books.into_files();
         let (name, bytes) = &files[book];
         let mut source = Source::open(name.clone(), bytes.as_slice())

@@ -248,6 +248,7 @@ impl Manager {
                 .wrong
                 .push(format!("a coordinator says {said:?} to {state:?}")),
         }
+
         self.schedule_next_step(around);
         Ok(())
     }
@@ -301,6 +302,7 @@ impl Manager {
         let Some(board) = self.board.as_ref().filter(|board| board.offer().is_none()) else {
             return false;
         };
+
         let offers = self.draw.chance(percent);
         if offers {
             board.put(Some(Offer {
@@ -347,10 +349,12 @@ impl Manager {
         {
             return Ok(());
         }
+
         self.schedule_next_step(around);
         if !leaving && self.draw.chance(CRASH_PERCENT) {
             return Err("the manager dies".into());
         }
+
         self.step(conn, around)?;
         // The request may still reach the broker after this crash.
         if !leaving && self.draw.chance(CRASH_PERCENT) {
@@ -371,6 +375,7 @@ impl Manager {
                         broker: Some(&broker),
                     });
                 }
+
                 let recover = XaRecover {
                     after: found.last().map(Branch::xid),
                     max: [1, 3, 100][self.draw.below(3)],
@@ -396,11 +401,13 @@ impl Manager {
                     };
                     return self.decide(*tx, verb, conn, around);
                 }
+
                 if self.left == 0 {
                     return Ok(());
                 }
                 self.left -= 1;
                 self.tx = around.books.tx();
+
                 let branch = self.branch(self.tx);
                 controller::record_begin(self.tx, Some(&branch), self.host, around);
                 self.state = State::Starting;
@@ -445,6 +452,7 @@ impl Manager {
                         if self.draw.chance(20) {
                             return self.end(conn, flags::SUCCESS, around);
                         }
+
                         self.state = State::Resuming(left);
                         self.send_request(
                             conn,

@@ -316,6 +316,7 @@ impl Person {
             Role::Visit(visitor) => visitor.routine.client_id.map(String::from),
             _ => None,
         };
+
         let wire: Box<dyn Connection> = match self.protocol {
             Protocol::Amqp091 => Box::new(Amqp091::new(idle_ms, now_ms)),
             Protocol::Amqp => Box::new(Amqp::new(self.amqp_options(), now_ms)),
@@ -337,6 +338,7 @@ impl Person {
             )),
             Protocol::Stomp => Box::new(Stomp::new(client_id.as_deref(), idle_ms, now_ms)),
         };
+
         self.conn = Some(ClientConnection {
             wire,
             protocol: self.protocol,
@@ -412,10 +414,12 @@ impl Person {
         let Some(mut conn) = self.conn.take() else {
             return;
         };
+
         self.failover = conn.wire.take_failover_state();
         self.missing_queues = conn.wire.missing_queues();
         self.stream = None;
         self.asleep_until = 0;
+
         match &mut self.role {
             Role::Produce(producer) => producer.lost(around),
             Role::Consume(consumer) => consumer.lost(around),
@@ -430,6 +434,7 @@ impl Person {
             Role::Visit(visitor) => visitor.lost(),
             Role::Script(scripted) => scripted.lost(around),
         }
+
         let done = match &self.role {
             Role::Consume(consumer) => consumer.surveyed,
             // A script reconnects explicitly, as a new client.
@@ -446,6 +451,7 @@ impl Person {
             | Role::Subscribe(_)
             | Role::Visit(_) => false,
         };
+
         if self.stage == Stage::Leaving || done {
             // No work remains, whether or not the connection closed gracefully.
             self.stage = Stage::Gone;
@@ -469,6 +475,7 @@ impl Person {
         let Some(conn) = &mut self.conn else {
             return Ok(false);
         };
+
         let mut has_event = false;
         loop {
             let next = conn.wire.next(&mut bytes, around.now_ms());
@@ -480,9 +487,11 @@ impl Person {
             {
                 around.wrong.push(format!("{}: {failure}", self.name));
             }
+
             let Some(event) = next? else {
                 return Ok(has_event);
             };
+
             has_event = true;
             conn.closing |= matches!(event, Event::Closed { .. });
             match &mut self.role {
@@ -526,6 +535,7 @@ impl Person {
         else {
             return Ok(false);
         };
+
         let leaving = self.stage == Stage::Leaving;
         match &mut self.role {
             Role::Produce(producer) => producer.act(conn, leaving, around),
@@ -586,6 +596,7 @@ impl Person {
         let Some(conn) = &self.conn else {
             return [self.connects_at, tick].into_iter().flatten().min();
         };
+
         if self.asleep_until > now_us {
             return Some(self.asleep_until);
         }
@@ -606,6 +617,7 @@ impl Person {
             Role::Visit(visitor) => Some(visitor.next_at()),
             Role::Script(_) => None,
         };
+
         // Work that is already due has been done or is waiting for input.
         [timer, own, tick]
             .into_iter()
@@ -634,6 +646,7 @@ impl Person {
             Role::Visit(_) => "visits",
             Role::Script(_) => "does as it is told",
         };
+
         format!(
             "{what} over {} at {}, {:?}, {line}, {} in flight",
             self.protocol.name(),

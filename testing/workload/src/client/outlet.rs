@@ -202,6 +202,7 @@ impl Out {
         let (message, crc) = around
             .press
             .make(id, shape, &self.queue.name, conn.protocol, now_ms);
+
         if self
             .resend_state
             .as_ref()
@@ -223,10 +224,12 @@ impl Out {
             };
             around.books.put(around.book, &event);
         }
+
         if !shape.settled {
             self.unconfirmed.push_back((sequence, false));
             self.waiting += 1;
         }
+
         let message = Outgoing {
             has_duplicate_id: self
                 .resend_state
@@ -262,6 +265,7 @@ impl Out {
             ));
             return;
         };
+
         slot.1 = true;
         self.waiting -= 1;
         while self
@@ -271,6 +275,7 @@ impl Out {
         {
             self.unconfirmed.pop_front();
         }
+
         let message = MessageId::new(self.producer, sequence);
         let mut resend = false;
         if let Some(resend_state) = &mut self.resend_state {
@@ -280,6 +285,7 @@ impl Out {
                 .remove(&sequence)
                 .is_some_and(|(_, resend)| resend);
         }
+
         // These rejections leave open whether the first copy was stored. OpenWire and STOMP have no error conditions to
         // distinguish them.
         let leaves_doubt = self.protocol != Protocol::Amqp
@@ -300,6 +306,7 @@ impl Out {
                 *resend = true;
             }
         }
+
         for (sequence, answered) in self.unconfirmed.drain(..) {
             if !answered {
                 around.put(&Event::SentUnknown {
@@ -307,6 +314,7 @@ impl Out {
                 });
             }
         }
+
         self.waiting = 0;
         self.is_partial = false;
         self.link = None;

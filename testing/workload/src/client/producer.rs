@@ -85,10 +85,12 @@ impl Producer {
                     .range(self.interval_us / 2, self.interval_us * 3 / 2);
             self.left = self.draw.range(1, self.burst * 2);
         }
+
         let mut limit = self.left;
         for out in &mut self.senders {
             limit = limit.min(self.left - out.send(conn, self.left, &mut self.draw, around)?);
         }
+
         self.left = limit;
         let answered = self.senders.iter().all(|out| out.unconfirmed() == 0);
         if leaving && (answered || !self.senders.iter().all(Out::is_sent)) {

@@ -97,6 +97,7 @@ impl Publisher {
             }
             _ => return Ok(()),
         };
+
         match (said, std::mem::take(&mut self.step)) {
             (Said::Declared(txn), _) => {
                 let unsent = record_send(around, link, self.burst());
@@ -133,6 +134,7 @@ impl Publisher {
             conn.wire.open_sender(LINK, TOPIC, None)?;
             return self.controller.attach(conn, false);
         };
+
         if !conn.wire.resume(LINK)? {
             return Ok(());
         }
@@ -172,11 +174,13 @@ impl Publisher {
             }
             return Ok(());
         }
+
         self.next_at = around.now_us + self.draw.range(1, self.pause_us);
         if self.controller.is_free(conn) && self.draw.chance(self.transacted) {
             self.step = Step::Declaring;
             return self.controller.send_request(conn, &Request::Declare);
         }
+
         let end = self.left - self.burst();
         while self.left > end && conn.wire.can_send(LINK) {
             let number = record_send(around, link, 1).start;
@@ -207,9 +211,11 @@ impl Publisher {
                 Some(txn),
             )?;
         }
+
         let Step::Sending { txn, first, unsent } = &self.step else {
             return Ok(());
         };
+
         if unsent.is_empty() && self.controller.is_free(conn) {
             let commits = self.draw.chance(80);
             self.controller.send_request(

@@ -99,6 +99,7 @@ impl Replier {
             capabilities,
             ..Source::default()
         });
+
         let attach = Attach {
             name: "replies",
             role: Role::Receiver,
@@ -106,6 +107,7 @@ impl Replier {
             source,
             ..Attach::default()
         };
+
         let amqp = conn.amqp();
         amqp.attach(INPUT, &attach)?;
         // With little credit, a backlog builds up and is spilled to the store.
@@ -125,6 +127,7 @@ impl Replier {
         if self.next_at().is_none_or(|at| around.now_us < at) {
             return Ok(());
         }
+
         (self.steps_left, self.next_at) = (
             self.steps_left - 1,
             around.now_us + self.draw.range(1_000, 60_000),

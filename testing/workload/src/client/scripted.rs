@@ -260,6 +260,7 @@ impl Scripted {
         for out in &mut self.senders {
             out.push(conn)?;
         }
+
         while !conn.closing
             && let Some(order) = self.orders.front().cloned()
         {
@@ -310,6 +311,7 @@ impl Scripted {
                     hold_us: 1,
                     accepts: 100,
                 };
+
                 let mut input = In::new(queue, purpose, manner);
                 input.terms = terms;
                 input.attach(
@@ -327,6 +329,7 @@ impl Scripted {
                     consumer,
                     queue: &queue.full,
                 });
+
                 let receiver = Receiver {
                     address: &queue.name,
                     credit: BROWSER_CREDIT,

@@ -72,6 +72,7 @@ impl Subscriber {
                         });
                     }
                 }
+
                 conn.wire
                     .settle(LINK, delivery.number, Verdict::Accept, None)?;
                 if conn
@@ -102,6 +103,7 @@ impl Subscriber {
         if std::mem::replace(&mut self.is_attached, true) {
             return Ok(());
         }
+
         let name = self.name();
         let Listener {
             address,
@@ -109,6 +111,7 @@ impl Subscriber {
             is_selective,
             ..
         } = &around.books.topics.listeners[self.index];
+
         let selector = is_selective.then_some(FanOut::SELECTOR);
         let subscription = is_durable.then_some(name.as_str());
         conn.wire.open_receiver(

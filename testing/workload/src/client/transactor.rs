@@ -152,6 +152,7 @@ impl Transactor {
                 .wrong
                 .push(format!("a coordinator says {said:?} to {state:?}")),
         }
+
         self.schedule_next_step(around);
         Ok(())
     }
@@ -174,10 +175,12 @@ impl Transactor {
         {
             return Ok(());
         }
+
         self.schedule_next_step(around);
         if !leaving && self.draw.chance(CRASH_PERCENT) {
             return Err("its client dies".into());
         }
+
         match self.state {
             State::Idle => match self.unknown.last() {
                 Some(&(_, counter, broker)) => {
@@ -225,6 +228,7 @@ impl Transactor {
                 for one in self.returned.iter() {
                     one.on_commit_possible(around);
                 }
+
                 let named = self.broker.filter(|_| self.draw.chance(70));
                 match named {
                     Some(broker) => {
@@ -250,6 +254,7 @@ impl Transactor {
                             .send_request(conn, &Request::Discharge(discharge))?;
                     }
                 }
+
                 self.work.set_transaction(None);
                 // The request may still reach the broker after this crash.
                 if !leaving && self.draw.chance(8) {
@@ -268,6 +273,7 @@ impl Transactor {
                 self.controller
                     .send_request(conn, &Request::Discharge(discharge))?;
                 self.work.set_transaction(None);
+
                 // A Core rollback releases all prefetched messages, which the history can express only as a close.
                 if conn.protocol == crate::Protocol::Core {
                     self.work.close(conn, around)

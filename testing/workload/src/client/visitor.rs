@@ -128,6 +128,7 @@ impl Visitor {
                         since: now,
                     });
                 }
+
                 if self.routine.takes_one {
                     visit.steps_at = now;
                     visit.leaves_at = now;
@@ -159,6 +160,7 @@ impl Visitor {
             stay_us,
             ..
         } = self.routine;
+
         let leaves_at = around.now_us + self.draw.range(stay_us, 2 * stay_us);
         self.visit = Visit {
             id: around.books.link(),
@@ -169,6 +171,7 @@ impl Visitor {
         if backlog > 0 {
             conn.wire.open_sender(SENDER, queue, None)?;
         }
+
         if credit > 0 {
             let exclusive = grouping == Grouping::Exclusive;
             let receiver = Receiver {
@@ -195,6 +198,7 @@ impl Visitor {
             self.acknowledge(conn, around)?;
             self.send(conn, around)?;
         }
+
         if !leaving && around.now_us < self.visit.leaves_at {
             return Ok(());
         }
@@ -213,6 +217,7 @@ impl Visitor {
         let Some(held) = self.visit.held.pop_front() else {
             return Ok(());
         };
+
         around.books.cluster.oracle.acknowledge(held.number);
         conn.wire
             .settle(RECEIVER, held.delivery, Verdict::Accept, None)?;
@@ -220,6 +225,7 @@ impl Visitor {
         if self.routine.takes_one {
             return Ok(());
         }
+
         conn.wire.grant(
             RECEIVER,
             self.routine
@@ -239,6 +245,7 @@ impl Visitor {
         } = self.routine;
         self.waiting
             .retain(|number| cluster.oracle.is_waiting(*number));
+
         for _ in 0..backlog
             .saturating_sub(self.waiting.len() + visit.unconfirmed.len())
             .min(2)
@@ -251,6 +258,7 @@ impl Visitor {
                 Grouping::Shared => Some(self.draw.below(2).to_string()),
                 Grouping::PerConnection => Some(visit.id.to_string()),
             };
+
             let group = group.as_deref();
             let number = cluster.oracle.send(
                 queue,

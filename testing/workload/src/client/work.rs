@@ -45,6 +45,7 @@ impl Work {
         {
             out.attach(conn, link as u64, around)?;
         }
+
         for (at, input) in self
             .receivers
             .iter_mut()
@@ -69,6 +70,7 @@ impl Work {
         }) {
             return input.on_event(event, draw, around);
         }
+
         match event {
             Event::Outcome {
                 link,
@@ -145,6 +147,7 @@ impl Work {
             self.senders[at].more(limit);
             self.senders[at].send(conn, limit, draw, around)?;
         }
+
         for input in self
             .receivers
             .iter_mut()
@@ -215,6 +218,7 @@ impl Work {
                 _ => {}
             }
         }
+
         let gone = self
             .receivers
             .iter()

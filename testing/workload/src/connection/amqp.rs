@@ -83,6 +83,7 @@ impl Amqp {
             (None, Outcome::Accepted) => DeliveryState::Accepted,
             (None, _) => DeliveryState::Released,
         };
+
         let role = Role::Receiver;
         let last = Some(delivery);
         let state = Some(state);
@@ -214,6 +215,7 @@ impl Amqp {
         let Some(bytes) = state.joiner.push(transfer) else {
             return Ok(Event::Arriving { link });
         };
+
         let view = MessageView::parse(bytes, &Limits::default()).ok();
         let body = match view.as_ref().and_then(|view| view.body().next()) {
             Some(BodySection::Data(body)) => {
@@ -253,6 +255,7 @@ impl Amqp {
                 });
                 continue;
             }
+
             let (decision, reason) = match state {
                 Some(DeliveryState::Transactional(state))
                     if state.outcome == Some(Outcome::Accepted) =>
@@ -276,6 +279,7 @@ impl Amqp {
                 ),
                 _ => (outcome.state, ""),
             };
+
             self.events.push_back(Event::Outcome {
                 link,
                 sequence: outcome.token,
@@ -317,6 +321,7 @@ fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
     } else {
         String::new()
     };
+
     let duplicate_id = [(DUPLICATE_ID, name.as_str())];
     out.clear();
     Draft {
@@ -337,6 +342,7 @@ fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
         body: Body::Data(message.body),
     }
     .encode(out);
+
     if times.delay_ms > 0 {
         let mut section = Vec::new();
         codec::put_descriptor(&mut section, Section::MessageAnnotations.code().into());
@@ -360,6 +366,7 @@ impl Connection for Amqp {
                 partial: &mut partial,
                 fresh,
             };
+
             while self.events.is_empty()
                 && let Some(frame) = self
                     .client
@@ -368,6 +375,7 @@ impl Connection for Amqp {
             {
                 self.on_frame(frame)?;
             }
+
             *fresh = &fresh[fresh.len() - input.fresh.len()..];
             self.input = partial;
         }
@@ -434,6 +442,7 @@ impl Connection for Amqp {
         let Some((bytes, sent)) = partial else {
             return Ok(true);
         };
+
         let part = self
             .client
             .send_part(*id, Piece::Copy(&bytes[*sent..]), true)
@@ -451,6 +460,7 @@ impl Connection for Amqp {
             subscription,
             ..
         } = *receiver;
+
         let address = match priority > 0 || exclusive {
             true => format!("{address}?consumer-priority={priority}&exclusive={exclusive}"),
             false => address.to_owned(),
@@ -464,6 +474,7 @@ impl Connection for Amqp {
                 codec::put_string(value, selector);
             });
         }
+
         let source = Source {
             address: Some(&address),
             filter: Map::from_encoded(&filter, &Limits::default()).ok(),
@@ -480,6 +491,7 @@ impl Connection for Amqp {
             }),
             ..Source::default()
         };
+
         let attach = Attach {
             name: &subscription
                 .map_or_else(|| format!("in-{link}"), |name| format!("{name}|global")),
@@ -498,6 +510,7 @@ impl Connection for Amqp {
             target: Some(Target::default().into()),
             ..Attach::default()
         };
+
         self.open(link, |client, session| {
             client.attach(session, &attach, link)
         })?
@@ -588,6 +601,7 @@ impl Connection for Amqp {
                 break;
             }
         }
+
         self.client.written(taken);
         let has_more = self.client.output_len() > 0;
         if !has_more {

@@ -227,6 +227,7 @@ impl Amqp091 {
                 } else {
                     Decision::Rejected
                 };
+
                 for (_, (link, sequence)) in self
                     .unconfirmed
                     .extract_if(if multiple { 0 } else { tag }..=tag, |_, _| true)
@@ -278,6 +279,7 @@ impl Amqp091 {
                     link,
                     said: Said::Done,
                 });
+
                 // After a rollback the messages are unacknowledged again, and the broker does not resend them.
                 for delivery in std::mem::take(&mut self.in_transaction)
                     .into_iter()
@@ -304,6 +306,7 @@ impl Connection for Amqp091 {
         }
         let mut bytes = std::mem::take(&mut self.input);
         bytes.extend_from_slice(std::mem::take(input));
+
         let mut rest = &bytes[..];
         while self.events.is_empty()
             && !self.transport.is_finished
@@ -312,6 +315,7 @@ impl Connection for Amqp091 {
         {
             self.on_frame(channel, &frame)?;
         }
+
         bytes.drain(..bytes.len() - rest.len());
         self.input = bytes;
         Ok(self.events.pop_front())
@@ -338,6 +342,7 @@ impl Connection for Amqp091 {
             body,
             ..
         } = *message;
+
         let address = self
             .senders
             .get(&link)
@@ -348,6 +353,7 @@ impl Connection for Amqp091 {
         } else {
             "prices.low"
         };
+
         let (exchange, key) = if address == TOPIC {
             (EXCHANGE, key)
         } else {
@@ -361,6 +367,7 @@ impl Connection for Amqp091 {
                 .has_duplicate_id
                 .then_some((DUPLICATE_ID, name.as_str().into())),
         );
+
         let properties = Properties {
             headers: Some(Table(&headers)),
             delivery_mode: Some(1 + u8::from(shape.persistent)),
@@ -368,6 +375,7 @@ impl Connection for Amqp091 {
             expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
             ..Properties::default()
         };
+
         let publish = Publish {
             exchange,
             key,
@@ -408,6 +416,7 @@ impl Connection for Amqp091 {
             transacted,
             ..
         } = *receiver;
+
         let channel = if transacted {
             TRANSACTED
         } else {
@@ -444,6 +453,7 @@ impl Connection for Amqp091 {
                 },
             );
         }
+
         self.write(
             channel,
             Method::Qos {
@@ -452,6 +462,7 @@ impl Connection for Amqp091 {
                 global: false,
             },
         );
+
         let consumer = &link.to_string();
         let consume = Method::Consume {
             queue,
@@ -462,6 +473,7 @@ impl Connection for Amqp091 {
             no_wait: false,
             arguments,
         };
+
         self.call(
             channel,
             consume,
@@ -566,6 +578,7 @@ impl Connection for Amqp091 {
             .get_mut(&link)
             .ok_or_else(|| unknown_link(link))?;
         consumer.is_closing = true;
+
         let channel = consumer.channel;
         if self
             .consumers
@@ -614,6 +627,7 @@ impl Connection for Amqp091 {
         for consumer in self.consumers.values_mut() {
             consumer.is_closing = true;
         }
+
         self.write(
             0,
             Method::Close {

@@ -84,6 +84,7 @@ impl Core {
             last_id: 0,
             open_sessions: 3,
         };
+
         core.transport.output.extend(HANDSHAKE);
         core.write(
             PING_CHANNEL,
@@ -92,6 +93,7 @@ impl Core {
             },
             None,
         );
+
         for channel in [PLAIN, TRANSACTED, PRE_ACKNOWLEDGED] {
             let mut session = NewSession {
                 name: core.name.clone(),
@@ -110,6 +112,7 @@ impl Core {
             );
             core.write(channel, &Packet::Start, None);
         }
+
         let value = core.client_id.as_ref().unwrap_or(&core.name).clone();
         let claim = Packet::UniqueMetadata {
             key: "jms-client-id".into(),
@@ -147,10 +150,12 @@ impl Core {
         let Some(it) = self.consumers.get_mut(&id) else {
             return;
         };
+
         let asks = it.unacknowledged.len() < it.prefetch as usize
             && !std::mem::replace(&mut it.is_asking, true);
         let channel = it.channel;
         let bytes = used as i32 + i32::from(asks);
+
         if bytes > 0 {
             self.write(
                 channel,
@@ -174,10 +179,12 @@ impl Core {
         let Some(it) = self.consumers.get_mut(&id) else {
             return;
         };
+
         if let Some((number, count)) = start {
             it.arriving = (number, count, Vec::new());
         }
         it.arriving.2.extend(bytes);
+
         if is_last {
             it.last_number = it.last_number + 1;
             it.is_asking = false;
@@ -296,10 +303,12 @@ impl Connection for Core {
         let mut bytes = std::mem::take(&mut self.input);
         let mut used = 0;
         bytes.extend(std::mem::take(input));
+
         // A broker that stops or stalls before it has read the handshake greets in OpenWire.
         if !self.is_open && !self.transport.is_finished && bytes.get(5..13) == Some(b"ActiveMQ") {
             self.finish(Some("the broker has not read the handshake".into()));
         }
+
         while self.events.is_empty()
             && !self.transport.is_finished
             && let Some(frame) =
@@ -308,6 +317,7 @@ impl Connection for Core {
             used += frame.size;
             self.on_frame(frame)?;
         }
+
         bytes.drain(..used);
         self.input = bytes;
         Ok(self.events.pop_front())
@@ -335,11 +345,13 @@ impl Connection for Core {
             body,
             ..
         } = *message;
+
         let mut a = Vec::new();
         let mut b = Vec::new();
         let (address, routing) = routed(self.senders.get(&link).ok_or_else(|| unknown_link(link))?);
         let mut properties = PropertyWriter::new(&mut a);
         properties.put(property::ROUTING_TYPE, Value::Byte(routing));
+
         for (name, text) in [
             (
                 SCHEDULED_DELAY,
@@ -363,6 +375,7 @@ impl Connection for Core {
                 properties.put_text(name, &[&text]);
             }
         }
+
         let header = Header {
             address: Some(Text::new(address, &mut b)),
             kind: kind::BYTES,
@@ -372,6 +385,7 @@ impl Connection for Core {
             properties: properties.finish(),
             ..Header::default()
         };
+
         let channel = if message.tx.is_some() {
             TRANSACTED
         } else {
@@ -399,6 +413,7 @@ impl Connection for Core {
                     None,
                 );
             }
+
             Packet::SendChunk {
                 bytes: &[],
                 end: BodyEnd(Some(body.len() as i64)),
@@ -406,6 +421,7 @@ impl Connection for Core {
                 correlation,
             }
         };
+
         self.write(
             channel,
             &last,
@@ -422,6 +438,7 @@ impl Connection for Core {
             !receiver.exclusive,
             "a Core consumer cannot ask to be exclusive"
         );
+
         self.last_id += 1;
         let (address, routing) = routed(receiver.address);
         let id = self.last_id;
@@ -433,6 +450,7 @@ impl Connection for Core {
         } else {
             PLAIN
         };
+
         let (name, durable) = match (receiver.subscription, &self.client_id) {
             _ if routing == ANYCAST => (address.into(), true),
             (Some(name), Some(client)) => (
@@ -443,6 +461,7 @@ impl Connection for Core {
             ),
             _ => (format!("{}-{id}", self.name), false),
         };
+
         let name = Text::new(&name, a);
         let filter = receiver.selector.map(|text| Text::new(text, b));
         let queue = NewQueue {
@@ -451,6 +470,7 @@ impl Connection for Core {
             filter: filter.filter(|_| routing == MULTICAST),
             durable,
         };
+
         let attributes = QueueAttributes::default();
         let create = Packet::CreateQueue {
             queue,
@@ -462,6 +482,7 @@ impl Connection for Core {
             purges: false,
             attributes,
         };
+
         self.write(channel, &create, Some(Pending::Nothing));
         let consumer = NewConsumer {
             id,
@@ -526,6 +547,7 @@ impl Connection for Core {
             verdict == Verdict::Accept && tx.is_some() == (it.channel == TRANSACTED),
             "Core has no {verdict:?} in {tx:?}"
         );
+
         let id = it
             .unacknowledged
             .remove(&delivery)

@@ -187,6 +187,7 @@ impl OpenWire {
             },
             None,
         );
+
         let login = ConnectionInfo {
             connection_id: ConnectionId {
                 value: id.as_str().into(),
@@ -197,6 +198,7 @@ impl OpenWire {
             ..ConnectionInfo::default()
         };
         commands.send(login, Some(Pending::Login));
+
         let (input, events, producers, consumers, transactions) = Default::default();
         OpenWire {
             id,
@@ -335,6 +337,7 @@ impl OpenWire {
         let Some((&link, consumer)) = addressed else {
             return;
         };
+
         let pulls = consumer.prefetch == 0;
         if let Some(message) = &dispatch.message {
             let redeliveries = message.redelivery_counter as u32;
@@ -365,6 +368,7 @@ impl OpenWire {
             self.events.push_back(event(delivery));
             return None;
         };
+
         let ack = consumer.ack(&self.id, AckKind::Poison, number, number)?;
         self.commands.send(
             MessageAck {
@@ -390,11 +394,13 @@ impl OpenWire {
             received: Vec::new(),
             acknowledged: 0,
         };
+
         let id = self
             .transactions
             .entry(tx.clone())
             .or_insert(new)
             .id(&self.id);
+
         // The library does not wait for a begin. The broker reports its failure at the end.
         self.commands.send(
             TransactionInfo {
@@ -418,6 +424,7 @@ impl OpenWire {
             .ok_or("the transaction has not begun")?;
         let start = std::mem::replace(&mut transaction.acknowledged, transaction.received.len());
         transaction.received[start..].sort_unstable();
+
         let transaction_id = Some(transaction.id(&self.id));
         for run in transaction.received[start..].chunk_by(|a, b| (a.0, a.1, a.2 + 1) == *b) {
             let (link, value, first) = run[0];
@@ -436,6 +443,7 @@ impl OpenWire {
                 None,
             );
         }
+
         let pending = Pending::Transaction {
             link,
             tx,
@@ -477,6 +485,7 @@ impl OpenWire {
                 Said::Code(code.unwrap_or(XAER_RMFAIL), Vec::new(), false)
             }
         };
+
         let committed = match (&said, operation) {
             (
                 Said::Done | Said::Code(0, ..),
@@ -487,6 +496,7 @@ impl OpenWire {
             }
             _ => None,
         };
+
         self.events.push_back(Event::Answer { link, said });
         if let Some(committed) = committed
             && let Some(transaction) = self.transactions.remove(tx)
@@ -505,6 +515,7 @@ impl OpenWire {
         else {
             return;
         };
+
         if committed {
             consumer.remove(number, self.failover.as_mut().map(|state| &mut state.audit));
         } else if let Some((delivery, is_reported)) = consumer.roll_back(number) {
@@ -576,6 +587,7 @@ impl Connection for OpenWire {
             times,
             ..
         } = *message;
+
         let mut properties = Vec::new();
         let mut map = MapWriter::new(&mut properties);
         // The broker recognizes what a `failover:` client resends by its message id.
@@ -585,6 +597,7 @@ impl Connection for OpenWire {
         if times.delay_ms > 0 {
             map.put(SCHEDULED_DELAY, Primitive::Long(times.delay_ms.into()));
         }
+
         let command = Message {
             kind: MessageKind::Bytes,
             producer_id: producer_id(&self.id, link),
@@ -612,6 +625,7 @@ impl Connection for OpenWire {
             marshalled_properties: Some(&properties),
             ..Message::default()
         };
+
         self.commands.send(
             command,
             (!shape.settled).then_some(Pending::Send {
@@ -659,6 +673,7 @@ impl Connection for OpenWire {
             .consumers
             .get_mut(&link)
             .ok_or_else(|| unknown_link(link))?;
+
         if std::mem::take(&mut consumer.wants_message) {
             let consumer_id = consumer.id(&self.id);
             let destination = Some(destination(&consumer.address));
@@ -698,6 +713,7 @@ impl Connection for OpenWire {
             }
             _ => unreachable!("OpenWire has no {verdict:?}"),
         };
+
         let pending =
             (consumer.confirms && transaction.is_none()).then_some(Pending::Ack { link, delivery });
         let ack = consumer
@@ -730,6 +746,7 @@ impl Connection for OpenWire {
                 .and_then(|number| consumer.broker_sequence(number))
                 .unwrap_or(-1),
         };
+
         // A late response to an ack could be taken for one of the next consumer on this link.
         let is_own_ack =
             |pending: &Pending| matches!(pending, Pending::Ack { link: own, .. } if *own == link);
@@ -744,6 +761,7 @@ impl Connection for OpenWire {
                 delivery: 0,
             };
         }
+
         self.commands
             .send(info, Some(Pending::CloseConsumer { link }));
         Ok(())
@@ -810,6 +828,7 @@ impl Connection for OpenWire {
             ),
             _ => unreachable!("OpenWire has no {request:?}"),
         };
+
         match branch.map(|(format, global, qualifier)| Branch::of(format, global, qualifier)) {
             Some(branch) if operation != Operation::Begin => {
                 // The branch may be one of an earlier connection.

@@ -86,6 +86,7 @@ impl Stomp {
         let mut decoder = Decoder::default();
         decoder.version = Version::V1_2;
         decoder.limits.body_bytes = u64::MAX;
+
         let mut stomp = Stomp {
             transport,
             decoder,
@@ -99,6 +100,7 @@ impl Stomp {
             transactions,
             last_id: 0,
         };
+
         stomp
             .write(Command::Connect, None)
             .header("accept-version", "1.2")
@@ -161,6 +163,7 @@ impl Stomp {
             }
             _ => return Err(format!("a broker must not send {:?}", self.frame)),
         }
+
         self.body.clear();
         Ok(())
     }
@@ -179,6 +182,7 @@ impl Stomp {
         else {
             return;
         };
+
         subscription.last_number += 1;
         let mut delivery =
             Delivery::with_body(link, subscription.last_number, count as u32, &self.body);
@@ -227,6 +231,7 @@ impl Stomp {
                     link,
                     said: Said::Done,
                 });
+
                 // After an abort the messages are unacknowledged again, and the broker does not resend them.
                 for (id, ack, delivery) in self
                     .transactions
@@ -291,6 +296,7 @@ impl Connection for Stomp {
             times,
             ..
         } = *message;
+
         let destination = self
             .senders
             .get(&link)
@@ -330,6 +336,7 @@ impl Connection for Stomp {
             confirms,
             ..
         } = *receiver;
+
         let subscription = Subscription {
             id,
             prefetch,
@@ -403,6 +410,7 @@ impl Connection for Stomp {
             subscription: id,
             delivery,
         });
+
         let command = if verdict == Verdict::Accept {
             Command::Ack
         } else {

@@ -22,6 +22,7 @@ fn open(socket: &mut Socket) -> Result<()> {
         confirmation_window: -1,
         ..NewSession::default()
     };
+
     let mut out = HANDSHAKE.to_vec();
     Packet::CreateSession { session }.encode(CONTROL_CHANNEL, &mut out);
     Packet::Ping {
@@ -60,6 +61,7 @@ fn send(
     let mut properties = PropertyWriter::new(&mut buffer);
     properties.put(property::ROUTING_TYPE, Value::Byte(ANYCAST));
     properties.put(property::COMPRESSED, Value::Boolean(is_compressed));
+
     let header = Header {
         address: Some(Text::new(queue, &mut address)),
         kind,
@@ -80,6 +82,7 @@ fn send(
             },
         )?;
     }
+
     let end = BodyEnd(Some(body.len() as i64));
     write(
         socket,

@@ -108,6 +108,7 @@ fn a_node_that_is_cut_off_is_named_and_admits_nobody(cluster: &Cluster) {
         scope.spawn(|| assert!(Stomp::connect(minority, "").is_none()));
         assert_eq!(minority.try_token(&token), Some(503));
     });
+
     for (method, resource, body) in [
         (
             "PUT",

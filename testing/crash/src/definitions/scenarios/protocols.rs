@@ -106,6 +106,7 @@ pub(super) fn core_failover_ports(node: &Node, count: usize) -> BTreeSet<u16> {
         version: artemis::VERSION,
     };
     subscription.encode(artemis::PING_CHANNEL, &mut out);
+
     let session = artemis::NewSession {
         channel: 10,
         version: artemis::VERSION,

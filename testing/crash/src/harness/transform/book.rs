@@ -38,6 +38,7 @@ impl Book {
         } else {
             String::new()
         };
+
         // Discard an incomplete last line. The worker had not yet acted on it.
         let whole = text.rfind('\n').map_or(0, |end| end + 1);
         let file = File::options()
@@ -46,6 +47,7 @@ impl Book {
             .open(path)
             .map_err(wrong)?;
         file.set_len(whole as u64).map_err(wrong)?;
+
         let mut book = Book {
             file,
             next: 1,
@@ -129,6 +131,7 @@ mod tests {
         let path = dir.path().join("book");
         let mut book = Book::open(&path).unwrap();
         assert_eq!((book.next, book.origins()), (1, 0));
+
         book.ask(None, 0).unwrap();
         book.learn(true).unwrap();
         book.ask(Some(7), 50).unwrap();
@@ -139,10 +142,12 @@ mod tests {
             origins: 50,
         };
         assert_eq!((book.next, book.open, book.origins()), (3, Some(open), 0));
+
         book.learn(false).unwrap();
         book.ask(Some(8), 50).unwrap();
         book.learn(true).unwrap();
         book.put("ask 4 9 9").unwrap();
+
         let book = Book::open(&path).unwrap();
         assert_eq!((book.next, book.open, book.origins()), (4, None, 50));
         assert!(

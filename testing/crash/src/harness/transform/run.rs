@@ -95,6 +95,7 @@ pub fn run(plan: &Plan) -> Result<Figures, String> {
         stomp,
         http,
     };
+
     let run = plan.seed ^ 0x7472_616e_7366_6f72;
     let mut run = Run {
         plan,
@@ -105,10 +106,12 @@ pub fn run(plan: &Plan) -> Result<Figures, String> {
         workers: Vec::new(),
         figures: Figures::new(plan.seed),
     };
+
     let broker = run.work()?;
     let origins = run.finish(broker)?;
     run.count(&origins);
     run.judge()?;
+
     for kind in ["the broker killed", "a client killed"] {
         let kills = run.figures.of(kind);
         if plan.messages >= LONG && kills < KILLS {
@@ -144,6 +147,7 @@ impl Run<'_> {
             .dir
             .join("history")
             .join(format!("{name}-{life}.jsonl"));
+
         let mut command = Command::new(&self.plan.program);
         command
             .arg("worker")
@@ -170,6 +174,7 @@ impl Run<'_> {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(stderr);
+
         let child = command
             .spawn()
             .map_err(|e| format!("cannot run a worker: {e}"))?;
@@ -193,6 +198,7 @@ impl Run<'_> {
             let worker = self.spawn(role, number, 0)?;
             self.workers.push(worker);
         }
+
         let mut progress = 0;
         let mut seen = Instant::now();
         loop {
@@ -204,21 +210,25 @@ impl Run<'_> {
                 if self.is_fed()? && self.depth(&broker, IN)? == 0 {
                     return Ok(broker);
                 }
+
                 self.all_alive()?;
                 if out >= progress + PROGRESS {
                     progress = out;
                     seen = Instant::now();
                     break;
                 }
+
                 if seen.elapsed() > TIMEOUT {
                     let log = log_tail(&self.setup.log());
                     return Err(format!(
                         "{out} messages are sent on, and no more for {TIMEOUT:?}: {log}"
                     ));
                 }
+
                 // Keep waiting. The last messages may be fewer than `PROGRESS`, and then no further kill happens.
                 pause(Duration::from_millis(2));
             }
+
             if self.plan.kills_broker && self.random.below(2) == 0 {
                 self.writer.record(&Event::Broker {
                     change: BrokerChange::Kill,
@@ -282,6 +292,7 @@ impl Run<'_> {
         if child.try_wait().is_ok_and(|ended| ended.is_some()) {
             return Ok(());
         }
+
         child
             .kill()
             .and_then(|()| child.wait())
@@ -307,6 +318,7 @@ impl Run<'_> {
                 .and_then(|()| stdin.flush());
             written.map_err(|e| format!("a worker takes no orders: {e}"))?;
         }
+
         let until = Instant::now() + TIMEOUT;
         for index in 1..self.workers.len() {
             loop {
@@ -317,6 +329,7 @@ impl Run<'_> {
                 }
             }
         }
+
         // All committed messages must become visible, and must survive one more kill.
         let until = Instant::now() + APPLIED;
         loop {
@@ -333,12 +346,14 @@ impl Run<'_> {
             }
             pause(Duration::from_millis(2));
         }
+
         self.writer.record(&Event::Broker {
             change: BrokerChange::Kill,
         })?;
         broker.kill(&mut KillNine)?;
         self.figures.fault("the broker killed");
         broker = self.start()?;
+
         let depth = self.depth(&broker, OUT)?;
         let origins = sink::take(self.setup.amqp, self.run, SINK, depth, &mut self.writer)?;
         for queue in [IN, OUT] {
@@ -351,6 +366,7 @@ impl Run<'_> {
                     .push(format!("{left} messages are left in {queue}")),
             }
         }
+
         let dead = dead_letters::read(
             dead_letters::NAME,
             self.setup.amqp,
@@ -359,11 +375,13 @@ impl Run<'_> {
             &mut self.writer,
             TIMEOUT,
         )?;
+
         for letter in dead {
             self.figures
                 .found
                 .push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
+
         self.writer.record(&Event::Broker {
             change: BrokerChange::Exit(None),
         })?;
@@ -373,6 +391,7 @@ impl Run<'_> {
                 .found
                 .push(format!("a stop in order ended with {status}"));
         }
+
         self.writer.record(&Event::End)?;
         Ok(origins)
     }
@@ -404,6 +423,7 @@ impl Run<'_> {
         for path in &files {
             self.tally(path)?;
         }
+
         let sources = files.iter().map(|path| {
             let name = path
                 .file_name()
@@ -412,6 +432,7 @@ impl Run<'_> {
                 .into_owned();
             File::open(path).map(|file| (name, BufReader::with_capacity(1 << 16, file)))
         });
+
         let sources = sources
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| format!("cannot read a history: {e}"))?;
@@ -420,6 +441,7 @@ impl Run<'_> {
         for violation in report.violations().iter().take(10) {
             self.figures.found.push(violation.to_string());
         }
+
         for invariant in packhorse_history::Invariant::ALL {
             let judged = report.judged(invariant);
             if judged > 0 {
@@ -427,6 +449,7 @@ impl Run<'_> {
                     .count(&format!("judged by {}", invariant.code()), judged);
             }
         }
+
         let log = fs::read(self.setup.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
@@ -457,6 +480,7 @@ impl Run<'_> {
             }
             Ok(())
         };
+
         read().map_err(|e| e.to_string())?;
         for (what, count) in ["committed", "rolled back", "commits without an answer"]
             .iter()

@@ -42,26 +42,31 @@ async fn drain(
         presettled: false,
         filtered: false,
     })?;
+
     let link = client::consumer(connection, OUT, client::exact_credit()).await?;
     let mut origins = HashMap::new();
     let mut confirmed = 0;
     let mut last_progress = Instant::now();
+
     while confirmed < depth {
         if last_progress.elapsed() > TIMEOUT {
             return Err(Broken::Refused(format!(
                 "{confirmed} of {depth} came, and no more for a minute"
             )));
         }
+
         record(Event::Credit {
             consumer,
             credit: CREDIT,
         })?;
+
         let mut confirms = Vec::new();
         for delivery in client::fetch(&link, CREDIT).await? {
             let seen @ Seen {
                 message, origin, ..
             } = Seen::of(run, delivery.encoded());
             record(seen.event(consumer, OUT))?;
+
             let origin =
                 origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
             *origins.entry(origin).or_default() += 1;
@@ -73,6 +78,7 @@ async fn drain(
             })?;
             confirms.push((message, delivery.settle_confirmed(Outcome::Accept)?));
         }
+
         for (message, confirm) in confirms {
             confirm.await?;
             record(Event::Ack {
@@ -85,6 +91,7 @@ async fn drain(
             last_progress = Instant::now();
         }
     }
+
     record(Event::Detach {
         consumer,
         orderly: true,

@@ -147,12 +147,14 @@ impl Inbox {
                 let Some(bytes) = self.joiner.push(&transfer) else {
                     return Ok(());
                 };
+
                 let seen @ Seen {
                     message, origin, ..
                 } = Seen::of(self.run, bytes);
                 writer
                     .put(now_ns(), &seen.event(self.consumer, IN))
                     .map_err(Broken::Refused)?;
+
                 let origin =
                     origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
                 self.got.push_back(Got {
@@ -226,6 +228,7 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
             options.number, options.life
         ));
     }
+
     let name = format!("{:?}-{}-{}", options.role, options.number, options.life).to_lowercase();
     let mut worker = Worker {
         options,
@@ -242,6 +245,7 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
         unknown: None,
         consumer: None,
     };
+
     loop {
         match worker.connection(&name) {
             Err(End::Lost) => {
@@ -253,12 +257,14 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
                     };
                     worker.writer.record(&gone)?;
                 }
+
                 // Record the unknown outcome only once, however many attempts to connect fail.
                 let open = worker.book.open.and_then(|asked| asked.tx);
                 if let Some(tx) = open.filter(|_| worker.unknown != open) {
                     worker.unknown = open;
                     worker.writer.record(&Event::CommitUnknown { tx })?;
                 }
+
                 orders::wait(RETRY);
                 worker.listen()?;
             }
@@ -306,6 +312,7 @@ impl Worker<'_> {
             commits,
             ..Options::default()
         };
+
         let mut broker = None;
         let (mut wire, session) =
             Wire::open_with(self.options.to, options, |open| broker = broker_id(open))?;
@@ -319,6 +326,7 @@ impl Worker<'_> {
                 token: 0,
             },
         );
+
         let address = if self.options.role == Role::Feeder {
             IN
         } else {
@@ -330,6 +338,7 @@ impl Worker<'_> {
             settle: SenderSettleMode::Unsettled,
             token: 1,
         };
+
         let out = wire.client.sender(session, &sender).map_err(misuse)?;
         let producer = self.link_number();
         let control = control.map_err(misuse)?;
@@ -348,6 +357,7 @@ impl Worker<'_> {
             inbox,
             tokens: 0,
         };
+
         self.resolve(&mut open)?;
         if self.book.committed.is_none() {
             // Register the session with an empty commit, before any real commit depends on it.
@@ -357,6 +367,7 @@ impl Worker<'_> {
             Role::Feeder => self.feed(&mut open)?,
             Role::Transformer => self.transform(&mut open)?,
         }
+
         // An error in the close is irrelevant, because all replies have arrived.
         let _ = open.wire.close();
         Ok(())
@@ -382,6 +393,7 @@ impl Worker<'_> {
                 ));
             }
         }
+
         open.tokens += 1;
         // Requests use even tokens, and messages use odd ones.
         open.inbox.waits = open.tokens * 2;
@@ -390,6 +402,7 @@ impl Worker<'_> {
             .client
             .request(open.control, open.inbox.waits, request)
             .map_err(misuse)?;
+
         loop {
             if let Some(reply) = open.inbox.answer.take() {
                 return Ok(reply);
@@ -408,6 +421,7 @@ impl Worker<'_> {
         let Some(asked) = self.book.open else {
             return Ok(());
         };
+
         let broker = open.broker;
         let session = self.session();
         let reply = self.ask(
@@ -418,6 +432,7 @@ impl Worker<'_> {
                 counter: asked.counter,
             }),
         )?;
+
         let committed = match (reply, asked.tx) {
             (Reply::Status(TxOutcome::Committed), _) => true,
             (Reply::Status(TxOutcome::RolledBack), _) => false,
@@ -460,10 +475,12 @@ impl Worker<'_> {
                 },
             )?;
         }
+
         let txn = match self.ask(open, &Request::Declare)? {
             Reply::Declared(txn) => txn,
             reply => return Err(End::Failed(format!("{reply:?} to a declare"))),
         };
+
         if let (Some((link, all)), Some(consumer)) = (took, self.consumer) {
             for got in all {
                 self.writer.put(
@@ -481,9 +498,11 @@ impl Worker<'_> {
                     .map_err(misuse)?;
             }
         }
+
         for origin in origins {
             self.send(open, &txn, tx, *origin)?;
         }
+
         if let Some(tx) = tx
             && self.random.below(ROLLBACK_ONE_IN) == 0
         {
@@ -500,6 +519,7 @@ impl Worker<'_> {
             self.writer.put(now_ns(), &Event::RollbackOk { tx })?;
             return Ok(());
         }
+
         let counter = self.book.ask(
             tx,
             origins.last().map_or(self.book.origins(), |last| last + 1),
@@ -507,6 +527,7 @@ impl Worker<'_> {
         if let Some(tx) = tx {
             self.writer.put(now_ns(), &Event::CommitSent { tx })?;
         }
+
         let broker = open.broker;
         let session = self.session();
         match self.ask(
@@ -541,6 +562,7 @@ impl Worker<'_> {
             persistent: true,
             priority: 4,
         };
+
         let queue = if self.options.role == Role::Feeder {
             IN
         } else {
@@ -551,6 +573,7 @@ impl Worker<'_> {
             .encode_about(self.options.run, message, kind, Some(origin));
         let bytes = bytes.to_vec();
         let until = Instant::now() + TIMEOUT;
+
         while !open.wire.client.sendable(open.out) || !open.wire.client.fits(open.out, bytes.len())
         {
             self.turn(open)?;
@@ -558,6 +581,7 @@ impl Worker<'_> {
                 return Err(End::Failed(format!("no credit from {queue} for a minute")));
             }
         }
+
         let event = Event::Send {
             message,
             queue,
@@ -569,6 +593,7 @@ impl Worker<'_> {
             priority: kind.priority,
             tx,
         };
+
         self.writer.put(now_ns(), &event)?;
         let token = message.sequence * 2 + 1;
         open.wire
@@ -609,6 +634,7 @@ impl Worker<'_> {
                 credit: CREDIT,
             },
         )?;
+
         let receiver = ReceiverOptions {
             name: "in",
             address: IN,
@@ -616,12 +642,14 @@ impl Worker<'_> {
             credit: CREDIT,
             token: 2,
         };
+
         let link = open
             .wire
             .client
             .receiver(open.session, &receiver)
             .map_err(misuse)?;
         (self.consumer, open.inbox.consumer) = (Some(consumer), consumer);
+
         loop {
             self.listen()?;
             let now = now_ns();
@@ -629,6 +657,7 @@ impl Worker<'_> {
                 self.ticked_at = now;
                 self.writer.put(now, &Event::Tick)?;
             }
+
             if open.inbox.got.is_empty() {
                 if self.must_exit {
                     self.writer.record(&Event::Detach {
@@ -646,6 +675,7 @@ impl Worker<'_> {
                 let origins: Vec<u64> = took.iter().map(|got| got.origin).collect();
                 self.transaction(open, &origins, Some((link, &took)))?;
             }
+
             if open.wire.client.credit(link) <= CREDIT / 2 {
                 self.writer.put(
                     now_ns(),

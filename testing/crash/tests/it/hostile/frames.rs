@@ -43,16 +43,19 @@ pub(crate) fn frames_after_login(run: &Run) {
         if case.owed != Owed::Fine {
             check(&case, &all, "after open");
         }
+
         // Send the frame pipelined behind the login and the `open`.
         let mut peer = Peer::connect(run.to);
         // Closing the socket before the reply to `open` would cancel that reply.
         let mut all = vec![peer.log_in().open(&OPEN).say(&case.bytes).until("open")];
         all.extend(peer.hang_up().rest());
         check(&case, &all, "pipelined");
+
         // Send the frame in the middle of an active session.
         let mut peer = Peer::begun(run.to);
         peer.sender(0, "hostile").until_credit();
         peer.transfer(0, 0, &text()).say(&case.bytes).hang_up();
+
         let all = peer.rest();
         if let Owed::Close(condition) = case.owed {
             // A second `begin` on channel 0 is an error too, but the broker sees that only if the frame can be decoded.
@@ -80,6 +83,7 @@ pub(crate) fn frames_before_login(run: &Run) {
             "{}: {all:?}",
             case.name
         );
+
         // In place of `sasl-init`: the broker sends its mechanisms, and closes without a login.
         let mut peer = Peer::connect(run.to);
         let all = peer
@@ -93,6 +97,7 @@ pub(crate) fn frames_before_login(run: &Run) {
             "{} in the login: {all:?}",
             case.name
         );
+
         // As the body of a SASL frame.
         let mut peer = Peer::connect(run.to);
         peer.say(&SASL_PROTOCOL_HEADER);
@@ -117,6 +122,7 @@ pub(crate) fn openings(run: &Run) {
             &peer.log_in().say(&case.bytes).hang_up().rest(),
             "in place of open",
         );
+
         // Without SASL.
         let mut peer = Peer::connect(run.to);
         check(
@@ -137,6 +143,7 @@ pub(crate) fn tiny_frame_sizes(run: &Run) {
                 ..OPEN
             })
             .closed();
+
         let (condition, sentence) = reply.error.unwrap_or_default();
         assert_eq!(condition, "amqp:connection:framing-error", "{size}");
         assert!(
@@ -144,6 +151,7 @@ pub(crate) fn tiny_frame_sizes(run: &Run) {
             "limit and value: {sentence}"
         );
     }
+
     // The minimum of 512 bytes is accepted, and the broker's frames fit in it.
     let mut peer = Peer::connect(run.to);
     peer.log_in()
@@ -164,6 +172,7 @@ pub(crate) fn messages(run: &Run) {
         peer.transfer(0, delivery as u32, &case.bytes);
         let reply = peer.until("disposition");
         assert_eq!(reply.delivery, Some(delivery as u32), "{}", case.name);
+
         match case.owed {
             Owed::Reject(condition) => {
                 assert_eq!(
@@ -176,6 +185,7 @@ pub(crate) fn messages(run: &Run) {
             _ => assert_eq!(reply.state, "accepted", "{}: {reply:?}", case.name),
         }
     }
+
     assert_eq!(
         run.broker.queue("hostile-messages")["ready"],
         1,
@@ -196,12 +206,14 @@ pub(crate) fn foreign_protocols(run: &Run) {
             "{name}: the header of SASL is what we want"
         );
     }
+
     run.broker.logged(&["speaks TLS to a port without TLS"]);
     // Connections that close without sending anything.
     for _ in 0..100 {
         drop(Peer::connect(run.to));
         assert!(Peer::connect(run.to).hang_up().ends());
     }
+
     // Garbage on the HTTP port.
     for garbage in [
         &b"\x16\x03\x01\x02\x00\x01"[..],
@@ -237,6 +249,7 @@ pub(crate) fn bad_logins(run: &Run) {
         ("PLAIN", b"other\0me\0pw"),
         ("PLAIN", &huge),
     ];
+
     for (mechanism, response) in plain {
         let mut peer = Peer::connect(run.to);
         peer.say(&SASL_PROTOCOL_HEADER).sasl(|out| {
@@ -247,6 +260,7 @@ pub(crate) fn bad_logins(run: &Run) {
             }
             .encode(out);
         });
+
         let name = format!(
             "{} {}",
             &mechanism[..mechanism.len().min(20)],
@@ -259,6 +273,7 @@ pub(crate) fn bad_logins(run: &Run) {
             "{name}: {all:?}"
         );
     }
+
     // An oversized SASL frame, responses without a challenge, repeated inits and headers, and AMQP before the login.
     let mut over = SASL_PROTOCOL_HEADER.to_vec();
     FrameHeader::encode(&mut over, FrameKind::Sasl, 0, |out| {
@@ -269,12 +284,14 @@ pub(crate) fn bad_logins(run: &Run) {
         }
         .encode(out);
     });
+
     let mut responses = SASL_PROTOCOL_HEADER.to_vec();
     for _ in 0..100 {
         FrameHeader::encode(&mut responses, FrameKind::Sasl, 0, |out| {
             SaslResponse { response: b"x" }.encode(out)
         });
     }
+
     let mut inits = SASL_PROTOCOL_HEADER.to_vec();
     for _ in 0..100 {
         FrameHeader::encode(&mut inits, FrameKind::Sasl, 0, |out| {
@@ -286,6 +303,7 @@ pub(crate) fn bad_logins(run: &Run) {
             .encode(out);
         });
     }
+
     let headers = SASL_PROTOCOL_HEADER.repeat(100);
     let amqp = [SASL_PROTOCOL_HEADER, PROTOCOL_HEADER].concat();
     for (name, bytes) in [
@@ -301,6 +319,7 @@ pub(crate) fn bad_logins(run: &Run) {
             "{name}: {all:?}"
         );
     }
+
     run.broker
         .logged(&["a PLAIN response must have exactly 2 NUL bytes"]);
 }

@@ -11,6 +11,7 @@ pub(crate) fn memory_before_login(run: &Run) {
     let mut most = SASL_PROTOCOL_HEADER.to_vec();
     most.extend_from_slice(&[0, 0, 0x40, 0, 2, 1, 0, 0]);
     most.resize(8 + (16 << 10) - 1, 0);
+
     let before = run.broker.resident_kib();
     let mut peers: Vec<Peer> = (0..PEERS)
         .map(|_| {
@@ -19,6 +20,7 @@ pub(crate) fn memory_before_login(run: &Run) {
             peer
         })
         .collect();
+
     // Measure first. The further 16 KiB below complete each frame, which is not a valid login and ends the connection.
     let grown = run.broker.resident_kib().saturating_sub(before);
     let there = run.broker.status()["connections"].as_u64().unwrap();
@@ -27,9 +29,11 @@ pub(crate) fn memory_before_login(run: &Run) {
         grown <= 32 * PEERS as u64,
         "{grown} KiB for {PEERS} connections: at most 32 each"
     );
+
     for peer in &mut peers {
         peer.say(&[0; 16 << 10]);
     }
+
     for peer in &mut peers {
         assert!(peer.ends());
     }
@@ -54,6 +58,7 @@ pub(crate) fn never_reads(run: &Run) {
             peer
         })
         .into();
+
     // The broker takes only as many messages from the queue as its output buffers hold.
     let mut acquired = 0;
     let mut same = 0;
@@ -67,14 +72,17 @@ pub(crate) fn never_reads(run: &Run) {
         acquired = now;
         same > 20
     });
+
     let grown = run.broker.resident_kib().saturating_sub(before);
     println!("{acquired} of {COUNT} messages taken by three that do not read, {grown} KiB more");
     assert!(acquired < COUNT as u64 * 2 / 3);
     assert!(grown < 48 << 10, "{grown} KiB");
+
     run.pair.goes_on().unwrap();
     for peer in &mut peers {
         peer.hang_up();
     }
+
     drop(peers);
     run.broker.until("everything comes back", |broker| {
         broker.queue("unread")["ready"] == COUNT
@@ -89,6 +97,7 @@ pub(crate) fn never_settles(run: &Run) {
     for _ in 0..COUNT {
         peer.until("transfer");
     }
+
     assert_eq!(run.broker.queue("hoard")["acquired"], COUNT);
     run.pair.goes_on().unwrap();
     drop(peer);
@@ -126,21 +135,25 @@ pub(crate) fn endless_message(run: &Run) {
     for _ in 0..2 * MAX_MESSAGE / (16 << 10) {
         peer.say(&next);
     }
+
     let reply = peer.until_any(&["detach", "end", "close"]);
     assert_eq!(
         (reply.what, reply.condition()),
         ("detach", "amqp:link:message-size-exceeded")
     );
+
     let (_, sentence) = reply.error.unwrap();
     assert!(
         sentence.contains(&MAX_MESSAGE.to_string()),
         "the limit is named: {sentence}"
     );
+
     // The session survives, and the partial message is discarded.
     peer.sender(1, "endless").until_credit();
     peer.transfer(1, 1, &text());
     assert_eq!(peer.until("disposition").state, "accepted");
     assert_eq!(run.broker.queue("endless")["depth"], 1);
+
     // An unfinished message below the limit costs only the bytes received, and is discarded with its connection.
     let mut peers: Vec<Peer> = (0..4).map(|_| Peer::begun(run.to)).collect();
     for peer in &mut peers {
@@ -150,6 +163,7 @@ pub(crate) fn endless_message(run: &Run) {
             peer.say(&next);
         }
     }
+
     run.pair.goes_on().unwrap();
     run.broker
         .until("they are on disk, not in memory", |broker| {
@@ -193,6 +207,7 @@ pub(crate) fn aborted_floods(run: &Run) {
             });
             id += 1;
         }
+
         peer.say(&bytes);
         // Aborted transfers use up credit, which the broker must renew.
         peer.transfer(0, id, &text());
@@ -204,6 +219,7 @@ pub(crate) fn aborted_floods(run: &Run) {
         );
         id += 1;
     }
+
     assert_eq!(run.broker.queue("aborted")["ready"], 100);
     // Abort large messages, which are already being written to files.
     for _ in 0..20 {
@@ -228,6 +244,7 @@ pub(crate) fn aborted_floods(run: &Run) {
                 out.extend_from_slice(&[7; 1_000_000]);
             });
         }
+
         peer.frame(0, |out| {
             Transfer {
                 handle: 0,
@@ -238,6 +255,7 @@ pub(crate) fn aborted_floods(run: &Run) {
         });
         id += 1;
         peer.transfer(0, id, &text());
+
         let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
         assert_eq!(
             (reply.what, reply.delivery),
@@ -246,6 +264,7 @@ pub(crate) fn aborted_floods(run: &Run) {
         );
         id += 1;
     }
+
     assert_eq!(run.broker.queue("aborted")["ready"], 120);
     run.broker
         .until("files of what was taken back are gone", |broker| {

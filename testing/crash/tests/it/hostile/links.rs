@@ -28,9 +28,11 @@ pub(crate) fn too_many_sessions(run: &Run) {
     for channel in 0..1024 {
         peer.begin(channel);
     }
+
     for _ in 0..1024 {
         peer.until("begin");
     }
+
     assert!(run.broker.status()["sessions"].as_u64().unwrap() >= 1024);
     let all = peer.begin(1024).hang_up().rest();
     assert_eq!(
@@ -38,6 +40,7 @@ pub(crate) fn too_many_sessions(run: &Run) {
         "amqp:connection:framing-error",
         "{all:?}"
     );
+
     // Begin the same channel twice.
     let mut peer = Peer::opened(run.to);
     let all = peer.begin(7).begin(7).hang_up().rest();
@@ -46,6 +49,7 @@ pub(crate) fn too_many_sessions(run: &Run) {
         "amqp:illegal-state",
         "{all:?}"
     );
+
     // Begin and end sessions continuously. Their channels must become free again.
     let mut peer = Peer::opened(run.to);
     let mut bytes = Vec::new();
@@ -62,6 +66,7 @@ pub(crate) fn too_many_sessions(run: &Run) {
             End { error: None }.encode(out)
         });
     }
+
     for _ in 0..100 {
         peer.say(&bytes);
         for _ in 0..64 {
@@ -80,11 +85,13 @@ pub(crate) fn too_many_links(run: &Run) {
         "amqp:connection:framing-error",
         "{all:?}"
     );
+
     // The limit on links applies per connection, across its sessions.
     let begin = Instant::now();
     let mut peer = Peer::opened(run.to);
     const SESSIONS: u16 = 4;
     const LINKS: u32 = 16_384;
+
     for channel in 0..SESSIONS {
         peer.begin(channel).until("begin");
         for handle in 0..LINKS {
@@ -98,6 +105,7 @@ pub(crate) fn too_many_links(run: &Run) {
             }
         }
     }
+
     assert!(run.broker.status()["links"].as_u64().unwrap() >= 65_536);
     let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
     println!("{grown} KiB more with all links attached");
@@ -105,6 +113,7 @@ pub(crate) fn too_many_links(run: &Run) {
         grown <= MAX_GROWTH_KIB,
         "{grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
     );
+
     peer.begin(SESSIONS).until("begin");
     attach(&mut peer, SESSIONS, "one too many", 0);
     let reply = peer.until_any(&["detach", "end", "close"]);
@@ -113,6 +122,7 @@ pub(crate) fn too_many_links(run: &Run) {
         "amqp:resource-limit-exceeded",
         "{reply:?}"
     );
+
     run.pair.goes_on().unwrap();
     println!("{:.2} s to attach them", begin.elapsed().as_secs_f64());
     // Dropping the connection removes all links at once.
@@ -129,6 +139,7 @@ pub(crate) fn storms_unread(run: &Run) {
     let mut sessions = Vec::new();
     let mut links = Vec::new();
     let padding = ["x"; 100];
+
     for channel in 1..1000 {
         let begin = Begin {
             incoming_window: 1,
@@ -143,6 +154,7 @@ pub(crate) fn storms_unread(run: &Run) {
             End { error: None }.encode(out)
         });
     }
+
     for handle in 0..30_000 {
         let name = format!("storm-{handle}");
         let target = Target {
@@ -158,6 +170,7 @@ pub(crate) fn storms_unread(run: &Run) {
             initial_delivery_count: Some(0),
             ..Attach::default()
         };
+
         let detach = Detach {
             handle,
             closed: true,
@@ -166,6 +179,7 @@ pub(crate) fn storms_unread(run: &Run) {
         FrameHeader::encode(&mut links, FrameKind::Amqp, 0, |out| attach.encode(out));
         FrameHeader::encode(&mut links, FrameKind::Amqp, 0, |out| detach.encode(out));
     }
+
     let mut echoes = Vec::new();
     FrameHeader::encode(&mut echoes, FrameKind::Amqp, 0, |out| {
         Flow {
@@ -177,6 +191,7 @@ pub(crate) fn storms_unread(run: &Run) {
         }
         .encode(out);
     });
+
     for (name, storm) in [
         ("sessions", sessions),
         ("links", links),
@@ -193,6 +208,7 @@ pub(crate) fn storms_unread(run: &Run) {
             "{name} without reading: {grown} KiB more for {} KiB",
             taken >> 10
         );
+
         // The broker must have served the peer until then, and not have closed the connection.
         let heard: Vec<_> = (0..100)
             .map_while(|_| peer.hear())
@@ -210,6 +226,7 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
     for _ in 0..50 {
         peer.until("transfer");
     }
+
     // Repeatedly settle the widest range that serial numbers allow from id 0. Only 50 ids exist, and each counts once.
     let mut bytes = Vec::new();
     for round in 0..20_000u32 {
@@ -225,10 +242,12 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
             .encode(out);
         });
     }
+
     peer.say(&bytes).flow(0, 50, 1).until("transfer");
     run.broker.until("50 are acknowledged", |broker| {
         broker.queue("ranges")["acknowledged_total"] == 50
     });
+
     // A range whose last id precedes its first is an error.
     let all = peer.settle(10, 9, DeliveryState::Accepted).hang_up().rest();
     assert!(
@@ -236,6 +255,7 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
             .any(|heard| heard.what == "end" && heard.condition() == "amqp:invalid-field"),
         "{all:?}"
     );
+
     run.broker.until("the rest is there", |broker| {
         broker.queue("ranges")["ready"] == 50
     });
@@ -259,16 +279,19 @@ pub(crate) fn flow_storms(run: &Run) {
             echo: round % 64 == 0,
             ..Flow::default()
         };
+
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| flow.encode(out));
         if round % 5_000 == 0 {
             peer.say(&bytes).until("flow");
             bytes.clear();
         }
     }
+
     let end = End { error: None };
     peer.say(&bytes)
         .frame(0, |out| end.encode(out))
         .until("end");
+
     // A flow for an unknown link ends the session, but not the connection.
     let mut peer = Peer::begun(run.to);
     let reply = peer.flow(9, 0, 1).until("end");
@@ -281,6 +304,7 @@ pub(crate) fn transfers_without_credit(run: &Run) {
     assert_eq!(peer.sender(0, "no-credit").until_credit(), CREDIT);
     // Send far more than the credit allows, in one write, so that the broker reads much of it at once.
     let mut bytes = Vec::new();
+
     for id in 0..20 * CREDIT {
         let tag = id.to_be_bytes();
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
@@ -294,6 +318,7 @@ pub(crate) fn transfers_without_credit(run: &Run) {
             out.extend_from_slice(&text());
         });
     }
+
     let reply = peer.say(&bytes).until_any(&["detach", "end"]);
     assert!(
         [
@@ -303,10 +328,12 @@ pub(crate) fn transfers_without_credit(run: &Run) {
         .contains(&reply.condition()),
         "{reply:?}"
     );
+
     // Attach a link that is refused, and send on a handle that was never attached.
     let mut peer = Peer::begun(run.to);
     let reply = peer.sender(0, &"n".repeat(256)).until("detach");
     assert_eq!(reply.condition(), "amqp:invalid-field", "{reply:?}");
+
     let reply = peer.transfer(5, 0, &text()).until("end");
     assert_eq!(reply.condition(), "amqp:session:unattached-handle");
 }
@@ -326,10 +353,12 @@ pub(crate) fn one_name_for_many(run: &Run) {
         for peer in &mut peers {
             peer.receiver(0, "contested").flow(0, 0, 1);
         }
+
         // Each peer gets an `attach`, whether it keeps the link or loses it.
         for peer in &mut peers {
             peer.until("attach");
         }
+
         run.broker.until(
             &format!("round {round}: one of {PEERS} has the link"),
             |broker| broker.queue("contested")["consumers"] == 1,

@@ -82,11 +82,13 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
         format!("limits.link_credit_max={CREDIT}"),
         "broker.shards=2".into(),
     ];
+
     let flags: Vec<&str> = settings
         .iter()
         .flat_map(|setting| ["--set", setting])
         .collect();
     let mut command = serve(dir.path(), &flags);
+
     // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on
     // timing.
     command.envs([("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
@@ -94,6 +96,7 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     let to = broker.amqp();
     let pair = Pair::start(to);
     pair.goes_on().unwrap();
+
     let mut run = Run {
         baseline_kib: broker.resident_kib(),
         broker,
@@ -103,6 +106,7 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     let baseline_descriptors = run.broker.descriptors();
     let slow = Slow::start(to);
     let only = std::env::var("PACKHORSE_CRASH_ONLY").ok();
+
     for (name, attack) in ATTACKS
         .iter()
         .filter(|(name, _)| only.as_deref().is_none_or(|only| only == *name))
@@ -117,6 +121,7 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
             "the broker is dead after {name}:\n{}",
             run.broker.log_tail()
         );
+
         let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
         println!(
             "{name:<32} {:>6.2} s  {grown:>7} KiB more",
@@ -138,6 +143,7 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     run.broker.until("descriptors go back", |broker| {
         broker.descriptors() <= baseline_descriptors + 8
     });
+
     let books = run
         .pair
         .finish()
@@ -154,10 +160,12 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
             .iter()
             .all(|receipt| receipt.deliveries == 0 && receipt.acknowledged)
     );
+
     println!(
         "the pair sent and received {} messages meanwhile",
         books.confirmed()
     );
+
     let log = run.broker.log();
     // Every line must begin with a time and a level, so that text from a peer can appear only after them.
     let bad = |line: &&str| {
@@ -167,6 +175,7 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     };
     let bad: Vec<&str> = log.lines().filter(bad).collect();
     assert!(bad.is_empty(), "lines that must not be in the log: {bad:?}");
+
     run.broker.signal(rustix::process::Signal::TERM);
     assert_eq!(run.broker.end().code, Some(0));
 }
@@ -178,6 +187,7 @@ fn a_peer_that_stalls_within_a_frame_is_closed_and_one_that_sends_heartbeats_is_
     let mut quiet = Peer::begun(broker.amqp());
     let mut silent = Peer::begun(broker.amqp());
     silent.say(&[0, 0, 1, 0, 2, 0, 0, 0, 1, 2, 3]);
+
     let alive = std::thread::spawn(move || {
         // Send heartbeats at twice the required rate.
         for _ in 0..16 {
@@ -186,6 +196,7 @@ fn a_peer_that_stalls_within_a_frame_is_closed_and_one_that_sends_heartbeats_is_
         }
         quiet.sender(0, "quiet").until_credit()
     });
+
     let close = silent.until("close");
     assert_eq!(
         close.condition(),

@@ -9,6 +9,7 @@ pub(crate) fn damaged_sessions(run: &Run) {
     let one: Option<u64> = std::env::var("PACKHORSE_CRASH_CASE")
         .ok()
         .map(|text| text.parse().unwrap());
+
     for case in one.map_or(0..CASES, |case| case..case + 1) {
         let mut random = Random::new(seed ^ case.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let bytes = mutate::damaged(&mut random);
@@ -20,6 +21,7 @@ pub(crate) fn damaged_sessions(run: &Run) {
         let Ok(mut peer) = std::panic::catch_unwind(move || Peer::connect(to)) else {
             panic!("the broker is gone; {replay}\n{}", run.broker.log_tail());
         };
+
         // Send the bytes in one write or in two. One peer in eight then disconnects without waiting for the broker.
         if random.below(4) == 0 {
             let (a, b) = bytes.split_at(random.below(bytes.len().max(1)));
@@ -27,12 +29,14 @@ pub(crate) fn damaged_sessions(run: &Run) {
         } else {
             peer.say(&bytes);
         }
+
         if random.below(8) > 0 {
             assert!(
                 peer.hang_up().ends(),
                 "the connection does not end; {replay}"
             );
         }
+
         if case % 500 == 499 {
             run.pair
                 .goes_on()
@@ -46,6 +50,7 @@ pub(crate) fn churn(run: &Run) {
     const EACH: usize = 800;
     let mut resident = Vec::new();
     let descriptors = run.broker.descriptors();
+
     for _ in 0..ROUNDS {
         for n in 0..EACH {
             let mut peer = Peer::connect(run.to);
@@ -70,11 +75,13 @@ pub(crate) fn churn(run: &Run) {
                 ),
             }
         }
+
         run.broker.until("they are gone", |broker| {
             broker.descriptors() <= descriptors + 8
         });
         resident.push(run.broker.resident_kib());
     }
+
     println!("resident after each {EACH} connections: {resident:?} KiB");
     // Compare the minimum of three rounds at each end, to ignore fluctuations from the pair and the allocator. The test
     // detects leaks of 2 KiB per connection or more.

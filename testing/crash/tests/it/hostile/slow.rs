@@ -26,11 +26,13 @@ impl Slow {
             }
             .encode(out);
         });
+
         let half_login = login[..login.len() - 5].to_vec();
         let logged_in = [&login[..], &PROTOCOL_HEADER].concat();
         let mut half_open = logged_in.clone();
         FrameHeader::encode(&mut half_open, FrameKind::Amqp, 0, |out| OPEN.encode(out));
         half_open.pop();
+
         let silent: Vec<(&'static str, Vec<u8>)> = vec![
             ("nothing", Vec::new()),
             ("half a header", b"AMQ".to_vec()),
@@ -45,6 +47,7 @@ impl Slow {
                 [&logged_in[..], &[0, 0, 0, 8, 2, 0, 0, 0].repeat(10)].concat(),
             ),
         ];
+
         let mut all: Vec<_> = silent
             .into_iter()
             .map(|(name, bytes)| {
@@ -60,6 +63,7 @@ impl Slow {
                 (name, std::thread::spawn(wait))
             })
             .collect();
+
         // Send one byte at a time. Each arrives well within the timeout, but the handshake never completes.
         for (name, bytes, from) in [
             ("slow loris in the login", login, 9),
@@ -76,6 +80,7 @@ impl Slow {
                     }
                     peer.say(&[*byte]);
                 }
+
                 if peer.ends() {
                     Ok(begin.elapsed())
                 } else {

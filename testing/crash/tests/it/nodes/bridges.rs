@@ -52,6 +52,7 @@ fn a_reload_applies_the_bridges_of_the_file() {
         )
         .unwrap()
     };
+
     write("include = ['one']");
     let a = Node::new(dir.path(), "a")
         .with(&["--config", file.to_str().unwrap()])
@@ -77,6 +78,7 @@ fn a_reload_applies_the_bridges_of_the_file() {
     };
     a.cli("bridge stop f");
     remove();
+
     for replaces in [false, true] {
         if replaces {
             a.cli(&format!(
@@ -151,6 +153,7 @@ fn cuts_lose_and_double_nothing() {
     let sent = a.fill("q", 5000);
     a.cli("send volatile x --count 2000 --durable=false");
     a.cli("send large --size 5MB");
+
     let large = a.cli("receive large --no-ack --json");
     b.isolate();
     a.bridge_to(&b, "--include #");
@@ -162,10 +165,12 @@ fn cuts_lose_and_double_nothing() {
         });
         b.isolate();
     }
+
     b.heal();
     for queue in ["q", "volatile", "large"].iter() {
         a.await_depth(queue, 0);
     }
+
     assert_eq!(judge([&sent], b.take("q", 5000)), NONE);
     assert_eq!(b.count("volatile", "depth"), 2000);
     assert!(
@@ -182,6 +187,7 @@ fn a_peer_that_fails_the_handshake_is_reported_and_retried() {
     b.proxy.redirect(other.local_addr().ok());
     let sent = a.fill("q", 20);
     a.bridge_to(&b, "--include q");
+
     for answer in ["HTTP/1.1 400 Bad Request\r\n\r\n", ""] {
         other
             .accept()
@@ -190,6 +196,7 @@ fn a_peer_that_fails_the_handshake_is_reported_and_retried() {
             .write_all(answer.as_bytes())
             .unwrap();
     }
+
     b.isolate();
     a.until("a reason", || a.get("bridges/link")["reason"].is_string());
     b.heal();
@@ -201,6 +208,7 @@ fn an_unreachable_peer_and_a_bridge_to_itself_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let a = Node::new(dir.path(), "a").started();
     let sent = a.fill("q", 20);
+
     // The local port of a connection is reserved, and nothing listens on it.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -216,6 +224,7 @@ fn an_unreachable_peer_and_a_bridge_to_itself_are_reported() {
         a.await_output("bridge show link", code);
         assert_eq!(a.get("bridges/link")["backlog"], 20);
     }
+
     a.await_output("status", "ALARM");
     assert_eq!(judge([&sent], a.take("q", 20)), NONE);
 }
@@ -228,6 +237,7 @@ fn a_copied_data_directory_is_refused() {
     a.bridge_to(&b, "--include q");
     let sent = a.fill("q", 20);
     a.kill();
+
     let mut copy = Node::new(dir.path(), "copy");
     assert!(
         Command::new("cp")
@@ -238,6 +248,7 @@ fn a_copied_data_directory_is_refused() {
             .unwrap()
             .success()
     );
+
     b.heal();
     a.start();
     a.await_depth("q", 0);

@@ -46,6 +46,7 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
     b.await_output("cluster status --json", "wrong-secret");
     b.await_output("status", "ALARM");
     assert_eq!((&*b.cli("receive q"), a.count("q", "ready")), ("", 20));
+
     for node in [&a, &b] {
         let shown = format!(
             "{}{}{}",
@@ -58,6 +59,7 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
             "{shown}"
         );
     }
+
     b.kill();
     b.flags.pop();
     b.start();
@@ -87,6 +89,7 @@ fn a_drained_node_can_be_removed() {
         Some(1),
         "the peer is connected"
     );
+
     a.kill();
     assert_eq!(judge([&sent], b.take("q", 500)), NONE);
 }
@@ -100,6 +103,7 @@ fn leaving_the_cluster_by_reload_ends_a_drain() {
         format!("[cluster]\nname = 'test'\nsecret = '{SECRET}'"),
     )
     .unwrap();
+
     let a = Node::new(dir.path(), "a")
         .with(&["--config", file.to_str().unwrap()])
         .started();
@@ -107,6 +111,7 @@ fn leaving_the_cluster_by_reload_ends_a_drain() {
         a.cli("cluster drain --no-wait --json")
             .contains(r#""draining":true"#)
     );
+
     std::fs::write(&file, "").unwrap();
     a.cli("config reload");
     a.await_output("cluster status --json", r#""draining":false"#);
@@ -130,11 +135,13 @@ fn a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
         .started();
     let sent = a.fill("q", COUNT);
     let consumer = b.consume(Consumer::new("q", 5_000));
+
     for share in 1..=100 {
         b.until("another hundredth of the messages", || {
             consumer.count() >= (COUNT / 100 * share) as u64
         });
     }
+
     assert_eq!(judge([&sent], consumer.stop().received), NONE);
     for node in [&a, &b] {
         let peak = node.broker().peak_resident_kib();
@@ -149,11 +156,13 @@ fn returned_messages_keep_their_position_over_a_restart() {
     for number in 0..10 {
         a.cli(&format!("send q {number}"));
     }
+
     assert_eq!(
         b.cli("receive q --count 5 --no-ack --timeout 90s"),
         "0\n1\n2\n3\n4\n"
     );
     assert_eq!(b.cli("receive q --count 2 --timeout 90s"), "0\n1\n");
+
     a.cli("receive q --count 8 --no-ack --timeout 90s");
     b.await_depth("q", 0);
     for _ in 0..2 {

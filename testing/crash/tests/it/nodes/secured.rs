@@ -17,6 +17,7 @@ fn secured(dir: &Path, name: &str, authority: &Authority) -> Node {
         ("PACKHORSE_USER", "admin".into()),
         ("PACKHORSE_PASSWORD", PASSWORD.into()),
     ]);
+
     let [cert, key, ca] =
         [&issued.cert, &issued.key, &authority.cert].map(|path| path.to_str().unwrap());
     node.with(&[
@@ -40,6 +41,7 @@ fn a_bridge_verifies_its_peer_and_has_the_permissions_of_its_user() {
     b.cli("user add carrier --password-file ../password --allow open=send,create");
     a.cli("send open first");
     a.cli("send closed second");
+
     let add = format!(
         "bridge add link --json --include # --peer amqps://carrier:wrong@{}",
         b.address()
@@ -54,6 +56,7 @@ fn a_bridge_verifies_its_peer_and_has_the_permissions_of_its_user() {
     a.kill();
     a.start();
     assert_eq!(b.cli("receive open --count 1 --timeout 90s"), "first\n");
+
     a.await_output("lane list --queue closed --json", "unauthorized");
     assert_eq!(a.count("closed", "ready"), 1);
     let shown = [

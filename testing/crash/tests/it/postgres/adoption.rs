@@ -56,12 +56,14 @@ fn a_node_that_dies_with_moving_messages_is_adopted_and_handed_back_on_postgres(
         .started_as("ready");
     let b = survivor(&site, "b");
     let load = is_full_size().then(|| site.load(&[&b]));
+
     // Node a cannot record that its messages have arrived, so they stay in state S.
     site.server.query(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE lock_not_available; END $$;
          CREATE TRIGGER hold BEFORE DELETE ON packhorse.ref FOR EACH ROW WHEN (OLD.state = 'S') EXECUTE FUNCTION refuse()",
     );
     fill(&mut a.client(), 0..40);
+
     let mut client = b.client();
     let mut received = receive(&mut client, 1);
     site.server
@@ -99,6 +101,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     let mut client = a.client();
     worked(&mut client);
     assert_eq!(client.prepare(X).unwrap(), 0);
+
     for (branch, number) in [("Y", 20), ("Z", 30)] {
         let txn = client.begin(branch).unwrap();
         client.send(Some(&txn), QUEUE, number).unwrap();
@@ -110,6 +113,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
             (0, 0)
         );
     }
+
     a.kill();
     site.shorten_lease("a");
     let in_doubt = || {
@@ -121,6 +125,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
                 .filter(|branch| branch.len() == 1),
         )
     };
+
     assert_eq!(in_doubt(), [X, "Y", "Z"]);
     assert_eq!(
         ["X", "unknown"].map(|branch| c.client().commit(branch, false).unwrap()),
@@ -146,6 +151,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
         [&d, &c].map(|node| retry(node, || node.client().commit(X, false).unwrap())),
         [0, 0]
     );
+
     c.until("the operator's decision", |_| {
         let _ = c.cli("tx commit 1:5a:62 --reason test");
         c.cli("tx list --state heuristic")
@@ -159,6 +165,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     );
     assert_eq!(in_doubt(), ["Z"]);
     assert_eq!(receive(&mut c.client(), 5), [2, 3, 10, 11, 30]);
+
     for load in load {
         verify(load, &c);
     }
@@ -215,6 +222,7 @@ fn a_node_answers_for_the_commits_of_another_and_takes_its_outbox_when_it_drains
     let txn = client.declare().unwrap();
     client.send(Some(&txn), QUEUE, 1).unwrap();
     assert_eq!(client.commit_as(&txn, 1).unwrap(), Answer::Accepted);
+
     let mut other = b.client();
     for (counter, outcome) in [(1, TxOutcome::Committed), (2, TxOutcome::RolledBack)] {
         b.until("the outcome", |_| {
@@ -250,6 +258,7 @@ async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhor
             ))
             .unwrap();
     }
+
     let [a, b] = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let session = async |user, node: &Process| {
         let options = ConnectOptions::new(format!("amqp://{user}:a-password@{}", node.amqp()))?;
@@ -260,12 +269,14 @@ async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhor
             .xa_session()
             .await
     };
+
     let first = session("ann", &a).await?;
     let xid = Xid::new(-7, "order", "")?;
     first.start(&xid).await?;
     first.producer(QUEUE).await?.send("text").await?;
     first.end(&xid).await?;
     first.prepare(&xid).await?;
+
     for (user, listed, refusal) in [("bob", 0, Some(ErrorKind::Unauthorized)), ("ann", 1, None)] {
         let other = session(user, &b).await?;
         assert_eq!(other.recover().await?.len(), listed);
@@ -278,6 +289,7 @@ async fn another_node_lists_and_decides_a_branch_only_for_its_owner() -> packhor
         }
         assert_eq!(error.map(|error| error.kind()), refusal);
     }
+
     assert_eq!(first.recover().await?, []);
     Ok(())
 }

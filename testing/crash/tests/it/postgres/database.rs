@@ -32,10 +32,12 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
     let mut client = holder.client();
     let began = Instant::now();
     site.server.crash();
+
     // The restart takes the last second, or longer on a busy disk.
     pause(Duration::from_secs(seconds - 1));
     let outlasts_lease = seconds * 1000 > site.lease_ms;
     assert_eq!(holder.is("suspended"), outlasts_lease);
+
     site.server.launch();
     let lasted = began.elapsed();
     let is_closed = client.send(None, QUEUE, 0).is_err();
@@ -43,12 +45,14 @@ pub(super) fn outage(site: &Site, url: &str, seconds: u64) -> bool {
         verify(load, &holder);
         return false;
     }
+
     assert_eq!(
         is_closed,
         outlasts_lease,
         "after {lasted:?}: {}",
         holder.log_tail()
     );
+
     verify(load, &holder);
     assert_eq!(site.claims(), 1);
     true
@@ -80,6 +84,7 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
     let mut client = holder.client();
     fill(&mut client, 0..1);
     replica.crash();
+
     let sending = std::thread::spawn(move || client.send(None, QUEUE, 1));
     let await_commit = || {
         site.server
@@ -88,6 +93,7 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
             .query("SELECT block FROM packhorse.tip")
             .remove(0)
     };
+
     let mut visible = await_commit();
     let confirmed = holder.status()["store"]["last_durable_block"].take();
     for interruption in ["pg_cancel_backend", "pg_terminate_backend", "restart"] {
@@ -98,6 +104,7 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
             site.server
                 .query(&format!("SELECT {interruption}(pid) {WAITING_WRITERS}"));
         }
+
         site.server
             .until(&format!("SELECT block > {visible} FROM packhorse.tip"));
         visible = await_commit();
@@ -107,6 +114,7 @@ fn nothing_is_confirmed_until_it_is_replicated_on_postgres() {
             "after {interruption}"
         );
     }
+
     assert!(!sending.is_finished());
     replica.launch();
     assert_eq!(sending.join().unwrap().unwrap(), Answer::Accepted);
@@ -148,6 +156,7 @@ fn a_rewound_database_stops_all_nodes_until_it_is_accepted_on_postgres() {
     site.server.crash();
     replica.launch();
     replica.promote();
+
     let mut ends = vec![holder.end(), standby.end(), other.end()];
     holder.start();
     ends.push(holder.end());
@@ -164,6 +173,7 @@ fn a_rewound_database_stops_all_nodes_until_it_is_accepted_on_postgres() {
     let holder = holder.started_as("ready");
     let mut client = holder.client();
     fill(&mut client, 9..10);
+
     let taken: Vec<_> = client
         .take(QUEUE)
         .unwrap()

@@ -42,6 +42,7 @@ fn the_commands_of_the_guide_print_what_it_shows() {
         script = script.replace(&format!(":{port}"), &format!(":$PORT_{port}"));
         shell.env(format!("PORT_{port}"), free.address().port().to_string());
     }
+
     let output = shell
         .arg("-ec")
         .arg(format!("trap 'kill $(jobs -p) || true' EXIT\n{script}"))

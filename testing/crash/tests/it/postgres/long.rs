@@ -29,6 +29,7 @@ fn a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing_on_post
     proxy.withhold(Withheld::Sync, BLOCK);
     holder.until("a block", |_| proxy.has_struck());
     holder.signal(Signal::STOP);
+
     let paused = Instant::now();
     standby.await_state("ready");
     check_time(paused, &standby, 15);
@@ -37,6 +38,7 @@ fn a_holder_that_is_paused_with_its_locks_is_replaced_and_writes_nothing_on_post
             .log()
             .contains("terminating connection due to administrator command")
     );
+
     load.await_progress();
     proxy.release();
     holder.signal(Signal::CONT);
@@ -80,6 +82,7 @@ fn a_holder_without_its_database_closes_its_clients_before_the_claim_on_postgres
         TcpStream::connect(broker.amqp()).is_err()
     });
     assert_eq!(site.claims(), 1);
+
     standby.await_state("ready");
     assert!(holder.is("suspended"));
     proxy.set_cut(false);
@@ -120,6 +123,7 @@ fn steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one_on_postgres() {
         std::fs::rename(site.server.write("offset", offset), &file).unwrap();
         file.display().to_string()
     };
+
     let files = ["database", "first", "second"].map(|clock| step(clock, "+0"));
     let [database, first, second] = files.each_ref().map(|file| {
         let file = ("FAKETIME_TIMESTAMP_FILE", file.as_str());
@@ -130,12 +134,14 @@ fn steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one_on_postgres() {
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ]
     });
+
     site.server.stop();
     site.server.launch_with(&database);
     let mut holder = site.process("a").envs(&first).started_as("ready");
     let mut standby = site.process("a").envs(&second).started_as("standby");
     let load = site.load(&[&holder, &standby]);
     holder.cli("send timed text --ttl 30m").unwrap();
+
     for (ahead, behind) in [("+1h", "-1h"), ("-1h", "+1h")] {
         let claims = site.claims();
         for (clock, offset) in [("database", ahead), ("first", behind), ("second", ahead)] {
@@ -153,6 +159,7 @@ fn steps_of_any_clock_keep_a_live_holder_and_replace_a_dead_one_on_postgres() {
         check_time(killed, &standby, 12);
         (holder, standby) = (standby, holder.started_as("standby"));
     }
+
     assert_eq!(
         holder
             .cli("receive timed --count 1 --timeout 1m")
@@ -189,11 +196,13 @@ fn a_standby_notices_a_rewind_without_the_holder_on_postgres() {
     holder.client().send(None, "q", 1).unwrap();
     site.server
         .until("SELECT confirmed = block FROM packhorse.node, packhorse.tip");
+
     let mut standby = site.process("a").started_as("standby");
     holder.kill();
     site.server.crash();
     replica.launch();
     replica.promote();
+
     let ended = standby.end();
     assert!(
         ended.code == Some(65) && ended.last().contains("has lost its confirmed blocks"),
@@ -208,6 +217,7 @@ fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
     let nodes = ["a", "b"].map(|node| site.process(node).started_as("ready"));
     let mut clients = nodes.each_ref().map(|node| node.client());
     let branches: Vec<_> = (0..230).map(|number| number.to_string()).collect();
+
     for (number, branch) in branches.iter().enumerate() {
         let client = &mut clients[usize::from(number % 3 == 0)];
         let txn = client.begin(branch).unwrap();
@@ -220,11 +230,13 @@ fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
             (0, 0)
         );
     }
+
     for node in &nodes {
         assert_eq!(
             node.client().recover().unwrap(),
             branches.iter().cloned().collect()
         );
+
         let mut listed = Vec::new();
         let mut after = Some(String::new());
         while let Some(cursor) = after {
@@ -240,6 +252,7 @@ fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
             );
             after = page["next"].as_str().map(String::from);
         }
+
         assert_eq!(
             listed,
             Vec::from_iter(branches.iter().map(|branch| xid_in_history(branch)))

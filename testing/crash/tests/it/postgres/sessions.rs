@@ -59,6 +59,7 @@ fn the_sessions_of_a_pooler_say_nothing_about_the_holder() {
             .query(&format!("SELECT count(*) {HOLDER_SESSIONS}")),
         ["0"]
     );
+
     holder.kill();
     drop(pooler);
     pause(LONG);

@@ -84,6 +84,7 @@ fn tls_is_verified_as_sslmode_says() {
         [(); 2].map(|()| Authority::new(tempfile::tempdir_in(&site.dir).unwrap().keep()));
     let server = ours.server(&["localhost"]);
     let client = ours.client("packhorse");
+
     for (name, source) in [
         ("server.crt", &server.cert),
         ("server.key", &server.key),
@@ -94,11 +95,13 @@ fn tls_is_verified_as_sslmode_says() {
             &std::fs::read_to_string(source).unwrap(),
         );
     }
+
     let rules =
         "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-full\n";
     site.server.write("data/pg_hba.conf", rules);
     site.server.set("ssl_ca_file", "ca.crt");
     site.server.set("ssl", "on");
+
     let url = format!(
         "{}?sslcert={}&sslkey={}",
         site.url,
@@ -107,6 +110,7 @@ fn tls_is_verified_as_sslmode_says() {
     );
     let [ours, other] =
         [ours, other].map(|authority| format!("sslrootcert={}", authority.cert.display()));
+
     for (options, error) in [
         ("channel_binding=require".into(), None),
         ("sslmode=require".into(), None),
@@ -148,6 +152,7 @@ fn all_processes_share_the_users() {
         ("PGUSER", "packhorse"),
         ("PGPASSFILE", &passfile),
     ];
+
     let a = site
         .process_at("postgres://", "a")
         .envs(&libpq)

@@ -29,6 +29,7 @@ fn one_of_three_standbys_replaces_a_killed_holder_on_postgres() {
         jms.finish(&mut figures);
         assert!(figures.is_clean(), "{figures}");
     }
+
     assert_eq!(
         (
             site.claims(),
@@ -58,6 +59,7 @@ fn sigterm_hands_the_node_over_at_once_on_postgres() {
             .unwrap()
             .contains("failover can lose confirmed messages")
     );
+
     let load = site.load(&[&holder, &standby]);
     let port = holder.amqp().port();
     let id = holder.status()["broker_id"].take();
@@ -90,6 +92,7 @@ fn a_holder_that_was_replaced_during_a_pause_becomes_a_standby() {
     second.await_state("ready");
     first.signal(Signal::CONT);
     assert!(client.send(None, "q", 2).is_err());
+
     first.await_state("standby");
     second.signal(Signal::TERM);
     first.await_state("ready");

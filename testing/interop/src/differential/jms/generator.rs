@@ -186,6 +186,7 @@ impl Generator {
         let mut remaining = self
             .rng
             .u32(..actions.iter().map(|(weight, _)| weight).sum::<u32>());
+
         for (weight, action) in &actions {
             if remaining < *weight {
                 return *action;
@@ -252,6 +253,7 @@ impl Generator {
             None,
             None,
         ])?;
+
         let name = self.new_name("connection");
         let mut step = self.profile.connection_options.clone();
         step["do"] = "connect".into();
@@ -661,6 +663,7 @@ impl Generator {
             }
             self.complete(&consumer.session, false);
         }
+
         self.may_have_dead_letters = true;
         Some(())
     }
@@ -884,6 +887,7 @@ impl Generator {
             && worker.connection.name == session.connection.name
             && self.percent(40)
             && self.may_start_again(index);
+
         if may_start && (resumes || joins) {
             self.push_xa("xa-start", &session, index);
             self.branches[index].session = session;

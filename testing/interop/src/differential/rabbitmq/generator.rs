@@ -194,6 +194,7 @@ impl Generator {
         } else if channel == PUBLISHER && self.chance(70) {
             self.steps.push(json!({"do": "confirm", "on": channel}));
         }
+
         self.channels.insert(
             channel,
             Channel {
@@ -352,6 +353,7 @@ impl Generator {
         if is_repeated || self.channels[channel].has_global_prefetch {
             return;
         }
+
         if !self.channels[channel].may_hold_messages && !queue.is_quorum() && self.chance(15) {
             self.set_global_prefetch(channel);
         } else if self.consumers_on(channel).is_empty() && self.chance(60) {

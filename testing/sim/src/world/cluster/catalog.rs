@@ -45,6 +45,7 @@ impl Operator {
         } else {
             None
         };
+
         let limit = |value: u32| setting("max_deliveries", &value.to_string());
         let command = match change {
             Change::Keep(name) => Command::Settings(SettingsCommand::Declare {
@@ -128,6 +129,7 @@ fn definitions(world: &mut World, host: usize) -> Option<Definitions> {
         else {
             return None;
         };
+
         // The other queues are those that a node creates for its own needs.
         for queue in page
             .queues
@@ -146,6 +148,7 @@ fn definitions(world: &mut World, host: usize) -> Option<Definitions> {
             );
         }
     }
+
     let list = Command::Topics(TopicCommand::SubscriptionList {
         topic: None,
         after: None,
@@ -155,15 +158,18 @@ fn definitions(world: &mut World, host: usize) -> Option<Definitions> {
     else {
         return None;
     };
+
     all.extend(
         subscriptions
             .into_iter()
             .map(|one| (one.queue, format!("{:?}", one.definition))),
     );
+
     let catalog = query(world, host, Command::Network(NetworkCommand::Catalog))?;
     let Reply::Network(NetworkReply::Catalog(catalog)) = catalog else {
         return None;
     };
+
     all.insert(
         "the digest".into(),
         format!("{:?}", (catalog.definitions, catalog.digest)),

@@ -110,6 +110,7 @@ fn retire(world: &mut World, host: usize) {
     let machine = &mut world.hosts[host];
     machine.starts_at = None;
     machine.disk = Some(SimDisk::new(world.draw.number()));
+
     let seeds: Vec<_> = (0..count)
         .filter(|other| *other != host)
         .map(address_of)

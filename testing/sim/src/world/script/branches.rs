@@ -200,6 +200,7 @@ impl Script {
         let Some(process) = &mut self.world.hosts[self.host].process else {
             self.fail("the broker does not run")
         };
+
         process.node.turn(
             [(ShardId(0), Input::Admin { id, command })],
             now,
@@ -207,6 +208,7 @@ impl Script {
         );
         self.world.apply_effects(self.host, &mut effects);
         self.world.advance(self.host);
+
         let answer = |script: &Script| script.world.replies.iter().position(|(of, _)| *of == id);
         self.until("an operator is answered", |script| {
             answer(script).is_some()
@@ -229,6 +231,7 @@ impl Script {
                 code: None,
             },
         );
+
         let act = if commit {
             TxAct::Commit
         } else {
@@ -240,6 +243,7 @@ impl Script {
             act,
             by: by_operator(),
         })?;
+
         let done = matches!(reply, Reply::Decided { .. });
         let code = Some(if done { 0 } else { -6 });
         self.world.books.put(
@@ -269,6 +273,7 @@ impl Script {
             deletes: true,
             messages,
         };
+
         self.world.books.put(book, &event(None));
         let by = by_force.then(by_operator);
         let reply = self.operate(Command::QueueDelete {
@@ -276,6 +281,7 @@ impl Script {
             force: by_force,
             by,
         });
+
         let answer = match reply {
             Some(Reply::Deleted { messages }) => Ok(messages),
             Some(Reply::Refused(refusal)) => Err(refusal.code),

@@ -89,6 +89,7 @@ impl Log {
         let mut wrong: Vec<String> = missing
             .map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name()))
             .collect();
+
         for name in listed {
             match self.0.get(name) {
                 Some(Heard::Decided(_) | Heard::Gone) | None => {
@@ -264,10 +265,12 @@ impl Coordinator<'_> {
             self.script
                 .fail(&format!("recover is answered with {said:?}"))
         };
+
         let wrong = self.script.log.judge(&listed);
         if !wrong.is_empty() {
             self.script.fail(&format!("recover: {wrong:#?}"));
         }
+
         let tx = |name: &Name| {
             <[u8; 8]>::try_from(name.global.as_slice())
                 .ok()

@@ -83,6 +83,7 @@ impl Script {
             !held.0.is_empty(),
             "broker {from} is not connected to broker {to}"
         );
+
         for stream in held.0.iter() {
             self.world.net.pause(*stream, Way::ToClient, true);
         }
@@ -130,6 +131,7 @@ impl Script {
                 .filter(|(stream, _)| *stream >= known)
         };
         self.until("the broker dials", |script| newest(script).is_some());
+
         let (stream, _) = newest(self).expect("it has dialed");
         let net = &mut self.world.net;
         let now_us = self.world.now_us;

@@ -19,6 +19,7 @@ impl Script {
             reached_from,
             ..Listener::default()
         };
+
         let index = self.world.books.topics.add(listener);
         let who = self.resume(index);
         self.until("a subscription exists", |script| {

@@ -47,6 +47,7 @@ fn messages_moving_to_a_lost_node_go_to_no_other() {
         script.wait(10 * SECOND);
         assert_fresh(script.got(at_c), 51..61);
         assert_eq!(counts(script.at(A), Q), (0, 50));
+
         leave(script, who);
         script.rest();
         script.reconnect(A, B);
@@ -62,6 +63,7 @@ fn abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
         script.at(B).replace_disk(SimDisk::new(12));
         script.wait(40 * SECOND);
         assert_eq!(counts(script.at(A), Q), (10, 50));
+
         let reply = script.network_command(NetworkCommand::AbandonPeer("n1".into()));
         assert!(
             matches!(reply, NetworkReply::Abandoned { messages: 50, .. }),
@@ -72,6 +74,7 @@ fn abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
                 .notes()
                 .any(|note| note.contains("50 messages") && note.contains("sequence numbers"))
         );
+
         script.kill(Death::ALL[1]);
         let got = consume(script, Q, 60, 60);
         assert!(
@@ -141,11 +144,13 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
                     },
                 )
             }
+
             eventually(script, "the lane reaches the next cut", |script| {
                 counts(script.at(B), Q).0 >= stored && traffic(script.at(A)).sent_total > sent
             });
             let delay_us = script.draw(0, MS);
             script.wait(delay_us);
+
             let connects = bridge(script).connects_total;
             if cut % 2 == 0 {
                 script.hold(A, B);
@@ -154,11 +159,13 @@ fn cut_during_transfers(seed: u64, cuts: u64, persistent: bool) {
                 script.partition(A, B);
                 script.reconnect(A, B);
             }
+
             script.until("the bridge reconnects", |script| {
                 script.wait(if cut % 2 == 0 { 250 * MS } else { MS });
                 bridge(script).connects_total > connects
             });
         }
+
         await_counts(script, Q, (0, 0));
         let connects = bridge(script).connects_total;
         let reclaimed = traffic(script).reclaimed_total;
@@ -187,6 +194,7 @@ fn a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", false),
             (b"", true),
         ];
+
         for (bytes, then_close) in answers.repeat(3) {
             script.impersonate_peer(bytes, then_close);
             let report = bridge(script);
@@ -195,6 +203,7 @@ fn a_bridge_retries_a_peer_that_is_silent_sends_garbage_or_closes() {
                 "{report:?}"
             );
         }
+
         let recovered_us = script.now_us();
         await_counts(script.at(B), Q, (5, 0));
         assert!(script.now_us() - recovered_us <= 30 * SECOND);
@@ -211,6 +220,7 @@ fn a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
             enabled,
         });
     };
+
     for (silence_us, left_moving) in [(500 * MS, 0), (15 * SECOND, 100)] {
         run(80, &bridged(100), |script| {
             let (sender, ..) = open_lane(script, 0);
@@ -225,6 +235,7 @@ fn a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
                 (counts(script, Q), bridge(script).state),
                 ((50, left_moving), LinkState::Disabled)
             );
+
             enable(script, true);
             await_counts(script, Q, (0, 0));
             assert_fresh(&script.at(B).drain(Q), 1..151);

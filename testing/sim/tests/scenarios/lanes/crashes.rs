@@ -105,6 +105,7 @@ fn the_floor_outlives_the_messages_and_their_segments() {
         send(script, sender, 50);
         accept(script, receiver, 51);
         script.partition(A, B);
+
         let churn = producer(script.at(B), OTHER);
         for _ in 0..4 {
             send_all(
@@ -118,6 +119,7 @@ fn the_floor_outlives_the_messages_and_their_segments() {
             consume(script, OTHER, 8, 8);
             script.wait(SECOND);
         }
+
         script.kill(death);
         assert_eq!(counts(script.at(A), Q), (0, 50));
         assert_all_arrive(script, 0);
@@ -171,6 +173,7 @@ fn either_broker_or_both_die_at_each_durable_step() {
         (B, BatchKind::Arrive),
         (A, BatchKind::Release),
     ];
+
     let cases = steps
         .into_iter()
         .flat_map(|step| crash_points().map(move |place| (step, place)));
@@ -212,6 +215,7 @@ fn deliveries_that_a_shutdown_interrupts_reach_the_peer_flagged() {
         for (_, receiver) in [consumer(script, Q, 5), consumer(script, Q, 5)] {
             script.receive(receiver, 0, 5);
         }
+
         script.reconnect(A, B);
         fill(script, Q, 1);
         consume(script.at(B), Q, 1, 1);

@@ -35,6 +35,7 @@ fn messages_return_when_the_consumer_changes_brokers_during_a_transfer() {
         leave(script, who);
         script.partition(A, B);
         script.reconnect(A, B);
+
         let began_us = script.now_us();
         let (stored, unstored): (Vec<_>, Vec<_>) = consume(script, Q, 50, 50)
             .into_iter()
@@ -70,11 +71,13 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
             script.send(sender, got.len() as u64);
             consumed[stay % 2] += got.len();
         }
+
         assert_eq!(
             traffic(script.at(B)).sent_total,
             0,
             "no message returns while the consumer alternates"
         );
+
         script.wait(2 * SECOND);
         let sent = traffic(script.at(A)).sent_total;
         let returned = traffic(script.at(B)).sent_total;
@@ -85,6 +88,7 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
                 .all(|count| *count >= STAYS / 2 * PER_STAY * 95 / 100),
             "{consumed:?}"
         );
+
         let at_a = counts(script.at(A), Q).0;
         let at_b = counts(script.at(B), Q).0;
         assert_eq!(
@@ -116,6 +120,7 @@ fn a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
     for node in nodes.iter_mut() {
         node.network.lanes.return_delay_ms = 0;
     }
+
     run(14, &nodes, |script| {
         fill(script, Q, 1);
         let max_bounces = usize::from(LaneOptions::default().max_bounces);
@@ -155,6 +160,7 @@ fn delivery_counts_and_attempts_travel_with_the_message() {
         for host in [B, A] {
             script.at(host).create(Q, 4);
         }
+
         fill(script, Q, 1);
         for (host, deliveries) in [A, A, B, B].into_iter().zip(0..) {
             let (who, receiver) = consumer(script.at(host), Q, 1);
@@ -164,6 +170,7 @@ fn delivery_counts_and_attempts_travel_with_the_message() {
             script.rest();
             leave(script, who);
         }
+
         let reasons: Vec<_> = script
             .drain("DLQ")
             .into_iter()
@@ -231,6 +238,7 @@ fn demand_converges_after_a_storm_of_consumers() {
         ];
         [A, B].map(|host| names.map(|name| (name, script.at(host).machine().table_size(name))))
     };
+
     run_on_demand(77, |script| {
         let (sender, who, _) = open_lane(script, 0);
         leave(script, who);
@@ -250,14 +258,17 @@ fn demand_converges_after_a_storm_of_consumers() {
             for receiver in attached {
                 script.detach(receiver);
             }
+
             open.extend(clients.iter().map(|who| script.at(B).consumer(*who, Q, 10)));
             assert!(
                 open.len() <= 100 * CONSUMERS_PER_MS,
                 "B answers within 100 ms"
             );
+
             script.wait(MS);
             peak_credit = peak_credit.max(outgoing_lane(script.at(A), Q).unwrap().credit);
         }
+
         println!("peak credit at A: {peak_credit}");
         assert!(peak_credit >= 100, "the demand of the storm reaches A");
         script.until("the last consumers attach", |script| {
@@ -277,6 +288,7 @@ fn demand_converges_after_a_storm_of_consumers() {
             ),
             (before, 0)
         );
+
         send(script, sender, 10);
         script.wait(SECOND);
         assert_eq!(counts(script.at(A), Q), (10, 0));
@@ -297,6 +309,7 @@ fn lost_changes_of_demand_are_repaired_by_the_next_connection() {
         send(script.at(A), sender, 10);
         fill(script, OTHER, 10);
         assert_fresh(&accept(script, receiver, 7), 0..7);
+
         script.wait(SECOND);
         assert_eq!(
             (counts(script, Q), counts(script, OTHER)),

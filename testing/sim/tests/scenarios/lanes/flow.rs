@@ -22,11 +22,13 @@ fn publish(
         persistent,
         ..Shape::default()
     };
+
     let senders: Vec<Sender> = queues
         .iter()
         .map(|queue| script.producer(who, queue))
         .collect();
     let messages = (0..count).flat_map(|_| senders.iter().copied());
+
     if transacted {
         let control = script.control(who);
         for (batch, number) in Vec::from_iter(messages)
@@ -141,6 +143,7 @@ fn a_slow_consumer_does_not_slow_another_queue() {
             let began_us = script.now_us();
             let mut fast_us = None;
             publish(script.at(A), &[Q, OTHER], 100, 5 << 10, kind);
+
             for taken in 1..=100 {
                 script.wait(100 * MS);
                 fast_us =
@@ -148,6 +151,7 @@ fn a_slow_consumer_does_not_slow_another_queue() {
                 accept(script, slow, taken);
                 script.grant(slow, 1);
             }
+
             assert!(
                 fast_us.unwrap() < (script.now_us() - began_us) / 20,
                 "{fast_us:?}"
@@ -176,6 +180,7 @@ fn a_queue_that_toggles_between_full_and_free_keeps_the_order() {
             assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
             script.wait(50 * MS);
         }
+
         assert!(
             traffic(script).refused_total > 0,
             "some messages met a queue that had just become full"
@@ -198,6 +203,7 @@ fn the_reject_policy_applies_to_clients_and_not_to_bridges() {
         );
         fill(script.at(A), Q, 30);
         await_counts(script, Q, (20, 0));
+
         let local = producer(script.at(B), Q);
         script.send(local, 1);
         script.rest();
@@ -244,6 +250,7 @@ fn a_full_target_leaves_the_rest_ready_at_the_source() {
         let first = script.receive(receiver, 0, 3);
         crate::decide(script, receiver, &first[..3], Verdict::Accept);
         script.wait(SECOND);
+
         let notes = script.notes().count();
         script.wait(15 * SECOND);
         assert!(
@@ -255,6 +262,7 @@ fn a_full_target_leaves_the_rest_ready_at_the_source() {
             (counts(script.at(A), Q), stall(script, Q)),
             ((87, 0), Some("target-full"))
         );
+
         (13..=100).for_each(|count| _ = accept(script, receiver, count));
         assert_fresh(script.got(receiver), 0..100);
     });
@@ -289,6 +297,7 @@ fn data_flows_within_its_credit_while_control_frames_are_not_read() {
         let held = script.hold(B, A);
         let began_us = script.now_us();
         let mut longest_us = 0;
+
         for number in 1..=100 {
             let due_us = began_us + (number as u64 - 1) * 100 * MS;
             wait_until(script, due_us);
@@ -303,6 +312,7 @@ fn data_flows_within_its_credit_while_control_frames_are_not_read() {
             accept(script, receiver, number + 1);
             longest_us = longest_us.max(script.now_us() - due_us);
         }
+
         println!("slowest message: {longest_us} µs");
         assert!(longest_us < 500 * MS);
         wait_until(script, began_us + 10 * SECOND);
@@ -351,6 +361,7 @@ mod long {
             for node in nodes.iter_mut() {
                 node.memory_bytes = Some(MEMORY_BYTES);
             }
+
             // A few slow flushes distort a short run, so it is repeated with other seeds.
             for run in 0.. {
                 if alone_us >= 3 * SECOND {
@@ -363,6 +374,7 @@ mod long {
                     script.wait(SECOND);
                     script
                 };
+
                 alone_us += time_lanes(&mut start(), &queues[1..], 0, kind, window);
                 let mut script = start();
                 limit_half(&mut script, queues, COUNT);
@@ -373,6 +385,7 @@ mod long {
                     script.finish();
                 }
             }
+
             let percent = 100 * alone_us / beside_full_us;
             println!(
                 "{kind:?}, window {window}: {alone_us} µs alone, {beside_full_us} µs beside full queues, {percent} %"

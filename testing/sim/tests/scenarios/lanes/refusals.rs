@@ -27,9 +27,11 @@ fn a_busy_target_gets_every_message_in_order_without_a_reconnect() {
                 ..QueueLimits::default()
             },
         );
+
         let began_us = script.now_us();
         assert_fresh(&consume(script.at(B), Q, 300, 10), 0..300);
         assert!(script.now_us() - began_us < 10 * SECOND);
+
         await_counts(script.at(A), Q, (0, 0));
         let lane = outgoing_lane(script, Q).unwrap();
         assert!(
@@ -70,6 +72,7 @@ fn a_static_bridge_dead_letters_a_message_that_is_too_large() {
         send_all(script, sender, mixed(6, |n| n == 4));
         assert_fresh(&accept(script, receiver, 6), [0, 1, 2, 3, 4, 6]);
         assert!(script.now_us() - began_us < 100 * MS);
+
         let letters: Vec<_> = script
             .drain("DLQ")
             .into_iter()
@@ -91,6 +94,7 @@ fn a_refused_lane_keeps_its_messages_while_others_go_on() {
         for queue in ["DLQ", OTHER] {
             script.at(B).create(queue, 0);
         }
+
         [Q, OTHER]
             .into_iter()
             .for_each(|queue| _ = fill(script.at(A), queue, 10));
@@ -100,6 +104,7 @@ fn a_refused_lane_keeps_its_messages_while_others_go_on() {
             ((10, 0), Some("not-found"))
         );
         assert_eq!(outgoing_lane(script, Q).unwrap().state, LinkState::Refused);
+
         script.at(B).create(Q, 0);
         assert_fresh(&consume(script, Q, 10, 10), 0..10);
     });
@@ -114,6 +119,7 @@ fn the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
         for queue in ["DLQ", Q, OTHER] {
             script.at(B).create(queue, 0);
         }
+
         let (sender, who, receiver) = open_lane(script, 10);
         script.hold(B, A);
         send(script, sender, 10);
@@ -123,10 +129,12 @@ fn the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
         await_counts(script, Q, (0, 15));
         leave(script, who);
         assert_eq!(script.at(B).delete(Q, false), Ok(0));
+
         script.partition(A, B);
         script.kill(Death::ALL[1]);
         script.reconnect(A, B);
         await_counts(script.at(A), Q, (5, 0));
+
         let has_alarm = |script: &mut Script| {
             script
                 .reports()

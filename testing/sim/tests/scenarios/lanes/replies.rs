@@ -30,17 +30,20 @@ fn a_thousand_requesters_two_hops_away_get_their_replies_or_leave_nothing_behind
                     script.kill_client(who);
                     script.dismiss(who);
                 }
+
                 for &who in patient {
                     script.until("a reply arrives", |script| script.exchanged(who).1 > 0);
                     script.dismiss(who);
                     assert_eq!(script.exchanged(who), (1, 1));
                 }
             }
+
             eventually(script, "all requests are answered", |script| {
                 script.exchanged(responder) == (1_000, 1_000)
             });
             script.dismiss(responder);
             script.wait(45 * SECOND);
+
             for (host, expected) in [(A, 1), (B, 2), (C, 1)] {
                 let listed = script
                     .at(host)
@@ -53,6 +56,7 @@ fn a_thousand_requesters_two_hops_away_get_their_replies_or_leave_nothing_behind
                     vec![REQUESTS; expected]
                 );
             }
+
             assert_eq!(
                 [A, B].map(|host| bridge(script.at(host)).stall),
                 [None, None]

@@ -31,6 +31,7 @@ fn a_message_that_expires_while_it_moves_expires_exactly_once() {
                 (0, 1),
                 "a moving message does not expire"
             );
+
             let (_, receiver) = consumer(script.at(B), Q, 10);
             script.reconnect(A, B);
             await_counts(script.at(A), Q, (0, 0));
@@ -40,6 +41,7 @@ fn a_message_that_expires_while_it_moves_expires_exactly_once() {
                 expired(script),
                 [A, B].map(|host| u64::from(host == expires_at))
             );
+
             let letter = &consume(script.at(expires_at), "DLQ", 1, 1)[0];
             assert_eq!(
                 (letter.number, letter.reason.as_deref()),
@@ -82,15 +84,18 @@ fn a_rolled_back_message_returns_to_its_position_after_the_delay() {
             script
                 .coordinator(control)
                 .end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
+
             let due = script.now_us() + 500 * MS;
             assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
             leave(script, who);
             assert_fresh(&consume(script, Q, 2, 2), [1, 2]);
+
             script.rest();
             if let Some(death) = death {
                 script.kill(death);
                 crate::await_running(script);
             }
+
             assert_eq!(counts(script, Q), (2, 0));
             await_counts(script, Q, (3, 0));
             assert!((due..due + 100 * MS).contains(&script.now_us()));
@@ -132,6 +137,7 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
                 crate::await_running(script);
             };
             restart(script, starts[0]);
+
             let due = script.now_us() + 10 * SECOND;
             fill(script, Q, 1);
             let (who, receiver) = consumer(script, Q, 1);
@@ -144,6 +150,7 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
                 .coordinator(control)
                 .end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
             assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
+
             leave(script, who);
             for (ttl_ms, delay_ms) in [(0, 10_000), (10_000, 0)] {
                 script.set_times(ttl_ms, delay_ms);

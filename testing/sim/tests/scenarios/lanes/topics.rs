@@ -43,17 +43,20 @@ fn a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_remov
             script.wait(SECOND);
             script.at(A).publish(30);
             script.partition(A, B);
+
             for host in order {
                 script.at(host).kill(Death::Power(CrashMode::Lose));
                 script.until("the broker runs", |script| script.machine().is_running());
                 script.at(A).publish(30);
             }
+
             script.reconnect(A, B);
             let who = script.at(B).resume(subscription);
             eventually(script, "all have come", |script| {
                 script.fanned_out() == [90]
             });
             script.dismiss(who);
+
             let removal = TopicCommand::SubscriptionDelete {
                 name: format!("s{subscription}"),
                 force: false,
@@ -63,6 +66,7 @@ fn a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_remov
                 matches!(removed, Some(Reply::Topics(TopicReply::Deleted(_, 0)))),
                 "{removed:?}"
             );
+
             script.wait(SECOND);
             let who = script.at(A).probe();
             eventually(script, "A keeps nothing for B", |script| {

@@ -79,6 +79,7 @@ impl Consumer {
             transacted,
             ..
         } = *receiver;
+
         let (wants_message, unsettled, prefetched, last_number) = Default::default();
         let address = address.into();
         Consumer {
@@ -127,6 +128,7 @@ impl Consumer {
             producer,
             sequence: id.producer_sequence_id,
         };
+
         let copy = Delivery::with_body(link, self.last_number, redeliveries, body);
         let unsettled = Unsettled {
             identity,
@@ -177,6 +179,7 @@ impl Consumer {
                 producer,
                 sequence,
             } = identity;
+
             Some(MessageId {
                 text_view: None,
                 producer_id: ProducerId {
@@ -188,6 +191,7 @@ impl Consumer {
                 broker_sequence_id: *broker_sequence,
             })
         };
+
         Some(MessageAck {
             destination: Some(destination(&self.address)),
             consumer_id: self.id(connection),

@@ -66,11 +66,13 @@ impl Configuration {
         } else {
             90
         };
+
         for name in addresses {
             if percent(rng, defined_share) {
                 configuration.add_address(rng, name);
             }
         }
+
         if configuration.has(Feature::DeadLetters) || configuration.has(Feature::Expiry) {
             for name in LETTER_ADDRESSES {
                 configuration.add_letter_address(rng, name);

@@ -23,6 +23,7 @@ pub(super) fn coverage(script: &Script, observed: &Observed) -> Vec<String> {
         if ours["exclusive"] == true {
             effects.push("an exclusive queue passed over a consumer");
         }
+
         for message in items(&ours["messages"]) {
             let send = model.send_of(text(&message["body"]));
             if step["do"] == "collect" {

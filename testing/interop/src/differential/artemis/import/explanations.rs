@@ -113,6 +113,7 @@ impl<'a> Report<'a> {
                 .iter()
                 .find_map(|address| self.why_existence_differs(address));
         }
+
         if peer["code"] == "ADDRESS_FULL" || ours["code"] == "ADDRESS_FULL" {
             addresses.retain(|address| self.model.full_policy(address) == Some("FAIL"));
             if *peer == "ok"
@@ -207,6 +208,7 @@ impl<'a> Report<'a> {
         {
             return Some("a ring dead-letters what it drops");
         }
+
         if (is_dead_letter || deviation.queue == "DLQ")
             && self.is_unrouted_letter(address, deviation)
         {
@@ -235,6 +237,7 @@ impl<'a> Report<'a> {
             if is_affected && self.lists(address, letters.per_address, "these messages go only") {
                 return Some("only the queue of each address gets its letters");
             }
+
             if is_at_address
                 && self.lists(
                     address,
@@ -313,6 +316,7 @@ impl<'a> Report<'a> {
         {
             add("DROP", address, Effect::Adds);
         }
+
         if let Some(kind) = self.why_existence_differs(address) {
             // A message that is refused there is also missing from the addresses before it.
             let first = if self.refused.contains(&send) {
@@ -324,6 +328,7 @@ impl<'a> Report<'a> {
                 add(kind, reached, Effect::Adds);
             }
         }
+
         if self.says(model.address(address), "replaces a last value") {
             add(
                 "a full ring keeps its other last values",
@@ -331,6 +336,7 @@ impl<'a> Report<'a> {
                 Effect::Adds,
             );
         }
+
         if self.lists(address, "default-ring-size", "") {
             add("default-ring-size", address, Effect::Adds);
         }
@@ -383,6 +389,7 @@ impl<'a> Report<'a> {
         if arrivals.count() > 1 && self.says(divert, "one copy") {
             add("several diverts give one copy", &targets, Effect::Moves);
         }
+
         if self.says(divert, "does not define") {
             add(
                 "a divert to an undefined queue or topic",
@@ -390,6 +397,7 @@ impl<'a> Report<'a> {
                 Effect::Adds,
             );
         }
+
         if self.refused.contains(&send) && self.says(divert, "no other queue gets a copy") {
             add(
                 "a refused message is not diverted",
@@ -397,6 +405,7 @@ impl<'a> Report<'a> {
                 Effect::Omits,
             );
         }
+
         if send["ttl"].is_null() && self.says(divert, "expiry-delay") {
             add(
                 "a diverted message has its target's expiry-delay",

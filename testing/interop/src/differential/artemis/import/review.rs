@@ -36,6 +36,7 @@ fn explain_all(script: &Script, observed: &Observed) -> Option<&'static str> {
         steps: &script.steps,
     };
     let mut refused = Vec::new();
+
     for observations in [&observed.peer, &observed.ours] {
         for (step, result) in script.steps.iter().zip(observations) {
             if result["error"].is_string() {
@@ -43,6 +44,7 @@ fn explain_all(script: &Script, observed: &Observed) -> Option<&'static str> {
             }
         }
     }
+
     let report = Report {
         model,
         lines: &observed.report,
@@ -132,6 +134,7 @@ mod tests {
             json!({"do": "take", "queue": "a"}),
             json!({"do": "take", "queue": "b"}),
         ]);
+
         let observations = |bodies: &[&str]| {
             let mut all = vec![json!("ok"); 3];
             for queue in ["a", "b"] {

@@ -151,12 +151,14 @@ impl Generator {
         if self.chance(if apply_to == "quorum_queues" { 80 } else { 25 }) {
             self.add_delivery_limit(&mut definition);
         }
+
         if !is_operator {
             self.add_dead_letter_route(&mut definition, 70);
             if self.chance(50) {
                 definition["alternate-exchange"] = self.pick(&SINKS).into();
             }
         }
+
         if definition == json!({}) || self.chance(20) {
             self.add_other_key(&mut definition, is_operator);
         }

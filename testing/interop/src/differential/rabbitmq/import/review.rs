@@ -188,6 +188,7 @@ mod tests {
                 json!({})
             }
         };
+
         let script = Script::new(vec![
             json!({"do": "publish", "on": "u1", "exchange": "x"});
             2
