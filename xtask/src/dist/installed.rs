@@ -79,13 +79,9 @@ impl Installed<'_> {
         let (broker, ready) = Process::start(self.command().args(self.serve).args(flags))?;
         let address = ready
             .split(' ')
-            .find_map(|field| field.strip_prefix("amqp="));
-        Ok((
-            broker,
-            address
-                .ok_or_else(|| io::Error::other("the broker did not become ready"))?
-                .to_owned(),
-        ))
+            .find_map(|field| field.strip_prefix("amqp="))
+            .ok_or_else(|| io::Error::other("the broker did not become ready"))?;
+        Ok((broker, address.to_owned()))
     }
 
     pub(super) fn send_and_kill(&self) -> io::Result<()> {

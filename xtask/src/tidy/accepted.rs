@@ -20,20 +20,19 @@ impl Accepted {
             .get("licenses")
             .and_then(toml::Value::as_array)
             .ok_or(format!("{FILE} has no `licenses`"))?;
-        let duplicates = table.get("duplicates").and_then(toml::Value::as_table);
-        Ok(Accepted {
-            licenses: licenses
-                .iter()
-                .filter_map(|name| name.as_str().map(str::to_owned))
-                .collect(),
-            duplicates: duplicates
-                .into_iter()
-                .flatten()
-                .map(|(name, reason)| {
-                    (name.clone(), reason.as_str().unwrap_or_default().to_owned())
-                })
-                .collect(),
-        })
+        let licenses = licenses.iter().filter_map(toml::Value::as_str);
+
+        let mut accepted = Accepted {
+            licenses: licenses.map(str::to_owned).collect(),
+            duplicates: Default::default(),
+        };
+        if let Some(duplicates) = table.get("duplicates").and_then(toml::Value::as_table) {
+            for (name, reason) in duplicates {
+                let reason = reason.as_str().unwrap_or_default();
+                accepted.duplicates.insert(name.clone(), reason.to_owned());
+            }
+        }
+        Ok(accepted)
     }
 
     /// Whether a license expression can be met with accepted licenses.

@@ -36,69 +36,61 @@ struct Rules {
 }
 
 impl Rules {
+    /// Reads the rules from the two tables of the document.
     fn parse(text: &str) -> Result<Rules, String> {
         let tables = tables(text);
-        let find = |header: &[&str]| {
-            tables
-                .iter()
-                .find(|table| table.header == header)
-                .ok_or_else(|| {
-                    format!(
-                        "{DOCUMENT} has no table with the columns {}",
-                        header.join(", ")
-                    )
-                })
-        };
+        let crates = table_with_header(
+            &tables,
+            &["crate", "may import", "tests also", "must not know"],
+        )?;
+        let words = table_with_header(&tables, &["word", "packages", "paths"])?;
 
-        let list = |cell: &str| spans(cell).map(str::to_owned).collect::<Vec<_>>();
-        let imports = |cell: &str| {
-            if cell.starts_with("everything") {
-                vec!["*".to_owned()]
-            } else {
-                list(cell)
-            }
-        };
-
-        let crates: &Table = find(&["crate", "may import", "tests also", "must not know"])?;
-        let words: &Table = find(&["word", "packages", "paths"])?;
         let mut rules = Rules::default();
-        for (line, cells) in &crates.rows {
-            let [name, may, tests, not] = cells.as_slice() else {
+        rules.add_crates(crates)?;
+        rules.add_words(words)?;
+        Ok(rules)
+    }
+
+    fn add_crates(&mut self, table: &Table) -> Result<(), String> {
+        for (line, cells) in &table.rows {
+            let [names, may, tests, not] = cells.as_slice() else {
                 return Err(format!(
                     "{DOCUMENT}:{line}: a row of the crate table has four cells"
                 ));
             };
 
-            let not = not
+            let forbidden = not
                 .split(',')
                 .map(str::trim)
                 .filter(|word| *word != "–" && !word.is_empty());
             let rule = Rule {
                 line: *line,
-                may: imports(may),
-                tests: imports(tests),
-                not: not.map(str::to_owned).collect(),
+                may: allowed_imports(may),
+                tests: allowed_imports(tests),
+                not: forbidden.map(str::to_owned).collect(),
             };
-            for name in spans(name) {
-                rules.crates.insert(name.to_owned(), rule.clone());
+            for name in spans(names) {
+                self.crates.insert(name.to_owned(), rule.clone());
             }
         }
+        Ok(())
+    }
 
-        for (line, cells) in &words.rows {
+    fn add_words(&mut self, table: &Table) -> Result<(), String> {
+        for (line, cells) in &table.rows {
             let [word, packages, paths] = cells.as_slice() else {
                 return Err(format!(
                     "{DOCUMENT}:{line}: a row of the word table has three cells"
                 ));
             };
-            rules.words.insert(
-                word.clone(),
-                Word {
-                    packages: list(packages),
-                    paths: list(paths),
-                },
-            );
+
+            let meaning = Word {
+                packages: names_in(packages),
+                paths: names_in(paths),
+            };
+            self.words.insert(word.clone(), meaning);
         }
-        Ok(rules)
+        Ok(())
     }
 
     /// The row of a crate: its own, or one for its whole folder.
@@ -276,6 +268,29 @@ fn shipped(text: &str) -> Vec<(usize, &str)> {
         .take_while(|(_, line)| *line != "#[cfg(test)]")
         .filter(|(_, line)| !line.trim_start().starts_with("//"))
         .collect()
+}
+
+fn table_with_header<'a>(tables: &'a [Table], header: &[&str]) -> Result<&'a Table, String> {
+    match tables.iter().find(|table| table.header == header) {
+        Some(table) => Ok(table),
+        None => Err(format!(
+            "{DOCUMENT} has no table with the columns {}",
+            header.join(", ")
+        )),
+    }
+}
+
+/// Returns the code spans of a table cell.
+fn names_in(cell: &str) -> Vec<String> {
+    spans(cell).map(str::to_owned).collect()
+}
+
+fn allowed_imports(cell: &str) -> Vec<String> {
+    if cell.starts_with("everything") {
+        vec!["*".to_owned()]
+    } else {
+        names_in(cell)
+    }
 }
 
 #[cfg(test)]

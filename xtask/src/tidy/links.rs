@@ -39,13 +39,17 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     Ok(findings)
 }
 
-/// The path of a link into this repository, without its anchor.
+/// Returns the path of a link into this repository, without its anchor.
 fn link_path(target: &str) -> Option<&str> {
     let path = target.split('#').next().unwrap_or_default();
-    (!path.is_empty() && !path.contains("://") && !path.starts_with("mailto:")).then_some(path)
+    let is_external = path.contains("://") || path.starts_with("mailto:");
+    if path.is_empty() || is_external {
+        return None;
+    }
+    Some(path)
 }
 
-/// A code span that is a path from the root; patterns and placeholders are none.
+/// Returns the path from the root that a code span names. Patterns and placeholders are not paths.
 fn named_path(span: &str) -> Option<&str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let path = span.trim_end_matches('/');
