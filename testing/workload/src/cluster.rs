@@ -28,6 +28,15 @@ pub struct Cluster {
     pub trace: Option<Vec<(u32, &'static str, u64)>>,
 }
 
+impl Cluster {
+    /// Adds what a visitor did to the trace, if there is one.
+    pub(crate) fn note(&mut self, connection: u32, verb: &'static str, message: u64) {
+        if let Some(trace) = &mut self.trace {
+            trace.push((connection, verb, message));
+        }
+    }
+}
+
 /// A rule that visitors check, each on a queue of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
@@ -187,20 +196,21 @@ fn fork(draw: &mut Draw) -> Draw {
 pub fn subscribers(topics: &mut Topics, is_immediate: bool) -> Vec<Role> {
     // A subscriber that changes its node gets messages by several routes.
     topics.oracle.allow_any_order();
-    let subscribe = |(address, is_selective)| {
-        let reached_from = is_immediate.then_some(0).into_iter().collect();
-        let listener = Listener {
+
+    let mut roles = Vec::new();
+    for (address, is_selective) in [(TOPIC, false), ("topic://net.topics.*", true)] {
+        let mut listener = Listener {
             address,
             is_durable: true,
             is_selective,
-            reached_from,
             ..Listener::default()
         };
-        Role::Subscribe(Subscriber::new(topics.add(listener), 10))
-    };
-    [(TOPIC, false), ("topic://net.topics.*", true)]
-        .map(subscribe)
-        .into()
+        if is_immediate {
+            listener.reached_from.insert(0);
+        }
+        roles.push(Role::Subscribe(Subscriber::new(topics.add(listener), 10)));
+    }
+    roles
 }
 
 /// Returns the clients of [`QUEUE`] and a publisher, which work for about `steps` times `step_us`. No producer resends,
@@ -232,30 +242,16 @@ pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
     let work = || Work::new(outs(0), ins(false));
     let mut manager = Manager::new(work(), 0, fork(draw), steps / 6, step_us / 8, None);
     manager.postponed = draw.below(3);
+
+    let producer = Producer::new(outs(2 * steps), fork(draw), 2, step_us, 600_000);
+    let transactor = Transactor::new(work(), 0, fork(draw), steps / 6, step_us / 2);
+    let publisher = Publisher::new(0, fork(draw), steps, 40, 7 * step_us);
     vec![
-        Role::Produce(Producer::new(
-            outs(2 * steps),
-            fork(draw),
-            2,
-            step_us,
-            600_000,
-        )),
+        Role::Produce(producer),
         Role::Consume(consumer),
-        Role::Transact(Box::new(Transactor::new(
-            work(),
-            0,
-            fork(draw),
-            steps / 6,
-            step_us / 2,
-        ))),
+        Role::Transact(Box::new(transactor)),
         Role::Manage(Box::new(manager)),
-        Role::Publish(Box::new(Publisher::new(
-            0,
-            fork(draw),
-            steps,
-            40,
-            7 * step_us,
-        ))),
+        Role::Publish(Box::new(publisher)),
     ]
 }
 

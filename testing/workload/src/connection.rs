@@ -331,7 +331,12 @@ impl Transport {
     }
 
     fn deadline_ms(&self) -> Option<u64> {
-        (!self.is_finished).then_some(self.heartbeat_ms.min(self.received_ms + 2 * self.idle_ms))
+        if self.is_finished {
+            return None;
+        }
+
+        let timeout_ms = self.received_ms + 2 * self.idle_ms;
+        Some(self.heartbeat_ms.min(timeout_ms))
     }
 
     /// Returns whether a heartbeat is due.

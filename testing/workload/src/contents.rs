@@ -34,6 +34,45 @@ struct Expected {
     committed_rejection: Option<(u64, String)>,
 }
 
+impl Expected {
+    /// Returns a violation for each annotation that was added before `attached_ns` and that the message lacks.
+    fn missing_annotations(&self, view: &MessageView<'_>, attached_ns: u64) -> Vec<String> {
+        let mut violations = Vec::new();
+        for &(at, number) in &self.added {
+            let name = Contents::name(number);
+            if at < attached_ns && number_annotation(view, &name) != Some(number) {
+                violations.push(format!(
+                    "what was added to it when it was given back, {name}, is not there any more"
+                ));
+            }
+        }
+        violations
+    }
+
+    /// Returns a violation if a committed transaction has rejected the message from this queue.
+    fn check_rejection(&self, view: &MessageView<'_>, delivery: &Delivery<'_>) -> Option<String> {
+        let (at, queue) = self.committed_rejection.as_ref()?;
+        let was_rejected_here = *at < delivery.attached_ns && queue == delivery.queue;
+
+        // An operator may have moved the message back from the dead-letter queue, which leaves a reason annotation.
+        let was_moved_back = view
+            .message_annotations()
+            .is_some_and(|map| map.get("x-opt-packhorse-reason").is_some());
+        if !was_rejected_here || was_moved_back {
+            return None;
+        }
+        Some("it was rejected in a transaction that was committed, and is there still".to_owned())
+    }
+}
+
+fn text_annotation<'a>(view: &MessageView<'a>, key: &str) -> Option<&'a str> {
+    view.message_annotations()?.get(key)?.as_str()
+}
+
+fn number_annotation(view: &MessageView<'_>, key: &str) -> Option<u32> {
+    view.message_annotations()?.get(key)?.as_u32()
+}
+
 /// Checks the annotations, failed attempts and dead-letter reasons of delivered messages.
 #[derive(Debug, Default)]
 pub struct Contents {
@@ -117,108 +156,92 @@ impl Contents {
 
     /// Checks a delivery, and adds any violations to `wrong`.
     pub(crate) fn check(&mut self, delivery: &Delivery<'_>) {
-        let &Delivery {
-            message,
-            bytes,
-            queue,
-            dead,
-            attached_ns,
-        } = delivery;
-
-        let none = Expected::default();
-        let expected = self.expected.get(&message).unwrap_or(&none);
-        if expected.added.is_empty()
-            && expected.failed.is_empty()
-            && expected.committed_rejection.is_none()
-            && !dead
-        {
+        let nothing = Expected::default();
+        let expected = self.expected.get(&delivery.message).unwrap_or(&nothing);
+        let was_returned = !expected.added.is_empty()
+            || !expected.failed.is_empty()
+            || expected.committed_rejection.is_some();
+        if !was_returned && !delivery.dead {
             return;
         }
-
-        let Ok(view) = MessageView::parse(bytes, &Limits::default()) else {
+        let Ok(view) = MessageView::parse(delivery.bytes, &Limits::default()) else {
             return;
         };
 
-        let annotation = |key: &str| view.message_annotations().and_then(|map| map.get(key));
-        let mut wrong = Vec::new();
-        for (_, number) in expected.added.iter().filter(|(at, _)| *at < attached_ns) {
-            let name = Contents::name(*number);
-            if annotation(&name).and_then(|value| value.as_u32()) != Some(*number) {
-                wrong.push(format!(
-                    "what was added to it when it was given back, {name}, is not there any more"
-                ));
-            }
+        let mut violations = expected.missing_annotations(&view, delivery.attached_ns);
+        if delivery.dead {
+            violations.extend(self.check_dead_letter(expected, &view, delivery.attached_ns));
+        } else {
+            violations.extend(self.check_delivery_limit(expected, delivery));
+            violations.extend(expected.check_rejection(&view, delivery));
         }
 
-        let failed = expected
-            .failed
-            .iter()
-            .filter(|(at, _)| *at < attached_ns)
-            .count() as u64;
-        let here = expected
-            .failed
-            .iter()
-            .filter(|(at, of)| *at < attached_ns && of == queue)
-            .count() as u64;
+        let Delivery { message, queue, .. } = delivery;
+        for what in violations {
+            self.wrong
+                .push(format!("message {message}, queue {queue}: {what}"));
+        }
+    }
 
-        if !dead && self.limit > 0 && here >= u64::from(self.limit) {
-            wrong.push(format!(
-                "it was given back as failed {here} times, and gets {} attempts",
-                self.limit
+    /// Returns a violation if the message had used up its attempts in this queue.
+    fn check_delivery_limit(&self, expected: &Expected, delivery: &Delivery<'_>) -> Option<String> {
+        let limit = self.limit;
+        let failures = expected
+            .failed
+            .iter()
+            .filter(|(at, queue)| *at < delivery.attached_ns && queue == delivery.queue)
+            .count();
+        if limit == 0 || failures < limit as usize {
+            return None;
+        }
+
+        Some(format!(
+            "it was given back as failed {failures} times, and gets {limit} attempts"
+        ))
+    }
+
+    /// Returns a violation if a dead letter has an impossible reason or too low a delivery count.
+    fn check_dead_letter(
+        &self,
+        expected: &Expected,
+        view: &MessageView<'_>,
+        attached_ns: u64,
+    ) -> Option<String> {
+        let reason = text_annotation(view, "x-opt-packhorse-reason").unwrap_or("none");
+        let has_missed_deletion = text_annotation(view, "x-opt-packhorse-detail")
+            .is_some_and(|detail| detail.starts_with("queue-deleted"));
+        let is_allowed = match reason {
+            "rejected" => expected.rejected,
+            "delivery-limit" => self.limit > 0,
+            "expired" => expected.has_ttl,
+            "overflow" => true,
+            "refused" => self.peers_refuse || (has_missed_deletion && self.cluster_deletes),
+            "broker-crash" => self.kills_are_crashes,
+            _ => false,
+        };
+        if !is_allowed {
+            return Some(format!(
+                "it is a dead letter, and its reason cannot be `{reason}`"
             ));
         }
 
-        // An operator may have moved the message back from the dead-letter queue, in which case it has a reason
-        // annotation.
-        let again = expected
-            .committed_rejection
-            .as_ref()
-            .is_some_and(|(at, of)| *at < attached_ns && of == queue);
-        if again && !dead && annotation("x-opt-packhorse-reason").is_none() {
-            wrong.push(
-                "it was rejected in a transaction that was committed, and is there still"
-                    .to_owned(),
-            );
+        // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failures`.
+        let failures = expected
+            .failed
+            .iter()
+            .filter(|(at, _)| *at < attached_ns)
+            .count();
+        let least = match reason {
+            "rejected" => failures + 1,
+            "delivery-limit" => failures.max(1),
+            _ => 0,
+        };
+        let deliveries = number_annotation(view, "x-opt-packhorse-deliveries");
+        if deliveries.is_some_and(|deliveries| deliveries as usize >= least) {
+            return None;
         }
-
-        if dead {
-            let reason = annotation("x-opt-packhorse-reason")
-                .and_then(|value| value.as_str())
-                .unwrap_or("none");
-            let has_missed_deletion = annotation("x-opt-packhorse-detail")
-                .and_then(|value| value.as_str())
-                .is_some_and(|detail| detail.starts_with("queue-deleted"));
-
-            // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failed`.
-            let (least, is_allowed) = match reason {
-                "rejected" => (failed + 1, expected.rejected),
-                "delivery-limit" => (failed.max(1), self.limit > 0),
-                "expired" => (0, expected.has_ttl),
-                "overflow" => (0, true),
-                "refused" if has_missed_deletion && self.cluster_deletes => (0, true),
-                "refused" => (0, self.peers_refuse),
-                "broker-crash" => (0, self.kills_are_crashes),
-                _ => (0, false),
-            };
-
-            let deliveries = annotation("x-opt-packhorse-deliveries")
-                .and_then(|value| value.as_u32())
-                .map(u64::from);
-            if !is_allowed {
-                wrong.push(format!(
-                    "it is a dead letter, and its reason cannot be `{reason}`"
-                ));
-            } else if deliveries.is_none_or(|deliveries| deliveries < least) {
-                wrong.push(format!(
-                    "its dead letter speaks of {deliveries:?} deliveries, and there were {least}"
-                ));
-            }
-        }
-
-        self.wrong.extend(
-            wrong
-                .into_iter()
-                .map(|what| format!("message {message}, queue {queue}: {what}")),
-        );
+        Some(format!(
+            "its dead letter speaks of {deliveries:?} deliveries, and there were {least}"
+        ))
     }
 }

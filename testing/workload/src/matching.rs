@@ -52,11 +52,15 @@ impl Matching {
 
     /// Returns the settings that the queues need.
     pub fn address_rule(self) -> Option<AddressRule> {
+        if self != Matching::Neutral {
+            return None;
+        }
+
         let mut settings = PolicyPatch::default();
         settings
             .set("last_value_key", DUPLICATE_ID)
             .expect("the setting is valid");
-        (self == Matching::Neutral).then(|| AddressRule::new(Pattern::any(), settings))
+        Some(AddressRule::new(Pattern::any(), settings))
     }
 
     /// Returns the labels of a message. A resend gets the same labels.
@@ -86,16 +90,18 @@ impl Matching {
     }
 
     pub(crate) fn draw_terms(self, draw: &mut Draw) -> Option<Terms> {
+        if self == Matching::None {
+            return None;
+        }
+
         let is_selective = self == Matching::Selective;
-        (self != Matching::None).then(|| {
-            let (selector, colors) =
-                SELECTORS[draw.below(if is_selective { SELECTORS.len() } else { 3 })];
-            Terms {
-                selector,
-                colors,
-                priority: draw.below(2) as u8,
-                exclusive: is_selective && draw.chance(10),
-            }
+        let choices = if is_selective { SELECTORS.len() } else { 3 };
+        let (selector, colors) = SELECTORS[draw.below(choices)];
+        Some(Terms {
+            selector,
+            colors,
+            priority: draw.below(2) as u8,
+            exclusive: is_selective && draw.chance(10),
         })
     }
 }

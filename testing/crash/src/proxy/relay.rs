@@ -276,7 +276,7 @@ impl Relay {
                     let _ = begun.send(());
                 }
                 Order::Calm { begun } => {
-                    for pair in self.pairs.iter_mut() {
+                    for pair in &mut self.pairs {
                         pair.calm(now);
                     }
                     let _ = begun.send(());

@@ -86,29 +86,29 @@ impl Consumer {
         match event {
             Event::Opened { .. } => {
                 self.first_session = true;
-                self.polls &= !matches!(
+                if matches!(
                     conn.protocol,
                     Protocol::Stomp | Protocol::Core | Protocol::Amqp091
-                );
+                ) {
+                    self.polls = false;
+                }
             }
             Event::Closed { error } => {
-                for input in self
-                    .receivers
-                    .iter_mut()
-                    .filter(|input| input.state == LinkState::Closing)
-                {
-                    input.on_ended(error.is_none(), around);
+                for input in &mut self.receivers {
+                    if input.state == LinkState::Closing {
+                        input.on_ended(error.is_none(), around);
+                    }
                 }
             }
             Event::SessionEnded { error } => {
-                if self
+                let was_requested = self
                     .receivers
                     .iter()
-                    .any(|input| !matches!(input.state, LinkState::Detached | LinkState::Closing))
-                {
+                    .all(|input| matches!(input.state, LinkState::Detached | LinkState::Closing));
+                if !was_requested {
                     return Err("the broker ended a session".into());
                 }
-                for input in self.receivers.iter_mut() {
+                for input in &mut self.receivers {
                     input.on_ended(error.is_none(), around);
                 }
                 self.first_session = false;
@@ -127,11 +127,9 @@ impl Consumer {
         around: &mut Around<'_>,
     ) -> Result<u64, Lost> {
         if !leaving && !self.calm && around.now_us >= self.disruption_at {
-            self.disruption_at = around.now_us
-                + self.draw.range(
-                    self.disruption_interval_us / 2,
-                    self.disruption_interval_us * 2,
-                );
+            let interval_us = self.disruption_interval_us;
+            self.disruption_at = around.now_us + self.draw.range(interval_us / 2, interval_us * 2);
+
             if let Some(until) = self.disrupt(conn, around)? {
                 return Ok(until);
             }
@@ -140,6 +138,32 @@ impl Consumer {
             }
         }
 
+        self.advance_links(conn, leaving, around)?;
+
+        if self.purpose == Use::Survey && self.are_all_links(LinkState::Drained) {
+            self.surveyed = true;
+            for input in &mut self.receivers {
+                input.detach(conn, around)?;
+            }
+        }
+
+        if (leaving || self.surveyed) && self.are_all_links(LinkState::Detached) {
+            conn.close(around)?;
+        }
+        Ok(0)
+    }
+
+    fn are_all_links(&self, state: LinkState) -> bool {
+        self.receivers.iter().all(|input| input.state == state)
+    }
+
+    /// Attaches, settles, drains or detaches each link, as its state requires.
+    fn advance_links(
+        &mut self,
+        conn: &mut ClientConnection,
+        leaving: bool,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
         let polls = self.polls && !leaving;
         let poll_is_due = self.poll_at <= around.now_us;
         if polls && poll_is_due {
@@ -147,29 +171,27 @@ impl Consumer {
         }
 
         for (token, input) in self.receivers.iter_mut().enumerate() {
+            // The last consumers of a run must take every message, so they reattach without a selector.
+            let must_drop_terms = self.calm && input.terms.is_some();
+
             match input.state {
                 LinkState::Detached if !leaving && !self.surveyed => {
-                    let differs = self.purpose == Use::Consume && !self.calm;
-                    input.terms = differs
-                        .then(|| {
-                            around
-                                .press
-                                .matching(&input.queue.name)
-                                .draw_terms(&mut self.draw)
-                        })
-                        .flatten();
-                    for terms in input.terms.iter_mut() {
-                        terms.exclusive &= conn.protocol != Protocol::Core;
+                    input.terms = None;
+                    if self.purpose == Use::Consume && !self.calm {
+                        let matching = around.press.matching(&input.queue.name);
+                        input.terms = matching.draw_terms(&mut self.draw);
+                    }
+                    if conn.protocol == Protocol::Core
+                        && let Some(terms) = &mut input.terms
+                    {
+                        terms.exclusive = false;
                     }
 
                     input.polls = polls;
                     input.attach(conn, token as u64, around)?;
                 }
-                // The last consumers of a run must take every message, so they reattach without a selector.
-                LinkState::Attached if self.calm && input.terms.is_some() => input.drain(conn)?,
-                LinkState::Drained if self.calm && input.terms.is_some() => {
-                    input.detach(conn, around)?
-                }
+                LinkState::Attached if must_drop_terms => input.drain(conn)?,
+                LinkState::Drained if must_drop_terms => input.detach(conn, around)?,
                 LinkState::Attached if self.purpose == Use::Survey || polls => input.drain(conn)?,
                 LinkState::Drained if polls => {
                     input.settle(conn, self.calm, &mut self.draw, around)?;
@@ -179,38 +201,17 @@ impl Consumer {
                 }
                 LinkState::Attached => {
                     input.settle(conn, self.calm, &mut self.draw, around)?;
-                    if leaving && input.is_answered() {
-                        input.drain(conn)?;
-                    } else if !leaving {
+                    if !leaving {
                         input.grant(conn, around)?;
+                    } else if input.is_answered() {
+                        input.drain(conn)?;
                     }
                 }
                 LinkState::Drained if self.purpose != Use::Survey => input.detach(conn, around)?,
                 _ => {}
             }
         }
-
-        if self.purpose == Use::Survey
-            && self
-                .receivers
-                .iter()
-                .all(|input| input.state == LinkState::Drained)
-        {
-            self.surveyed = true;
-            for input in &mut self.receivers {
-                input.detach(conn, around)?;
-            }
-        }
-
-        if (leaving || self.surveyed)
-            && self
-                .receivers
-                .iter()
-                .all(|input| input.state == LinkState::Detached)
-        {
-            conn.close(around)?;
-        }
-        Ok(0)
+        Ok(())
     }
 
     fn disrupt(
@@ -238,7 +239,7 @@ impl Consumer {
                 conn.close(around)?;
             }
             Disruption::EndSession => {
-                for input in self.receivers.iter_mut() {
+                for input in &mut self.receivers {
                     input.end_with_session(true, around);
                 }
                 conn.amqp().end_session()?;
@@ -275,16 +276,12 @@ impl Consumer {
     }
 
     pub(super) fn next_at(&self) -> Option<u64> {
-        let settles = self
-            .receivers
-            .iter()
-            .filter_map(|input| input.settle_at)
-            .min();
-        let disruption = (!self.calm && self.purpose == Use::Consume).then_some(self.disruption_at);
-        [settles, disruption, self.polls.then_some(self.poll_at)]
-            .into_iter()
-            .flatten()
-            .min()
+        let settlements = self.receivers.iter().filter_map(|input| input.settle_at);
+        let disrupts = !self.calm && self.purpose == Use::Consume;
+        let disruption = disrupts.then_some(self.disruption_at);
+        let poll = self.polls.then_some(self.poll_at);
+
+        settlements.chain(disruption).chain(poll).min()
     }
 
     pub(super) fn in_flight(&self) -> u64 {

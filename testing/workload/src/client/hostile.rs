@@ -61,35 +61,23 @@ impl Hostile {
         Ok(())
     }
 
+    /// Appends a frame, or bytes that are not a frame, which a broker must refuse or ignore.
     fn write_violation(&mut self, raw: &mut Vec<u8>) {
+        const FRAME_SHORTER_THAN_ITS_HEADER: [u8; 8] = [0, 0, 0, 3, 2, 0, 0, 0];
+        const FRAME_OF_TWO_GIGABYTES: [u8; 8] = [0x7f, 0xff, 0xff, 0xff, 2, 0, 0, 0];
+
         let draw = &mut self.draw;
         let handle = draw.range(1, 70_000) as u32;
-        let mut amqp = |channel: u16, fill: &dyn Fn(&mut Vec<u8>)| {
-            FrameHeader::encode(raw, FrameKind::Amqp, channel, |out| fill(out));
+        let detach = Detach {
+            handle,
+            closed: true,
+            error: None,
         };
 
         match draw.range(0, 9) {
             0 | 1 => {
-                // A disposition for the deliveries of other clients.
-                let first = draw.range(0, 50) as u32;
-                let last = draw.range(50, u64::from(u32::MAX / 2)) as u32;
-                let state = Some(DeliveryState::Accepted);
-                let role = if draw.chance(70) {
-                    Role::Receiver
-                } else {
-                    Role::Sender
-                };
-
-                let settled = draw.chance(70);
-                let claim = Disposition {
-                    role,
-                    first,
-                    last: Some(last),
-                    settled,
-                    state,
-                    batchable: false,
-                };
-                amqp(0, &|out| claim.encode(out));
+                let disposition = foreign_disposition(draw);
+                write_frame(raw, 0, |out| disposition.encode(out));
             }
             2 => {
                 let transfer = Transfer {
@@ -98,52 +86,27 @@ impl Hostile {
                     delivery_tag: Some(b"x"),
                     ..Transfer::default()
                 };
-                amqp(0, &|out| {
+                write_frame(raw, 0, |out| {
                     transfer.encode(out);
                     out.extend_from_slice(b"no message at all");
                 });
             }
-            3 => amqp(0, &|out| {
-                Detach {
-                    handle,
-                    closed: true,
-                    error: None,
-                }
-                .encode(out)
-            }),
+            3 => write_frame(raw, 0, |out| detach.encode(out)),
             4 => {
                 let flow = Flow {
                     handle: Some(handle),
                     link_credit: Some(5),
                     ..Flow::default()
                 };
-                amqp(0, &|out| flow.encode(out));
+                write_frame(raw, 0, |out| flow.encode(out));
             }
             5 => {
-                let channel = draw.range(1, 2_000) as u16;
-                amqp(channel, &|out| {
-                    Detach {
-                        handle,
-                        closed: true,
-                        error: None,
-                    }
-                    .encode(out)
-                });
+                let unknown_channel = draw.range(1, 2_000) as u16;
+                write_frame(raw, unknown_channel, |out| detach.encode(out));
             }
-            6 => {
-                // An attach without an address, which may also reuse the name of an attached link.
-                let attach = Attach {
-                    name: "in-0",
-                    handle,
-                    role: Role::Receiver,
-                    source: Some(Source::default()),
-                    target: Some(AttachTarget::Target(Target::default())),
-                    ..Attach::default()
-                };
-                amqp(0, &|out| attach.encode(out));
-            }
-            7 => raw.extend_from_slice(&[0, 0, 0, 3, 2, 0, 0, 0]),
-            8 => raw.extend_from_slice(&[0x7f, 0xff, 0xff, 0xff, 2, 0, 0, 0]),
+            6 => write_frame(raw, 0, |out| attach_without_address(handle).encode(out)),
+            7 => raw.extend_from_slice(&FRAME_SHORTER_THAN_ITS_HEADER),
+            8 => raw.extend_from_slice(&FRAME_OF_TWO_GIGABYTES),
             _ => {
                 for _ in 0..draw.range(1, 200) {
                     raw.push(draw.number() as u8);
@@ -158,5 +121,41 @@ impl Hostile {
 
     pub(super) fn next_at(&self) -> Option<u64> {
         Some(self.next_at)
+    }
+}
+
+fn write_frame(raw: &mut Vec<u8>, channel: u16, fill: impl FnOnce(&mut Vec<u8>)) {
+    FrameHeader::encode(raw, FrameKind::Amqp, channel, fill);
+}
+
+/// Draws a disposition for the deliveries of other clients.
+fn foreign_disposition(draw: &mut Draw) -> Disposition<'static> {
+    let first = draw.range(0, 50) as u32;
+    let last = draw.range(50, u64::from(u32::MAX / 2)) as u32;
+    let role = if draw.chance(70) {
+        Role::Receiver
+    } else {
+        Role::Sender
+    };
+
+    Disposition {
+        role,
+        first,
+        last: Some(last),
+        settled: draw.chance(70),
+        state: Some(DeliveryState::Accepted),
+        batchable: false,
+    }
+}
+
+/// Returns an attach without an address, which may also reuse the name of an attached link.
+fn attach_without_address(handle: u32) -> Attach<'static> {
+    Attach {
+        name: "in-0",
+        handle,
+        role: Role::Receiver,
+        source: Some(Source::default()),
+        target: Some(AttachTarget::Target(Target::default())),
+        ..Attach::default()
     }
 }

@@ -110,6 +110,68 @@ struct UnsettledDelivery {
     consumer: u32,
 }
 
+impl UnsettledDelivery {
+    /// Returns the history's event for settling this delivery, in the transaction `tx` if there is one.
+    fn settlement_event(self, verdict: Verdict<'_>, tx: Option<u64>) -> Event<'static> {
+        let UnsettledDelivery {
+            message, consumer, ..
+        } = self;
+
+        match verdict {
+            Verdict::Accept => Event::Ack {
+                message,
+                consumer,
+                confirmed: false,
+                tx,
+            },
+            Verdict::Release => Event::Release {
+                message,
+                consumer,
+                tx,
+            },
+            Verdict::Reject { .. } => Event::Reject {
+                message,
+                consumer,
+                tx,
+            },
+            Verdict::Modify {
+                failed,
+                undeliverable_here,
+            }
+            | Verdict::Annotate {
+                failed,
+                undeliverable_here,
+                ..
+            } => Event::Modified {
+                message,
+                consumer,
+                delivery_failed: failed,
+                undeliverable_here,
+                tx,
+            },
+        }
+    }
+}
+
+/// A settlement that the broker has not confirmed.
+struct UnconfirmedSettlement {
+    delivery: u32,
+    message: MessageId,
+    accepted: bool,
+    /// How the message was modified, if it was not accepted.
+    modification: Modification,
+}
+
+/// Encodes a map that holds the annotation with this number.
+fn encode_annotation(number: u32) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    ValueWriter::map(&mut encoded, |map| {
+        put_symbol(map.next(), &Contents::name(number));
+        put_uint(map.next(), number);
+    });
+    encoded
+}
+
 /// A consumer link that tracks its deliveries and records them in the history.
 pub struct In {
     pub(super) queue: Queue,
@@ -135,9 +197,8 @@ pub struct In {
     number: u32,
     attached_ns: u64,
     held: VecDeque<UnsettledDelivery>,
-    /// Settlements that the broker has not confirmed, roughly in the order sent: the delivery, the message, whether it
-    /// was accepted, and how it was modified otherwise.
-    unconfirmed: VecDeque<(u32, MessageId, bool, Modification)>,
+    /// Settlements that the broker has not confirmed, roughly in the order sent.
+    unconfirmed: VecDeque<UnconfirmedSettlement>,
     /// The deliveries settled in the current transaction with an outcome other than accepted.
     pub(super) returned: Vec<Returned>,
     pub(super) stale: VecDeque<u32>,
@@ -411,169 +472,127 @@ impl In {
         draw: &mut Draw,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let due = self.settle_at.is_some_and(|at| at <= around.now_us);
-        let many = self.held.len() > self.settings.hold + self.settings.hold / 4;
-        if self.held.is_empty() || !(due || many || accept_all) {
+        let hold = self.settings.hold;
+        let is_due = self.settle_at.is_some_and(|at| at <= around.now_us);
+        let holds_too_many = self.held.len() > hold + hold / 4;
+        if self.held.is_empty() || !(is_due || holds_too_many || accept_all) {
             return Ok(());
         }
 
-        let keep = match (accept_all, due) {
-            (true, _) => 0,
-            (false, true) => self.held.len().min(self.settings.hold) / 4,
-            (false, false) => self.settings.hold,
+        let keep = if accept_all {
+            0
+        } else if is_due {
+            self.held.len().min(hold) / 4
+        } else {
+            hold
         };
-
         while self.held.len() > keep {
-            let first = self.held.pop_front().expect("there are more than are kept");
+            let mut unsettled = self.held.pop_front().expect("there are more than are kept");
             // Sometimes skip the oldest, so that a few deliveries stay unsettled while many later ones are settled.
-            let one = if !accept_all && draw.chance(5) && !self.held.is_empty() {
-                let at = draw.below(self.held.len());
-                std::mem::replace(&mut self.held[at], first)
-            } else {
-                first
-            };
+            if !accept_all && draw.chance(5) && !self.held.is_empty() {
+                let other = draw.below(self.held.len());
+                std::mem::swap(&mut self.held[other], &mut unsettled);
+            }
 
-            let verdict = if accept_all
-                || self.purpose == Use::DeadLetters
-                || draw.chance(self.settings.accepts)
-            {
+            let verdict = if accept_all {
                 Verdict::Accept
             } else {
-                match draw.range(0, 9) {
-                    _ if conn.protocol == Protocol::Core
-                        || conn.protocol == Protocol::Amqp091 && self.transacted =>
-                    {
-                        Verdict::Accept
-                    }
-                    0 => Verdict::Reject {
-                        condition: "packhorse:sim",
-                        description: "by the dice",
-                    },
-                    // The other protocols cannot give a single delivery back.
-                    _ if conn.protocol != Protocol::Amqp => Verdict::Accept,
-                    1..=4 => Verdict::Release,
-                    5 | 6 => Verdict::Modify {
-                        failed: true,
-                        undeliverable_here: false,
-                    },
-                    7 => Verdict::Modify {
-                        failed: false,
-                        undeliverable_here: false,
-                    },
-                    8 => Verdict::Modify {
-                        failed: true,
-                        undeliverable_here: true,
-                    },
-                    _ => Verdict::Modify {
-                        failed: false,
-                        undeliverable_here: true,
-                    },
-                }
+                self.draw_verdict(conn.protocol, draw)
             };
-            self.settle_delivery(one, verdict, conn, around)?;
+            self.settle_delivery(unsettled, verdict, conn, around)?;
+        }
+        self.record_prefetch(conn, around);
+
+        let hold_us = self.settings.hold_us;
+        self.settle_at = if self.held.is_empty() {
+            None
+        } else {
+            Some(around.now_us + draw.range(hold_us / 2, hold_us * 2))
+        };
+        Ok(())
+    }
+
+    /// Draws an outcome that the protocol can express.
+    fn draw_verdict(&self, protocol: Protocol, draw: &mut Draw) -> Verdict<'static> {
+        if self.purpose == Use::DeadLetters || draw.chance(self.settings.accepts) {
+            return Verdict::Accept;
         }
 
-        self.record_prefetch(conn, around);
-        let us = self.settings.hold_us;
-        self.settle_at =
-            (!self.held.is_empty()).then(|| around.now_us + draw.range(us / 2, us * 2));
-        Ok(())
+        let choice = draw.range(0, 9);
+        let can_only_accept =
+            protocol == Protocol::Core || (protocol == Protocol::Amqp091 && self.transacted);
+        if can_only_accept {
+            return Verdict::Accept;
+        }
+
+        match choice {
+            0 => Verdict::Reject {
+                condition: "packhorse:sim",
+                description: "by the dice",
+            },
+            // The other protocols cannot give a single delivery back.
+            _ if protocol != Protocol::Amqp => Verdict::Accept,
+            1..=4 => Verdict::Release,
+            _ => Verdict::Modify {
+                failed: matches!(choice, 5 | 6 | 8),
+                undeliverable_here: matches!(choice, 8 | 9),
+            },
+        }
     }
 
     fn settle_delivery(
         &mut self,
-        one: UnsettledDelivery,
+        unsettled: UnsettledDelivery,
         verdict: Verdict<'_>,
         conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let UnsettledDelivery {
-            message, consumer, ..
-        } = one;
+            delivery, message, ..
+        } = unsettled;
+        let accepted = verdict == Verdict::Accept;
+        let rejected = matches!(verdict, Verdict::Reject { .. });
 
         // Some outcomes other than accepted are sent outside the transaction.
-        let inside = verdict == Verdict::Accept
-            || conn.protocol == Protocol::Amqp && !one.delivery.is_multiple_of(3);
-        let tx = self.tx.as_ref().filter(|_| inside);
-        let number = tx.map(|tx| tx.number);
-        let event = match verdict {
-            Verdict::Accept => Event::Ack {
-                message,
-                consumer,
-                confirmed: false,
-                tx: number,
-            },
-            Verdict::Release => Event::Release {
-                message,
-                consumer,
-                tx: number,
-            },
-            Verdict::Reject { .. } => Event::Reject {
-                message,
-                consumer,
-                tx: number,
-            },
-            Verdict::Modify {
-                failed,
-                undeliverable_here,
-            }
-            | Verdict::Annotate {
-                failed,
-                undeliverable_here,
-                ..
-            } => Event::Modified {
-                message,
-                consumer,
-                delivery_failed: failed,
-                undeliverable_here,
-                tx: number,
-            },
-        };
+        let joins_transaction =
+            accepted || (conn.protocol == Protocol::Amqp && !delivery.is_multiple_of(3));
+        let tx = self.tx.as_ref().filter(|_| joins_transaction);
 
         if self.purpose == Use::Consume {
-            around.put(&event);
+            around.put(&unsettled.settlement_event(verdict, tx.map(|tx| tx.number)));
         }
-        let rejected = matches!(verdict, Verdict::Reject { .. });
         if rejected && tx.is_none() {
             around.books.contents.note_rejection(message);
         }
 
         let mut modification = Modification::default();
-        let mut added = Vec::new();
-        let verdict = match verdict {
-            // Add an annotation to every second delivery.
-            Verdict::Modify {
-                failed,
-                undeliverable_here,
-            } if one.delivery.is_multiple_of(2) => {
-                let number = around.books.contents.number();
-                modification = Modification {
-                    failed,
-                    added: Some(number),
-                };
-                ValueWriter::map(&mut added, |map| {
-                    put_symbol(map.next(), &Contents::name(number));
-                    put_uint(map.next(), number);
-                });
+        let encoded;
+        let mut verdict = verdict;
+        if let Verdict::Modify {
+            failed,
+            undeliverable_here,
+        } = verdict
+        {
+            modification.failed = failed;
 
+            // Add an annotation to every second delivery.
+            if delivery.is_multiple_of(2) {
+                let number = around.books.contents.number();
+                modification.added = Some(number);
+                encoded = encode_annotation(number);
                 let annotations =
-                    Map::from_encoded(&added, &Limits::default()).expect("a map was written");
-                Verdict::Annotate {
+                    Map::from_encoded(&encoded, &Limits::default()).expect("a map was written");
+                verdict = Verdict::Annotate {
                     failed,
                     undeliverable_here,
                     annotations,
-                }
+                };
             }
-            Verdict::Modify { failed, .. } => {
-                modification.failed = failed;
-                verdict
-            }
-            verdict => verdict,
-        };
-
+        }
         conn.wire
-            .settle(self.link()?, one.delivery, verdict, tx.map(|tx| &tx.id[..]))?;
-        if tx.is_some() && verdict != Verdict::Accept {
+            .settle(self.link()?, delivery, verdict, tx.map(|tx| &tx.id[..]))?;
+
+        if tx.is_some() && !accepted {
             self.returned.push(Returned {
                 message,
                 queue: self.queue.full.clone(),
@@ -581,16 +600,15 @@ impl In {
                 rejected,
             });
         }
-
         if tx.is_none() && self.settings.careful {
-            self.unconfirmed.push_back((
-                one.delivery,
+            self.unconfirmed.push_back(UnconfirmedSettlement {
+                delivery,
                 message,
-                verdict == Verdict::Accept,
+                accepted,
                 modification,
-            ));
+            });
         } else {
-            self.remember(one.delivery);
+            self.remember(delivery);
         }
         Ok(())
     }
@@ -607,18 +625,22 @@ impl In {
         let Some(at) = self
             .unconfirmed
             .iter()
-            .position(|(unconfirmed, ..)| *unconfirmed == delivery)
+            .position(|settlement| settlement.delivery == delivery)
         else {
             return;
         };
 
-        let (_, message, acknowledged, modification) =
-            self.unconfirmed.remove(at).expect("it was just found");
+        let UnconfirmedSettlement {
+            message,
+            accepted,
+            modification,
+            ..
+        } = self.unconfirmed.remove(at).expect("it was just found");
         around
             .books
             .contents
             .confirm_return(at_ns, message, modification, &self.queue.full);
-        if acknowledged && self.purpose == Use::Consume {
+        if accepted && self.purpose == Use::Consume {
             let event = Event::Ack {
                 message,
                 consumer: self.number,

@@ -23,6 +23,15 @@ const OFFER_TIMEOUT_STEPS: u64 = 12;
 /// The pause before `recover` is repeated.
 const RETRY_US: u64 = 200_000;
 
+// Return codes of the XA specification.
+const XA_OK: i32 = 0;
+const XA_RDONLY: i32 = 3;
+const XA_RBBASE: i32 = 100;
+const XA_RBEND: i32 = 107;
+const XAER_NOTA: i32 = -4;
+const XAER_PROTO: i32 = -6;
+const XAER_RMFAIL: i32 = -7;
+
 /// The log entry of a branch, kept from the prepare request until the branch is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Entry {
@@ -157,10 +166,10 @@ impl Manager {
     }
 
     fn on_response(&mut self, said: Said, around: &mut Around<'_>) -> Result<(), Lost> {
-        let tx = self.tx;
         let state = std::mem::replace(&mut self.state, State::Idle);
+
         match (state, said) {
-            (State::Recovering(mut found), Said::Code(0, page, more)) if !self.expects_exit => {
+            (State::Recovering(mut found), Said::Code(XA_OK, page, more)) if !self.expects_exit => {
                 found.extend(page);
                 if more {
                     self.state = State::Recovering(found);
@@ -168,78 +177,34 @@ impl Manager {
                 }
                 self.recovered(&found, around);
             }
-            // XAER_RMFAIL: the store has failed, or the list would lack the branches of an unreachable node.
-            (State::Recovering(_), Said::Code(-7, ..)) => {
+            // The store has failed, or the list would lack the branches of an unreachable node.
+            (State::Recovering(_), Said::Code(XAER_RMFAIL, ..)) => {
                 self.expects_exit = !around.books.cluster.exists;
                 self.state = State::Recovering(Vec::new());
                 self.next_at = around.now_us + RETRY_US;
                 return Ok(());
             }
             (State::Starting, Said::Declared(id)) => {
-                self.record_xa(XaVerb::Start, tx, Some(0), around);
-                self.work.set_transaction(Some(&Tx { number: tx, id }));
+                self.on_started(id, around);
                 self.state = State::Working(self.draw.range(0, 6));
             }
             (State::Starting, Said::Code(code, ..)) => {
-                self.record_xa(XaVerb::Start, tx, Some(code), around)
+                self.record_xa(XaVerb::Start, self.tx, Some(code), around)
             }
             (State::Suspending(left), Said::Code(code, ..)) => {
-                self.record_xa(XaVerb::End, tx, Some(code), around);
-                self.state = match code {
-                    0 => State::Suspended(
-                        left,
-                        if self.offer(true) {
-                            OFFER_TIMEOUT_STEPS
-                        } else {
-                            0
-                        },
-                    ),
-                    _ => State::Deciding(tx, XaVerb::Rollback),
-                };
+                self.on_suspended(left, code, around)
             }
             (State::Resuming(left), Said::Declared(id)) => {
-                self.record_xa(XaVerb::Start, tx, Some(0), around);
-                self.work.set_transaction(Some(&Tx { number: tx, id }));
+                self.on_started(id, around);
                 self.state = State::Working(left);
             }
             (State::Resuming(left), Said::Code(code, ..)) => {
-                self.record_xa(XaVerb::Start, tx, Some(code), around);
-                self.state = match code {
-                    // XAER_PROTO: the broker still considers the helper associated with the branch.
-                    -6 if self.shared.contains(&tx) => State::Suspended(left, 0),
-                    _ => State::Deciding(tx, XaVerb::Rollback),
-                };
+                self.on_resume_failed(left, code, around)
             }
             (State::Ending { one_phase }, Said::Code(code, ..)) => {
-                self.record_xa(XaVerb::End, tx, Some(code), around);
-                self.state = match (code, one_phase) {
-                    (0, true) => State::Deciding(tx, XaVerb::Commit),
-                    (0, false) => State::Preparing,
-                    // The helper has already ended the branch.
-                    (-6, _) if self.shared.contains(&tx) => State::Preparing,
-                    // The branch can only be rolled back.
-                    _ => State::Deciding(tx, XaVerb::Rollback),
-                };
+                self.on_branch_ended(one_phase, code, around)
             }
-            (State::Preparing, Said::Code(code, ..)) => {
-                self.record_xa(XaVerb::Prepare, tx, Some(code), around);
-                if code == 0 {
-                    let commit = self.draw.chance(65);
-                    self.log.insert(
-                        tx,
-                        Entry {
-                            commit: Some(commit),
-                            heuristic: false,
-                        },
-                    );
-                } else if matches!(code, 3 | -4 | 100..=107) {
-                    self.log.remove(&tx);
-                } else if code == -6 && self.shared.contains(&tx) {
-                    // XAER_PROTO: the broker still considers the helper associated with the branch.
-                    self.log.remove(&tx);
-                    self.state = State::Preparing;
-                }
-            }
+            (State::Preparing, Said::Code(code, ..)) => self.on_vote(code, around),
             (State::Deciding(tx, verb), Said::Code(code, ..)) => {
                 self.record_xa(verb, tx, Some(code), around);
                 self.decided(tx, verb, code, around);
@@ -251,6 +216,74 @@ impl Manager {
 
         self.schedule_next_step(around);
         Ok(())
+    }
+
+    /// Returns whether the helper's association with the current branch explains this error code.
+    fn is_caused_by_helper(&self, code: i32) -> bool {
+        code == XAER_PROTO && self.shared.contains(&self.tx)
+    }
+
+    /// Puts further work into the branch that the broker has started or resumed under `id`.
+    fn on_started(&mut self, id: Vec<u8>, around: &mut Around<'_>) {
+        let number = self.tx;
+        self.record_xa(XaVerb::Start, number, Some(XA_OK), around);
+        self.work.set_transaction(Some(&Tx { number, id }));
+    }
+
+    fn on_suspended(&mut self, steps_left: u64, code: i32, around: &mut Around<'_>) {
+        self.record_xa(XaVerb::End, self.tx, Some(code), around);
+
+        self.state = if code != XA_OK {
+            State::Deciding(self.tx, XaVerb::Rollback)
+        } else if self.offer(true) {
+            State::Suspended(steps_left, OFFER_TIMEOUT_STEPS)
+        } else {
+            State::Suspended(steps_left, 0)
+        };
+    }
+
+    fn on_resume_failed(&mut self, steps_left: u64, code: i32, around: &mut Around<'_>) {
+        self.record_xa(XaVerb::Start, self.tx, Some(code), around);
+
+        self.state = if self.is_caused_by_helper(code) {
+            // The broker still considers the helper associated with the branch, so try again later.
+            State::Suspended(steps_left, 0)
+        } else {
+            State::Deciding(self.tx, XaVerb::Rollback)
+        };
+    }
+
+    fn on_branch_ended(&mut self, one_phase: bool, code: i32, around: &mut Around<'_>) {
+        self.record_xa(XaVerb::End, self.tx, Some(code), around);
+
+        self.state = match code {
+            XA_OK if one_phase => State::Deciding(self.tx, XaVerb::Commit),
+            XA_OK => State::Preparing,
+            // The helper has already ended the branch.
+            _ if self.is_caused_by_helper(code) => State::Preparing,
+            // The branch can only be rolled back.
+            _ => State::Deciding(self.tx, XaVerb::Rollback),
+        };
+    }
+
+    /// Handles the response to a prepare. Logs the decision if the branch is now in doubt.
+    fn on_vote(&mut self, code: i32, around: &mut Around<'_>) {
+        let tx = self.tx;
+        self.record_xa(XaVerb::Prepare, tx, Some(code), around);
+
+        if code == XA_OK {
+            let decision = Entry {
+                commit: Some(self.draw.chance(65)),
+                heuristic: false,
+            };
+            self.log.insert(tx, decision);
+        } else if matches!(code, XA_RDONLY | XAER_NOTA | XA_RBBASE..=XA_RBEND) {
+            self.log.remove(&tx);
+        } else if self.is_caused_by_helper(code) {
+            // The broker still considers the helper associated with the branch, so prepare again.
+            self.log.remove(&tx);
+            self.state = State::Preparing;
+        }
     }
 
     /// Records the complete list of in-doubt branches.
@@ -366,66 +399,14 @@ impl Manager {
 
     fn step(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         let tx = self.tx;
+
         match self.state.clone() {
-            State::Recovering(found) => {
-                if found.is_empty() {
-                    let broker = host_name(self.host);
-                    around.put(&Event::RecoverList {
-                        xids: None,
-                        broker: Some(&broker),
-                    });
-                }
-
-                let recover = XaRecover {
-                    after: found.last().map(Branch::xid),
-                    max: [1, 3, 100][self.draw.below(3)],
-                };
-                self.controller
-                    .send_request(conn, &Request::Recover(recover))
-            }
-            State::Idle => {
-                let postpones = self.left > 0 && self.in_doubt() <= self.postponed;
-                if let Some((tx, entry)) = self
-                    .log
-                    .iter()
-                    .find(|(_, entry)| !postpones || entry.commit.is_none())
-                {
-                    let verb = match entry {
-                        Entry {
-                            heuristic: true, ..
-                        } => XaVerb::Forget,
-                        Entry {
-                            commit: Some(true), ..
-                        } => XaVerb::Commit,
-                        Entry { .. } => XaVerb::Rollback,
-                    };
-                    return self.decide(*tx, verb, conn, around);
-                }
-
-                if self.left == 0 {
-                    return Ok(());
-                }
-                self.left -= 1;
-                self.tx = around.books.tx();
-
-                let branch = self.branch(self.tx);
-                controller::record_begin(self.tx, Some(&branch), self.host, around);
-                self.state = State::Starting;
-                let timeout_ms = if self.draw.chance(15) {
-                    self.draw.range(1, 200)
-                } else {
-                    0
-                };
-                self.send_request(
-                    conn,
-                    self.tx,
-                    Verb::Start {
-                        flags: flags::NONE,
-                        timeout_ms,
-                    },
-                    around,
-                )
-            }
+            State::Recovering(found) => self.request_recovery_page(&found, conn, around),
+            State::Idle => match self.next_decision() {
+                Some((tx, verb)) => self.decide(tx, verb, conn, around),
+                None if self.left > 0 => self.start_branch(conn, around),
+                None => Ok(()),
+            },
             State::Working(left) if self.work.is_at_message_boundary() && self.draw.chance(6) => {
                 self.work.leave_branch(around);
                 self.withdraw();
@@ -433,38 +414,7 @@ impl Manager {
                 self.send_request(conn, tx, Verb::End(flags::SUSPEND), around)
             }
             State::Suspended(left, offer_steps) => {
-                let offer = self.board.as_ref().and_then(Board::offer);
-                match offer
-                    .filter(|offer| offer.tx == tx && offer.suspended)
-                    .map(|offer| offer.stage)
-                {
-                    Some(Stage::Taken) => Ok(()),
-                    Some(Stage::Open) if offer_steps > 0 => {
-                        self.state = State::Suspended(left, offer_steps - 1);
-                        Ok(())
-                    }
-                    Some(Stage::Done) => {
-                        self.withdraw();
-                        self.end(conn, flags::SUCCESS, around)
-                    }
-                    _ => {
-                        self.withdraw();
-                        if self.draw.chance(20) {
-                            return self.end(conn, flags::SUCCESS, around);
-                        }
-
-                        self.state = State::Resuming(left);
-                        self.send_request(
-                            conn,
-                            tx,
-                            Verb::Start {
-                                flags: flags::RESUME,
-                                timeout_ms: 0,
-                            },
-                            around,
-                        )
-                    }
-                }
+                self.step_suspended(left, offer_steps, conn, around)
             }
             State::Working(0) if self.work.is_at_message_boundary() => {
                 self.work.leave_branch(around);
@@ -496,6 +446,104 @@ impl Manager {
                 Ok(())
             }
         }
+    }
+
+    /// Asks for the prepared branches that follow those already `found`.
+    fn request_recovery_page(
+        &mut self,
+        found: &[Branch],
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        if found.is_empty() {
+            let broker = host_name(self.host);
+            around.put(&Event::RecoverList {
+                xids: None,
+                broker: Some(&broker),
+            });
+        }
+
+        let recover = XaRecover {
+            after: found.last().map(Branch::xid),
+            max: [1, 3, 100][self.draw.below(3)],
+        };
+        self.controller
+            .send_request(conn, &Request::Recover(recover))
+    }
+
+    /// Returns a logged branch that should be completed now, and the verb that completes it.
+    fn next_decision(&self) -> Option<(u64, XaVerb)> {
+        let postpones = self.left > 0 && self.in_doubt() <= self.postponed;
+        let (&tx, entry) = self
+            .log
+            .iter()
+            .find(|(_, entry)| !postpones || entry.commit.is_none())?;
+
+        let verb = if entry.heuristic {
+            XaVerb::Forget
+        } else if entry.commit == Some(true) {
+            XaVerb::Commit
+        } else {
+            XaVerb::Rollback
+        };
+        Some((tx, verb))
+    }
+
+    fn start_branch(
+        &mut self,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.left -= 1;
+        self.tx = around.books.tx();
+        let branch = self.branch(self.tx);
+        controller::record_begin(self.tx, Some(&branch), self.host, around);
+
+        let timeout_ms = if self.draw.chance(15) {
+            self.draw.range(1, 200)
+        } else {
+            0
+        };
+        let start = Verb::Start {
+            flags: flags::NONE,
+            timeout_ms,
+        };
+        self.state = State::Starting;
+        self.send_request(conn, self.tx, start, around)
+    }
+
+    /// Waits for the helper to take or finish the suspended branch. Otherwise resumes or ends the branch.
+    fn step_suspended(
+        &mut self,
+        steps_left: u64,
+        offer_steps: u64,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let offer = self.board.as_ref().and_then(Board::offer);
+        let stage = offer
+            .filter(|offer| offer.tx == self.tx && offer.suspended)
+            .map(|offer| offer.stage);
+
+        if stage == Some(Stage::Taken) {
+            return Ok(());
+        }
+        if stage == Some(Stage::Open) && offer_steps > 0 {
+            self.state = State::Suspended(steps_left, offer_steps - 1);
+            return Ok(());
+        }
+
+        self.withdraw();
+        if stage == Some(Stage::Done) || self.draw.chance(20) {
+            return self.end(conn, flags::SUCCESS, around);
+        }
+
+        let resume = Verb::Start {
+            flags: flags::RESUME,
+            timeout_ms: 0,
+        };
+        self.state = State::Resuming(steps_left);
+        self.send_request(conn, self.tx, resume, around)
     }
 
     /// Sends `xa_end` for the current branch.

@@ -245,6 +245,27 @@ impl Out {
         Ok(())
     }
 
+    /// Marks a send as answered and advances the window. Returns false if the send awaits no outcome.
+    fn mark_answered(&mut self, sequence: u64) -> bool {
+        let Ok(position) = self
+            .unconfirmed
+            .binary_search_by_key(&sequence, |(sequence, _)| *sequence)
+        else {
+            return false;
+        };
+        let (_, answered) = &mut self.unconfirmed[position];
+        if *answered {
+            return false;
+        }
+
+        *answered = true;
+        self.waiting -= 1;
+        while let Some((_, true)) = self.unconfirmed.front() {
+            self.unconfirmed.pop_front();
+        }
+        true
+    }
+
     pub(super) fn on_outcome(
         &mut self,
         sequence: u64,
@@ -252,28 +273,11 @@ impl Out {
         reason: &str,
         around: &mut Around<'_>,
     ) {
-        let at = self
-            .unconfirmed
-            .binary_search_by_key(&sequence, |(sequence, _)| *sequence);
-        let Some(slot) = at
-            .ok()
-            .and_then(|at| self.unconfirmed.get_mut(at))
-            .filter(|slot| !slot.1)
-        else {
+        if !self.mark_answered(sequence) {
             around.wrong.push(format!(
                 "an outcome for message {sequence}, which waits for none"
             ));
             return;
-        };
-
-        slot.1 = true;
-        self.waiting -= 1;
-        while self
-            .unconfirmed
-            .front()
-            .is_some_and(|(_, answered)| *answered)
-        {
-            self.unconfirmed.pop_front();
         }
 
         let message = MessageId::new(self.producer, sequence);

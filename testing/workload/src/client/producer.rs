@@ -125,7 +125,7 @@ impl Producer {
 
     /// Adds to the number of messages to send on each link.
     pub fn more(&mut self, messages: u64) {
-        for out in self.senders.iter_mut() {
+        for out in &mut self.senders {
             out.more(messages);
         }
     }

@@ -67,12 +67,10 @@ impl Replier {
                 let view =
                     MessageView::parse(delivery.amqp().unwrap_or_default(), &Limits::default());
                 let subject = view.ok().and_then(|view| view.properties().subject);
-                if !self
-                    .log
-                    .borrow_mut()
-                    .outstanding
-                    .remove(&(self.address.clone(), subject.unwrap_or_default().into()))
-                {
+
+                let reply = (self.address.clone(), subject.unwrap_or_default().into());
+                let was_expected = self.log.borrow_mut().outstanding.remove(&reply);
+                if !was_expected {
                     around.wrong.push(format!(
                         "{} got the reply {subject:?} twice, or in another's place",
                         self.address

@@ -148,63 +148,73 @@ impl Scripted {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         use connection::Event::*;
-        match (
-            event
-                .link()
-                .and_then(|link| link.checked_sub(FIRST_RECEIVER_LINK)),
-            event,
-        ) {
-            (Some(at @ ..BROWSER_LINK_OFFSET), event) => {
-                self.on_input(at as usize, event, around)?
-            }
-            (Some(at), Delivered(delivery)) => {
-                let shown = &mut self.shown[(at - BROWSER_LINK_OFFSET) as usize];
-                let (message, crc_ok) = around.press.identify(delivery.body());
-                around.put(&Event::Browsed {
-                    message,
-                    consumer: shown.consumer,
-                    crc_ok,
-                });
-                shown.seen.push((message.producer, message.sequence));
-                conn.wire.grant(delivery.link, BROWSER_CREDIT)?;
-            }
-            (None, Opened { broker }) => self.broker = broker,
-            (None, Answer { link, said }) => {
+
+        if let Some(link) = event.link()
+            && let Some(index) = link.checked_sub(FIRST_RECEIVER_LINK)
+        {
+            return match index.checked_sub(BROWSER_LINK_OFFSET) {
+                Some(browser) => self.on_browser_event(browser as usize, event, conn, around),
+                None => self.on_input(index as usize, event, around),
+            };
+        }
+
+        match event {
+            Opened { broker } => self.broker = broker,
+            Answer { link, said } => {
                 let identity = self.identity();
-                self.desks[(link - FIRST_CONTROLLER_LINK) as usize]
-                    .on_response(said, identity, conn, around)?;
+                let desk = &mut self.desks[(link - FIRST_CONTROLLER_LINK) as usize];
+                desk.on_response(said, identity, conn, around)?;
             }
-            (
-                None,
-                Outcome {
-                    link,
-                    sequence,
-                    decision,
-                    reason,
-                },
-            ) if sequence != MALFORMED_SEQUENCE => {
+            Outcome {
+                link,
+                sequence,
+                mut decision,
+                reason,
+            } if sequence != MALFORMED_SEQUENCE => {
                 self.senders[link as usize].on_outcome(sequence, decision, &reason, around);
-                let decision = if decision == Decision::Transactional {
-                    Decision::Accepted
-                } else {
-                    decision
-                };
+
+                if decision == Decision::Transactional {
+                    decision = Decision::Accepted;
+                }
                 self.outcomes[link as usize].insert(sequence, decision);
             }
-            (None, LinkEnded { link, error }) => {
+            LinkEnded { link, error } => {
                 return Err(format!("the broker ended link {link}: {error:?}"));
             }
-            (None, SessionEnded { error } | Closed { error }) => {
-                for input in self.receivers.iter_mut() {
+            SessionEnded { error } | Closed { error } => {
+                for input in &mut self.receivers {
                     input.on_ended(error.is_none(), around);
                 }
-                for desk in self.desks.iter_mut() {
+                for desk in &mut self.desks {
                     desk.lost(around);
                 }
             }
             _ => {}
         }
         Ok(())
+    }
+
+    fn on_browser_event(
+        &mut self,
+        browser: usize,
+        event: connection::Event,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let connection::Event::Delivered(delivery) = event else {
+            return Ok(());
+        };
+
+        let shown = &mut self.shown[browser];
+        let (message, crc_ok) = around.press.identify(delivery.body());
+        around.put(&Event::Browsed {
+            message,
+            consumer: shown.consumer,
+            crc_ok,
+        });
+        shown.seen.push((message.producer, message.sequence));
+
+        conn.wire.grant(delivery.link, BROWSER_CREDIT)
     }
 
     fn on_input(
@@ -282,20 +292,9 @@ impl Scripted {
         if !conn.wire.is_open() {
             return Ok(false);
         }
+
         match order {
-            Order::Produce(queue) => {
-                let habits = Habits {
-                    volatile: 0,
-                    priorities: 0,
-                    settled: 0,
-                    huge: 0,
-                    huge_percent: 0,
-                };
-                let mut out = Out::new(queue, habits, usize::MAX >> 1, u64::MAX);
-                out.attach(conn, self.senders.len() as u64, around)?;
-                self.senders.push(out);
-                self.outcomes.push(BTreeMap::new());
-            }
+            Order::Produce(queue) => self.attach_sender(queue, conn, around)?,
             Order::Consume {
                 queue,
                 purpose,
@@ -311,60 +310,27 @@ impl Scripted {
                     hold_us: 1,
                     accepts: 100,
                 };
-
                 let mut input = In::new(queue, purpose, manner);
                 input.terms = terms;
-                input.attach(
-                    conn,
-                    FIRST_RECEIVER_LINK + self.receivers.len() as u64,
-                    around,
-                )?;
-                self.receivers.push(input);
-                self.got.push(Vec::new());
+                self.attach_receiver(input, conn, around)?;
             }
-            Order::Browse(queue) => {
-                let consumer = around.books.link();
-                let index = self.shown.len() as u64;
-                around.put(&Event::Browser {
-                    consumer,
-                    queue: &queue.full,
-                });
-
-                let receiver = Receiver {
-                    address: &queue.name,
-                    credit: BROWSER_CREDIT,
-                    presettled: true,
-                    browses: true,
-                    ..Receiver::default()
-                };
-                conn.wire
-                    .open_receiver(FIRST_RECEIVER_LINK + BROWSER_LINK_OFFSET + index, &receiver)?;
-                self.shown.push(Shown {
-                    seen: Vec::new(),
-                    consumer,
-                });
-            }
+            Order::Browse(queue) => self.attach_browser(&queue, conn, around)?,
             Order::Send { out, shape, tx } => {
                 self.senders[out].tx = tx;
                 return self.senders[out].send_one(conn, shape, around);
             }
             Order::Spoil { out, tx } => {
-                return conn.amqp().send_bytes(
-                    out as u64,
-                    MALFORMED_SEQUENCE,
-                    &[0xff; 5],
-                    Some(&tx.id),
-                );
+                let amqp = conn.amqp();
+                return amqp.send_bytes(out as u64, MALFORMED_SEQUENCE, &[0xff; 5], Some(&tx.id));
             }
-            Order::Control => {
-                self.desks.push(Desk::attach(self.desks.len(), conn)?);
-            }
+            Order::Control => self.desks.push(Desk::attach(self.desks.len(), conn)?),
             Order::Ask { control, question } => {
                 let identity = self.identity();
                 let desk = &mut self.desks[control];
-                return Ok(
-                    desk.is_answered() && desk.send_request(question, identity, conn, around)?
-                );
+                if !desk.is_answered() {
+                    return Ok(false);
+                }
+                return desk.send_request(question, identity, conn, around);
             }
             Order::Grant { input, credit } => {
                 self.receivers[input].give_credit(conn, credit, around)?
@@ -375,9 +341,10 @@ impl Scripted {
                 verdict,
                 tx,
             } => {
-                self.receivers[input].tx = tx;
-                self.receivers[input].decide(conn, delivery, verdict, around)?;
-                self.receivers[input].tx = None;
+                let receiver = &mut self.receivers[input];
+                receiver.tx = tx;
+                receiver.decide(conn, delivery, verdict, around)?;
+                receiver.tx = None;
             }
             Order::Claim {
                 delivery,
@@ -389,42 +356,106 @@ impl Scripted {
                 } else {
                     Outcome::Released
                 };
-                conn.amqp()
-                    .claim(delivery, outcome, tx.as_ref().map(|tx| &tx.id[..]), true);
+                let tx_id = tx.as_ref().map(|tx| &tx.id[..]);
+                conn.amqp().claim(delivery, outcome, tx_id, true);
             }
             Order::Detach { input } => self.receivers[input].detach(conn, around)?,
             Order::EndSession => {
-                for input in self.receivers.iter_mut() {
-                    input.end_with_session(true, around);
-                }
-                for out in self.senders.iter_mut() {
-                    out.lost(around);
-                }
+                self.end_links(around);
                 conn.amqp().end_session()?;
                 // Later commands need a session.
                 conn.amqp().begin_session()?;
             }
             Order::Close => {
-                for input in self.receivers.iter_mut() {
-                    input.end_with_session(true, around);
-                }
-                for out in self.senders.iter_mut() {
-                    out.lost(around);
-                }
+                self.end_links(around);
                 conn.close(around)?;
             }
         }
         Ok(true)
     }
 
-    pub(super) fn lost(&mut self, around: &mut Around<'_>) {
-        for out in self.senders.iter_mut() {
+    fn attach_sender(
+        &mut self,
+        queue: Queue,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let habits = Habits {
+            volatile: 0,
+            priorities: 0,
+            settled: 0,
+            huge: 0,
+            huge_percent: 0,
+        };
+        let mut out = Out::new(queue, habits, usize::MAX >> 1, u64::MAX);
+        out.attach(conn, self.senders.len() as u64, around)?;
+
+        self.senders.push(out);
+        self.outcomes.push(BTreeMap::new());
+        Ok(())
+    }
+
+    fn attach_receiver(
+        &mut self,
+        mut input: In,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let link = FIRST_RECEIVER_LINK + self.receivers.len() as u64;
+        input.attach(conn, link, around)?;
+
+        self.receivers.push(input);
+        self.got.push(Vec::new());
+        Ok(())
+    }
+
+    fn attach_browser(
+        &mut self,
+        queue: &Queue,
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        let consumer = around.books.link();
+        around.put(&Event::Browser {
+            consumer,
+            queue: &queue.full,
+        });
+
+        let link = FIRST_RECEIVER_LINK + BROWSER_LINK_OFFSET + self.shown.len() as u64;
+        let receiver = Receiver {
+            address: &queue.name,
+            credit: BROWSER_CREDIT,
+            presettled: true,
+            browses: true,
+            ..Receiver::default()
+        };
+        conn.wire.open_receiver(link, &receiver)?;
+
+        self.shown.push(Shown {
+            seen: Vec::new(),
+            consumer,
+        });
+        Ok(())
+    }
+
+    /// Records that all sending and receiving links end with their session.
+    fn end_links(&mut self, around: &mut Around<'_>) {
+        for input in &mut self.receivers {
+            input.end_with_session(true, around);
+        }
+        for out in &mut self.senders {
             out.lost(around);
         }
-        for input in self.receivers.iter_mut() {
+    }
+
+    pub(super) fn lost(&mut self, around: &mut Around<'_>) {
+        for out in &mut self.senders {
+            out.lost(around);
+        }
+        for input in &mut self.receivers {
             input.end_with_session(false, around);
         }
-        for desk in self.desks.iter_mut() {
+        for desk in &mut self.desks {
             desk.lost(around);
         }
         self.orders.clear();

@@ -37,48 +37,15 @@ impl Subscriber {
         event: Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let topics = &mut around.books.topics;
         match event {
-            Event::Attached { .. } => {
-                let listener = &mut topics.listeners[self.index];
-                listener.is_subscribed = true;
-                if listener.is_durable {
-                    let priority = if listener.is_selective {
-                        FanOut::SELECTED_PRIORITY
-                    } else {
-                        0
-                    };
-                    around.put(&history::Event::Subscribed {
-                        queue: &subscription_name(self.index),
-                        topic: TOPIC,
-                        priority,
-                    });
-                }
-            }
+            Event::Attached { .. } => self.record_subscription(around),
             Event::Delivered(delivery) if !conn.closing => {
-                match delivery.body().strip_prefix(PROBE) {
-                    Some(&[host]) => drop(
-                        topics.listeners[self.index]
-                            .reached_from
-                            .insert(host.into()),
-                    ),
-                    _ => {
-                        topics
-                            .oracle
-                            .receive(self.index, delivery.body(), delivery.count > 0);
-                        around.put(&history::Event::Copy {
-                            message: published(FanOut::number(delivery.body())),
-                            queue: &self.name(),
-                        });
-                    }
-                }
-
+                self.record_delivery(delivery.body(), delivery.count > 0, around);
                 conn.wire
                     .settle(LINK, delivery.number, Verdict::Accept, None)?;
-                if conn
-                    .wire
-                    .credit(LINK)
-                    .is_some_and(|credit| credit <= self.credit / 2)
+
+                if let Some(credit) = conn.wire.credit(LINK)
+                    && credit <= self.credit / 2
                 {
                     conn.wire.grant(LINK, self.credit)?;
                 }
@@ -89,6 +56,43 @@ impl Subscriber {
             _ => {}
         }
         Ok(())
+    }
+
+    fn record_subscription(&self, around: &mut Around<'_>) {
+        let listener = &mut around.books.topics.listeners[self.index];
+        listener.is_subscribed = true;
+        if !listener.is_durable {
+            return;
+        }
+
+        let priority = if listener.is_selective {
+            FanOut::SELECTED_PRIORITY
+        } else {
+            0
+        };
+        around.put(&history::Event::Subscribed {
+            queue: &subscription_name(self.index),
+            topic: TOPIC,
+            priority,
+        });
+    }
+
+    fn record_delivery(&self, body: &[u8], is_redelivery: bool, around: &mut Around<'_>) {
+        let topics = &mut around.books.topics;
+
+        // A probe only shows that the subscription is known at the publisher's host.
+        if let Some(&[host]) = body.strip_prefix(PROBE) {
+            topics.listeners[self.index]
+                .reached_from
+                .insert(host.into());
+            return;
+        }
+
+        topics.oracle.receive(self.index, body, is_redelivery);
+        around.put(&history::Event::Copy {
+            message: published(FanOut::number(body)),
+            queue: &self.name(),
+        });
     }
 
     pub(super) fn act(

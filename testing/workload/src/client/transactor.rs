@@ -126,7 +126,7 @@ impl Transactor {
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
-                for one in self.returned.iter() {
+                for one in &self.returned {
                     one.on_committed(around);
                 }
             }
@@ -221,66 +221,18 @@ impl Transactor {
     ) -> Result<(), Lost> {
         let id = self.work.tx_id();
         let choice = if leaving { 0 } else { self.draw.range(0, 99) };
+
         match choice {
             0..=69 => {
-                around.put(&Event::CommitSent { tx: self.tx });
-                self.returned = self.work.take_returned();
-                for one in self.returned.iter() {
-                    one.on_commit_possible(around);
-                }
+                self.send_commit(&id, conn, around)?;
 
-                let named = self.broker.filter(|_| self.draw.chance(70));
-                match named {
-                    Some(broker) => {
-                        let counter = self.counter;
-                        self.counter += 1;
-                        self.state = State::Committing(Some(counter));
-                        let commit = TxCommit {
-                            txn_id: &id,
-                            broker,
-                            session: self.session,
-                            counter,
-                        };
-                        self.controller
-                            .send_request(conn, &Request::TxCommit(commit))?;
-                    }
-                    None => {
-                        self.state = State::Committing(None);
-                        let discharge = Discharge {
-                            txn_id: &id,
-                            fail: false,
-                        };
-                        self.controller
-                            .send_request(conn, &Request::Discharge(discharge))?;
-                    }
-                }
-
-                self.work.set_transaction(None);
                 // The request may still reach the broker after this crash.
                 if !leaving && self.draw.chance(8) {
-                    Err("its client dies".into())
-                } else {
-                    Ok(())
+                    return Err("its client dies".into());
                 }
+                Ok(())
             }
-            70..=91 => {
-                self.state = State::RollingBack;
-                drop(self.work.take_returned());
-                let discharge = Discharge {
-                    txn_id: &id,
-                    fail: true,
-                };
-                self.controller
-                    .send_request(conn, &Request::Discharge(discharge))?;
-                self.work.set_transaction(None);
-
-                // A Core rollback releases all prefetched messages, which the history can express only as a close.
-                if conn.protocol == crate::Protocol::Core {
-                    self.work.close(conn, around)
-                } else {
-                    Ok(())
-                }
-            }
+            70..=91 => self.send_rollback(&id, conn, around),
             92..=95 => {
                 // Closing the connection rolls the transaction back.
                 drop(self.work.take_returned());
@@ -290,6 +242,64 @@ impl Transactor {
             }
             _ => Err("its client dies".into()),
         }
+    }
+
+    /// Sends a named commit or a plain discharge. Only a named commit's outcome can be queried later.
+    fn send_commit(
+        &mut self,
+        txn_id: &[u8],
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        around.put(&Event::CommitSent { tx: self.tx });
+        self.returned = self.work.take_returned();
+        for returned in &self.returned {
+            returned.on_commit_possible(around);
+        }
+
+        let request = if let Some(broker) = self.broker
+            && self.draw.chance(70)
+        {
+            let counter = self.counter;
+            self.counter += 1;
+            self.state = State::Committing(Some(counter));
+            Request::TxCommit(TxCommit {
+                txn_id,
+                broker,
+                session: self.session,
+                counter,
+            })
+        } else {
+            self.state = State::Committing(None);
+            Request::Discharge(Discharge {
+                txn_id,
+                fail: false,
+            })
+        };
+
+        self.controller.send_request(conn, &request)?;
+        self.work.set_transaction(None);
+        Ok(())
+    }
+
+    fn send_rollback(
+        &mut self,
+        txn_id: &[u8],
+        conn: &mut ClientConnection,
+        around: &mut Around<'_>,
+    ) -> Result<(), Lost> {
+        self.state = State::RollingBack;
+        drop(self.work.take_returned());
+
+        let request = Request::Discharge(Discharge { txn_id, fail: true });
+        self.controller.send_request(conn, &request)?;
+        self.work.set_transaction(None);
+
+        // A Core rollback releases all prefetched messages, which the history can express only as a close.
+        if conn.protocol == crate::Protocol::Core {
+            self.work.close(conn, around)?;
+        }
+        Ok(())
     }
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {

@@ -89,66 +89,84 @@ impl Visitor {
         event: Event,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        let visit = &mut self.visit;
-        let Cluster { oracle, trace, .. } = &mut around.books.cluster;
         let now = around.now_us;
-        let mut note = |verb, number| {
-            trace
-                .iter_mut()
-                .for_each(|trace| trace.push((visit.id, verb, number)))
-        };
+        let cluster = &mut around.books.cluster;
+
         match event {
             Event::Opened { .. } => return self.open(conn, around),
             Event::Outcome {
                 sequence, decision, ..
-            } => {
-                let sent = visit
-                    .unconfirmed
-                    .extract_if(.., |(number, _)| *number == sequence)
-                    .next();
-                if let Some((number, sent_at)) = sent.filter(|_| decision == Decision::Accepted) {
-                    note("sent", number);
-                    oracle.confirm(number, now);
-                    self.waiting.push(number);
-                    if let Some(id) = self.routine.client_id {
-                        oracle.use_client_id(id, visit.id, visit.opened_at..sent_at);
-                    }
-                }
-            }
+            } => self.on_outcome(sequence, decision, now, cluster),
             Event::Delivered(delivery) if !conn.closing => {
                 let number = delivery
                     .body()
                     .try_into()
                     .map_or(u64::MAX, u64::from_be_bytes);
-                note("received", number);
-                if oracle.deliver(number, visit.id, now) {
-                    visit.held.push_back(Held {
-                        delivery: delivery.number,
-                        number,
-                        since: now,
-                    });
-                }
-
-                if self.routine.takes_one {
-                    visit.steps_at = now;
-                    visit.leaves_at = now;
-                }
+                self.on_delivery(delivery.number, number, now, cluster);
             }
-            Event::Confirmed { delivery, .. } => {
-                for (held, until) in visit
-                    .acknowledged
-                    .extract_if(.., |(held, _)| held.delivery == delivery)
-                {
-                    note("consumed", held.number);
-                    oracle.consume(held.number, visit.id, held.since..until);
-                }
-            }
+            Event::Confirmed { delivery, .. } => self.on_ack_confirmed(delivery, cluster),
             Event::LinkEnded { error, .. } | Event::SessionEnded { error } if !conn.closing => {
                 return Err(format!("the broker ended a visitor's link: {error:?}"));
             }
             _ => {}
         }
         Ok(())
+    }
+
+    fn on_outcome(&mut self, number: u64, decision: Decision, now: u64, cluster: &mut Cluster) {
+        let visit = &mut self.visit;
+        let Some(position) = visit
+            .unconfirmed
+            .iter()
+            .position(|(sent, _)| *sent == number)
+        else {
+            return;
+        };
+        let (_, sent_at) = visit.unconfirmed.remove(position);
+        if decision != Decision::Accepted {
+            return;
+        }
+
+        cluster.note(visit.id, "sent", number);
+        cluster.oracle.confirm(number, now);
+        self.waiting.push(number);
+
+        if let Some(id) = self.routine.client_id {
+            cluster
+                .oracle
+                .use_client_id(id, visit.id, visit.opened_at..sent_at);
+        }
+    }
+
+    fn on_delivery(&mut self, delivery: u32, number: u64, now: u64, cluster: &mut Cluster) {
+        let visit = &mut self.visit;
+        cluster.note(visit.id, "received", number);
+        if cluster.oracle.deliver(number, visit.id, now) {
+            visit.held.push_back(Held {
+                delivery,
+                number,
+                since: now,
+            });
+        }
+
+        if self.routine.takes_one {
+            visit.steps_at = now;
+            visit.leaves_at = now;
+        }
+    }
+
+    fn on_ack_confirmed(&mut self, delivery: u32, cluster: &mut Cluster) {
+        let visit = &mut self.visit;
+        let confirmed = visit
+            .acknowledged
+            .extract_if(.., |(held, _)| held.delivery == delivery);
+
+        for (held, until) in confirmed {
+            cluster.note(visit.id, "consumed", held.number);
+            cluster
+                .oracle
+                .consume(held.number, visit.id, held.since..until);
+        }
     }
 
     fn open(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
@@ -226,12 +244,9 @@ impl Visitor {
             return Ok(());
         }
 
-        conn.wire.grant(
-            RECEIVER,
-            self.routine
-                .credit
-                .saturating_sub(self.visit.held.len() as u32),
-        )
+        let held = self.visit.held.len() as u32;
+        conn.wire
+            .grant(RECEIVER, self.routine.credit.saturating_sub(held))
     }
 
     fn send(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
@@ -246,10 +261,8 @@ impl Visitor {
         self.waiting
             .retain(|number| cluster.oracle.is_waiting(*number));
 
-        for _ in 0..backlog
-            .saturating_sub(self.waiting.len() + visit.unconfirmed.len())
-            .min(2)
-        {
+        let missing = backlog.saturating_sub(self.waiting.len() + visit.unconfirmed.len());
+        for _ in 0..missing.min(2) {
             if !cluster.is_sending || !conn.wire.can_send(SENDER) {
                 break;
             }

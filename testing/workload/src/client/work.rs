@@ -104,10 +104,10 @@ impl Work {
 
     /// Sets or clears the transaction for subsequent sends and settlements.
     pub(super) fn set_transaction(&mut self, tx: Option<&Tx>) {
-        for out in self.senders.iter_mut() {
+        for out in &mut self.senders {
             out.tx = tx.cloned();
         }
-        for input in self.receivers.iter_mut() {
+        for input in &mut self.receivers {
             input.tx = tx.cloned();
         }
         self.tx = tx.cloned();
@@ -224,7 +224,7 @@ impl Work {
             .iter()
             .all(|input| input.state == LinkState::Detached);
         if gone {
-            for out in self.senders.iter_mut() {
+            for out in &mut self.senders {
                 out.lost(around);
             }
         }
@@ -237,10 +237,10 @@ impl Work {
         conn: &mut ClientConnection,
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
-        for out in self.senders.iter_mut() {
+        for out in &mut self.senders {
             out.lost(around);
         }
-        for input in self.receivers.iter_mut() {
+        for input in &mut self.receivers {
             input.end_with_session(true, around);
         }
         conn.close(around)
@@ -248,7 +248,7 @@ impl Work {
 
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
         self.set_transaction(None);
-        for out in self.senders.iter_mut() {
+        for out in &mut self.senders {
             out.lost(around);
         }
         for input in &mut self.receivers {

@@ -184,9 +184,9 @@ impl Amqp {
             }
             Frame::Confirmed => {
                 let outcomes = self.client.outcomes().iter();
-                self.events.extend(outcomes.map(|one| Event::Confirmed {
-                    link: one.link_token,
-                    delivery: one.delivery_id,
+                self.events.extend(outcomes.map(|outcome| Event::Confirmed {
+                    link: outcome.link_token,
+                    delivery: outcome.delivery_id,
                 }));
                 return Ok(());
             }
@@ -344,17 +344,50 @@ fn encode(message: &Outgoing<'_>, out: &mut Vec<u8>) {
     .encode(out);
 
     if times.delay_ms > 0 {
-        let mut section = Vec::new();
-        codec::put_descriptor(&mut section, Section::MessageAnnotations.code().into());
-        ValueWriter::map(&mut section, |map| {
-            codec::put_symbol(map.next(), "x-opt-delivery-delay");
-            codec::put_long(map.next(), times.delay_ms.into());
+        insert_delay(times.delay_ms.into(), out);
+    }
+}
+
+/// Inserts the annotation that delays a delivery into an encoded message.
+fn insert_delay(delay_ms: i64, message: &mut Vec<u8>) {
+    let mut section = Vec::new();
+    codec::put_descriptor(&mut section, Section::MessageAnnotations.code().into());
+    ValueWriter::map(&mut section, |map| {
+        codec::put_symbol(map.next(), "x-opt-delivery-delay");
+        codec::put_long(map.next(), delay_ms);
+    });
+
+    let view = MessageView::parse(message, &Limits::default()).expect("it was just encoded");
+    let at = view.layout().bare_start();
+    message.splice(at..at, section);
+}
+
+/// Encodes the filter set of a source. It is empty without a selector.
+fn encode_filter(selector: Option<&str>) -> Vec<u8> {
+    let mut filter = Vec::new();
+    if let Some(selector) = selector {
+        ValueWriter::map(&mut filter, |map| {
+            codec::put_symbol(map.next(), "selector");
+            let value = map.next();
+            codec::put_symbolic_descriptor(value, "apache.org:selector-filter:string");
+            codec::put_string(value, selector);
         });
-        let at = MessageView::parse(out, &Limits::default())
-            .expect("it was just encoded")
-            .layout()
-            .bare_start();
-        out.splice(at..at, section);
+    }
+    filter
+}
+
+/// Returns a receiver's address, followed by the consumer options that differ from the defaults.
+fn address_with_options(receiver: &Receiver<'_>) -> String {
+    let Receiver {
+        address,
+        priority,
+        exclusive,
+        ..
+    } = *receiver;
+    if priority > 0 || exclusive {
+        format!("{address}?consumer-priority={priority}&exclusive={exclusive}")
+    } else {
+        address.to_owned()
     }
 }
 
@@ -417,8 +450,10 @@ impl Connection for Amqp {
         let settled = message.shape.settled;
         let client = &mut self.client;
         let pieces = [Piece::Copy(&self.encoded)];
+
+        // A message that does not fit into one frame is only begun here, and `resume` sends its parts.
         let fits = client.fits(id, self.encoded.len());
-        match (message.tx, message.numbering) {
+        let sent = match (message.tx, message.numbering) {
             (None, Some(numbering)) if fits => client
                 .send_numbered(id, sequence, numbering, sequence, &pieces)
                 .map(drop),
@@ -427,9 +462,10 @@ impl Connection for Amqp {
             (None, None) => client.begin_message(id, sequence, settled),
             (Some(tx), _) if fits => client.send_in(tx, id, sequence, settled, &pieces).map(drop),
             (Some(tx), _) => client.begin_message_in(tx, id, sequence, settled),
-        }
-        .map_err(misuse)?;
-        if let Some(state) = self.links.get_mut(&link).filter(|_| !fits) {
+        };
+        sent.map_err(misuse)?;
+
+        if !fits && let Some(state) = self.links.get_mut(&link) {
             state.partial = Some((std::mem::take(&mut self.encoded), 0));
         }
         self.resume(link)
@@ -453,48 +489,26 @@ impl Connection for Amqp {
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let Receiver {
-            address,
-            priority,
-            exclusive,
-            subscription,
-            ..
-        } = *receiver;
-
-        let address = match priority > 0 || exclusive {
-            true => format!("{address}?consumer-priority={priority}&exclusive={exclusive}"),
-            false => address.to_owned(),
-        };
-        let mut filter = Vec::new();
-        if let Some(selector) = receiver.selector {
-            ValueWriter::map(&mut filter, |map| {
-                codec::put_symbol(map.next(), "selector");
-                let value = map.next();
-                codec::put_symbolic_descriptor(value, "apache.org:selector-filter:string");
-                codec::put_string(value, selector);
-            });
-        }
-
-        let source = Source {
+        let address = address_with_options(receiver);
+        let filter = encode_filter(receiver.selector);
+        let mut source = Source {
             address: Some(&address),
             filter: Map::from_encoded(&filter, &Limits::default()).ok(),
             distribution_mode: receiver.browses.then_some("copy"),
-            durable: if subscription.is_some() {
-                TerminusDurability::UnsettledState
-            } else {
-                TerminusDurability::None
-            },
-            capabilities: Symbols::from_slice(if subscription.is_some() {
-                &["shared", "global"]
-            } else {
-                &[]
-            }),
+            durable: TerminusDurability::None,
+            capabilities: Symbols::from_slice(&[]),
             ..Source::default()
         };
 
+        let mut name = format!("in-{link}");
+        if let Some(subscription) = receiver.subscription {
+            name = format!("{subscription}|global");
+            source.durable = TerminusDurability::UnsettledState;
+            source.capabilities = Symbols::from_slice(&["shared", "global"]);
+        }
+
         let attach = Attach {
-            name: &subscription
-                .map_or_else(|| format!("in-{link}"), |name| format!("{name}|global")),
+            name: &name,
             role: Role::Receiver,
             snd_settle_mode: if receiver.presettled {
                 SenderSettleMode::Settled
@@ -510,16 +524,15 @@ impl Connection for Amqp {
             target: Some(Target::default().into()),
             ..Attach::default()
         };
-
-        self.open(link, |client, session| {
+        let state = self.open(link, |client, session| {
             client.attach(session, &attach, link)
-        })?
-        .confirms = receiver.confirms;
+        })?;
+        state.confirms = receiver.confirms;
+
         if receiver.credit > 0 {
-            self.grant(link, receiver.credit)
-        } else {
-            Ok(())
+            self.grant(link, receiver.credit)?;
         }
+        Ok(())
     }
 
     fn credit(&self, link: u64) -> Option<u32> {

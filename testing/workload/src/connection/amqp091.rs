@@ -221,43 +221,108 @@ impl Amqp091 {
                     delivery_count: redelivered.into(),
                 };
             }
-            Method::Ack { tag, multiple } | Method::Nack { tag, multiple, .. } => {
-                let decision = if let Method::Ack { .. } = method {
-                    Decision::Accepted
-                } else {
-                    Decision::Rejected
-                };
-
-                for (_, (link, sequence)) in self
-                    .unconfirmed
-                    .extract_if(if multiple { 0 } else { tag }..=tag, |_, _| true)
-                {
-                    self.events.push_back(Event::Outcome {
-                        link,
-                        sequence,
-                        decision,
-                        reason: String::new(),
-                    });
-                }
+            Method::Ack { tag, multiple } => self.on_confirm(tag, multiple, Decision::Accepted),
+            Method::Nack { tag, multiple, .. } => {
+                self.on_confirm(tag, multiple, Decision::Rejected)
             }
-            Method::ChannelCloseOk => {
-                self.channels.remove(&channel);
-                let ended = self.consumers.extract_if(.., |_, it| it.channel == channel);
-                self.events
-                    .extend(ended.map(|(link, _)| Event::LinkEnded { link, error: None }));
-            }
+            Method::ChannelCloseOk => self.on_channel_closed(channel),
             _ => {
-                let then = self
+                let awaited = self
                     .channels
                     .get_mut(&channel)
                     .and_then(VecDeque::pop_front);
-                self.on_reply(
-                    channel,
-                    then.ok_or_else(|| format!("nothing awaits {method:?}"))?,
-                );
+                let then = awaited.ok_or_else(|| format!("nothing awaits {method:?}"))?;
+                self.on_reply(channel, then);
             }
         }
         Ok(())
+    }
+
+    /// Reports the outcome of the publish with this tag, and with `multiple` of all earlier ones too.
+    fn on_confirm(&mut self, tag: u64, multiple: bool, decision: Decision) {
+        let first = if multiple { 0 } else { tag };
+        for (_, (link, sequence)) in self.unconfirmed.extract_if(first..=tag, |_, _| true) {
+            self.events.push_back(Event::Outcome {
+                link,
+                sequence,
+                decision,
+                reason: String::new(),
+            });
+        }
+    }
+
+    fn on_channel_closed(&mut self, channel: u16) {
+        self.channels.remove(&channel);
+
+        let ended = self
+            .consumers
+            .extract_if(.., |_, consumer| consumer.channel == channel);
+        for (link, _) in ended {
+            self.events
+                .push_back(Event::LinkEnded { link, error: None });
+        }
+    }
+
+    /// Declares the queue of a durable subscription, and binds it to all prices or only to the high ones.
+    fn declare_subscription(&mut self, channel: u16, queue: &str, is_selective: bool) {
+        let declare = Method::QueueDeclare {
+            queue,
+            passive: false,
+            durable: true,
+            exclusive: false,
+            auto_delete: false,
+            no_wait: true,
+            arguments: NO_ARGUMENTS,
+        };
+        self.write(channel, declare);
+
+        let bind = Method::QueueBind {
+            queue,
+            exchange: EXCHANGE,
+            key: if is_selective { "*.high" } else { "prices.#" },
+            no_wait: true,
+            arguments: NO_ARGUMENTS,
+        };
+        self.write(channel, bind);
+    }
+
+    /// Writes a `basic.publish` with its content.
+    fn publish(&mut self, channel: u16, address: &str, message: &Outgoing<'_>) {
+        let Outgoing {
+            id,
+            shape,
+            times,
+            body,
+            ..
+        } = *message;
+        let (exchange, key) = if address != TOPIC {
+            ("", address)
+        } else if shape.priority >= FanOut::SELECTED_PRIORITY {
+            (EXCHANGE, "prices.high")
+        } else {
+            (EXCHANGE, "prices.low")
+        };
+
+        let name = id.to_string();
+        let duplicate_id = (DUPLICATE_ID, name.as_str().into());
+        let headers = Table::encode(message.has_duplicate_id.then_some(duplicate_id));
+        let ttl = times.ttl_ms.to_string();
+        let properties = Properties {
+            headers: Some(Table(&headers)),
+            delivery_mode: Some(if shape.persistent { 2 } else { 1 }),
+            priority: Some(shape.priority),
+            expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
+            ..Properties::default()
+        };
+
+        let publish = Publish {
+            exchange,
+            key,
+            mandatory: true,
+            properties,
+            body,
+        };
+        publish.encode(channel, FRAME_BYTES, &mut self.transport.output);
     }
 
     fn on_reply(&mut self, channel: u16, then: Then) {
@@ -335,54 +400,10 @@ impl Connection for Amqp091 {
     }
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
-        let Outgoing {
-            id,
-            shape,
-            times,
-            body,
-            ..
-        } = *message;
-
-        let address = self
-            .senders
-            .get(&link)
-            .ok_or_else(|| unknown_link(link))?
-            .clone();
-        let key = if shape.priority >= FanOut::SELECTED_PRIORITY {
-            "prices.high"
-        } else {
-            "prices.low"
-        };
-
-        let (exchange, key) = if address == TOPIC {
-            (EXCHANGE, key)
-        } else {
-            ("", &*address)
-        };
-
-        let name = id.to_string();
-        let ttl = times.ttl_ms.to_string();
-        let headers = Table::encode(
-            message
-                .has_duplicate_id
-                .then_some((DUPLICATE_ID, name.as_str().into())),
-        );
-
-        let properties = Properties {
-            headers: Some(Table(&headers)),
-            delivery_mode: Some(1 + u8::from(shape.persistent)),
-            priority: Some(shape.priority),
-            expiration: (times.ttl_ms > 0).then_some(ttl.as_bytes()),
-            ..Properties::default()
-        };
-
-        let publish = Publish {
-            exchange,
-            key,
-            mandatory: true,
-            properties,
-            body,
-        };
+        let address = self.senders.get(&link).ok_or_else(|| unknown_link(link))?;
+        let address = address.clone();
+        let sequence = message.id.sequence;
+        let wants_outcome = !message.shape.settled;
 
         let channel = if message.tx.is_some() {
             TRANSACTED
@@ -390,17 +411,18 @@ impl Connection for Amqp091 {
             CONFIRMED
         };
         self.ensure_open(channel);
-        publish.encode(channel, FRAME_BYTES, &mut self.transport.output);
+        self.publish(channel, &address, message);
 
         if channel == CONFIRMED {
             self.published += 1;
-            if !shape.settled {
-                self.unconfirmed.insert(self.published, (link, id.sequence));
+            if wants_outcome {
+                self.unconfirmed.insert(self.published, (link, sequence));
             }
-        } else if !shape.settled {
+        } else if wants_outcome {
+            // A transacted channel has no publisher confirms.
             self.events.push_back(Event::Outcome {
                 link,
-                sequence: id.sequence,
+                sequence,
                 decision: Decision::Accepted,
                 reason: String::new(),
             });
@@ -409,91 +431,51 @@ impl Connection for Amqp091 {
     }
 
     fn open_receiver(&mut self, link: u64, receiver: &Receiver<'_>) -> Result<(), Lost> {
-        let Receiver {
-            credit: prefetch,
-            presettled,
-            confirms,
-            transacted,
-            ..
-        } = *receiver;
-
-        let channel = if transacted {
+        // Outside transactions, each consumer has a channel of its own.
+        let channel = if receiver.transacted {
             TRANSACTED
         } else {
             TRANSACTED + 1 + link as u16
         };
-        let no_wait = true;
-        let arguments = NO_ARGUMENTS;
 
-        let queue = &receiver
-            .subscription
-            .map_or(receiver.address.into(), |name| format!("net.topics.{name}"));
-        if receiver.subscription.is_some() {
-            let key = receiver.selector.map_or("prices.#", |_| "*.high");
-            self.write(
-                channel,
-                Method::QueueDeclare {
-                    queue,
-                    passive: false,
-                    durable: true,
-                    exclusive: false,
-                    auto_delete: false,
-                    no_wait,
-                    arguments,
-                },
-            );
-            self.write(
-                channel,
-                Method::QueueBind {
-                    queue,
-                    exchange: EXCHANGE,
-                    key,
-                    no_wait,
-                    arguments,
-                },
-            );
+        let mut queue = receiver.address.to_owned();
+        if let Some(name) = receiver.subscription {
+            queue = format!("net.topics.{name}");
+            self.declare_subscription(channel, &queue, receiver.selector.is_some());
         }
 
-        self.write(
-            channel,
-            Method::Qos {
-                prefetch_size: 0,
-                prefetch_count: prefetch as u16,
-                global: false,
-            },
-        );
+        let qos = Method::Qos {
+            prefetch_size: 0,
+            prefetch_count: receiver.credit as u16,
+            global: false,
+        };
+        self.write(channel, qos);
 
-        let consumer = &link.to_string();
         let consume = Method::Consume {
-            queue,
-            consumer,
+            queue: &queue,
+            consumer: &link.to_string(),
             no_local: false,
-            no_ack: presettled,
+            no_ack: receiver.presettled,
             exclusive: false,
             no_wait: false,
-            arguments,
+            arguments: NO_ARGUMENTS,
         };
-
-        self.call(
-            channel,
-            consume,
-            Then::Report(Event::Attached {
-                link,
-                temporary: None,
-            }),
-        );
-        self.consumers.insert(
+        let attached = Event::Attached {
             link,
-            Consumer {
-                address: receiver.address.into(),
-                channel,
-                prefetch,
-                presettled,
-                confirms,
-                is_closing: false,
-                unacknowledged: BTreeMap::new(),
-            },
-        );
+            temporary: None,
+        };
+        self.call(channel, consume, Then::Report(attached));
+
+        let consumer = Consumer {
+            address: receiver.address.into(),
+            channel,
+            prefetch: receiver.credit,
+            presettled: receiver.presettled,
+            confirms: receiver.confirms,
+            is_closing: false,
+            unacknowledged: BTreeMap::new(),
+        };
+        self.consumers.insert(link, consumer);
         Ok(())
     }
 

@@ -40,8 +40,63 @@ struct Consumer {
     last_number: u32,
     /// The broker's number for each delivery.
     unacknowledged: BTreeMap<u32, i64>,
-    /// The number, count and body of the message that is arriving.
-    arriving: (i64, i32, Vec<u8>),
+    arriving: Arriving,
+}
+
+/// A message whose parts are arriving.
+#[derive(Default)]
+struct Arriving {
+    /// The broker's number for the message.
+    message_id: i64,
+    delivery_count: i32,
+    body: Vec<u8>,
+}
+
+impl Consumer {
+    /// Turns the message that has arrived into a delivery, and remembers it until it is acknowledged.
+    fn complete_delivery(&mut self) -> Delivery {
+        self.last_number += 1;
+        self.is_asking = false;
+
+        // The count includes this delivery, except for a browser.
+        let earlier_deliveries = self.arriving.delivery_count as u32 - u32::from(!self.browses);
+        let mut delivery = Delivery::with_body(
+            self.link,
+            self.last_number,
+            earlier_deliveries,
+            &self.arriving.body,
+        );
+
+        delivery.settled = self.channel == PRE_ACKNOWLEDGED;
+        if !delivery.settled {
+            self.unacknowledged
+                .insert(delivery.number, self.arriving.message_id);
+        }
+        delivery
+    }
+}
+
+/// Writes the properties that carry a message's delay, duplicate id and labels.
+fn put_optional_properties(message: &Outgoing<'_>, properties: &mut PropertyWriter<'_>) {
+    let Outgoing {
+        id, labels, times, ..
+    } = *message;
+
+    if times.delay_ms > 0 {
+        properties.put_text(SCHEDULED_DELAY, &[&times.delay_ms.to_string()]);
+    }
+    if message.has_duplicate_id {
+        properties.put_text(DUPLICATE_ID, &[&id.to_string()]);
+    }
+    if let Some(color) = labels.color {
+        properties.put_text(property::TYPE, &[color]);
+    }
+    if let Some(group) = labels.group {
+        properties.put_text(property::GROUP_ID, &[group]);
+    }
+    if labels.closes_group {
+        properties.put_text(property::GROUP_SEQUENCE, &["-1"]);
+    }
 }
 
 /// A Core connection.
@@ -176,28 +231,78 @@ impl Core {
         is_last: bool,
         size: usize,
     ) {
-        let Some(it) = self.consumers.get_mut(&id) else {
+        let Some(consumer) = self.consumers.get_mut(&id) else {
             return;
         };
 
-        if let Some((number, count)) = start {
-            it.arriving = (number, count, Vec::new());
+        if let Some((message_id, delivery_count)) = start {
+            consumer.arriving = Arriving {
+                message_id,
+                delivery_count,
+                body: Vec::new(),
+            };
         }
-        it.arriving.2.extend(bytes);
+        consumer.arriving.body.extend(bytes);
 
         if is_last {
-            it.last_number = it.last_number + 1;
-            it.is_asking = false;
-            // The count includes this delivery, except for a browser.
-            let earlier_deliveries = it.arriving.1 as u32 - u32::from(!it.browses);
-            let mut delivery =
-                Delivery::with_body(it.link, it.last_number, earlier_deliveries, &it.arriving.2);
-            delivery.settled = it.channel == PRE_ACKNOWLEDGED;
-            it.unacknowledged
-                .extend((!delivery.settled).then_some((delivery.number, it.arriving.0)));
+            let delivery = consumer.complete_delivery();
             self.events.push_back(Event::Delivered(delivery));
         }
         self.ask(id, size - usize::from(is_last));
+    }
+
+    /// Writes a large message, except for the empty chunk that ends it.
+    fn write_large(&mut self, channel: i64, header: Header<'_>, body: &[u8]) {
+        self.write(channel, &Packet::SendLarge { header }, None);
+
+        for bytes in body.chunks(CHUNK_BYTES) {
+            let chunk = Packet::SendChunk {
+                bytes,
+                end: BodyEnd(None),
+                responds: false,
+                correlation: 0,
+            };
+            self.write(channel, &chunk, None);
+        }
+    }
+
+    /// Creates the queue that the consumer with this id will read, unless it exists. Returns the queue's name.
+    fn create_queue(&mut self, channel: i64, id: i64, receiver: &Receiver<'_>) -> String {
+        let (address, routing) = routed(receiver.address);
+        let (name, durable) = if routing == ANYCAST {
+            (address.to_owned(), true)
+        } else if let (Some(subscription), Some(client)) = (receiver.subscription, &self.client_id)
+        {
+            let escape = |part: &str| part.replace('.', r"\.");
+            (format!("{}.{}", escape(client), escape(subscription)), true)
+        } else {
+            (format!("{}-{id}", self.name), false)
+        };
+
+        // Only a subscription's queue has a filter of its own.
+        let selector = receiver.selector.filter(|_| routing == MULTICAST);
+        let mut address_bytes = Vec::new();
+        let mut name_bytes = Vec::new();
+        let mut filter_bytes = Vec::new();
+        let queue = NewQueue {
+            address: Text::new(address, &mut address_bytes),
+            name: Text::new(&name, &mut name_bytes),
+            filter: selector.map(|text| Text::new(text, &mut filter_bytes)),
+            durable,
+        };
+
+        let create = Packet::CreateQueue {
+            queue,
+            temporary: !durable,
+            responds: true,
+            auto_created: true,
+            routing,
+            max_consumers: -1,
+            purges: false,
+            attributes: QueueAttributes::default(),
+        };
+        self.write(channel, &create, Some(Pending::Nothing));
+        name
     }
 
     fn on_frame(
@@ -267,8 +372,8 @@ impl Core {
                     decision,
                     reason: error.clone().unwrap_or_default(),
                 });
-                for error in error {
-                    self.finish(Some(error));
+                if error.is_some() {
+                    self.finish(error);
                 }
             }
             (_, error @ Some(_)) => self.finish(error),
@@ -283,11 +388,9 @@ impl Core {
                 self.events.push_back(event);
             }
             (Pending::Ack { consumer, delivery }, _) => {
-                self.events
-                    .extend(self.consumers.get(&consumer).map(|it| Event::Confirmed {
-                        link: it.link,
-                        delivery,
-                    }));
+                if let Some(&Consumer { link, .. }) = self.consumers.get(&consumer) {
+                    self.events.push_back(Event::Confirmed { link, delivery });
+                }
             }
             (Pending::Close, _) if self.open_sessions > 1 => self.open_sessions -= 1,
             (Pending::Close, _) => self.finish(None),
@@ -338,46 +441,19 @@ impl Connection for Core {
 
     fn send(&mut self, link: u64, message: &Outgoing<'_>) -> Result<bool, Lost> {
         let Outgoing {
-            id,
-            shape,
-            labels,
-            times,
-            body,
-            ..
+            id, shape, body, ..
         } = *message;
+        let target = self.senders.get(&link).ok_or_else(|| unknown_link(link))?;
+        let (address, routing) = routed(target);
 
-        let mut a = Vec::new();
-        let mut b = Vec::new();
-        let (address, routing) = routed(self.senders.get(&link).ok_or_else(|| unknown_link(link))?);
-        let mut properties = PropertyWriter::new(&mut a);
+        let mut property_bytes = Vec::new();
+        let mut properties = PropertyWriter::new(&mut property_bytes);
         properties.put(property::ROUTING_TYPE, Value::Byte(routing));
+        put_optional_properties(message, &mut properties);
 
-        for (name, text) in [
-            (
-                SCHEDULED_DELAY,
-                (times.delay_ms > 0).then(|| times.delay_ms.to_string()),
-            ),
-            (
-                DUPLICATE_ID,
-                message.has_duplicate_id.then(|| id.to_string()),
-            ),
-            (property::TYPE, labels.color.map(|color| color.to_string())),
-            (
-                property::GROUP_ID,
-                labels.group.map(|group| group.to_string()),
-            ),
-            (
-                property::GROUP_SEQUENCE,
-                labels.closes_group.then(|| "-1".into()),
-            ),
-        ] {
-            for text in text {
-                properties.put_text(name, &[&text]);
-            }
-        }
-
+        let mut address_bytes = Vec::new();
         let header = Header {
-            address: Some(Text::new(address, &mut b)),
+            address: Some(Text::new(address, &mut address_bytes)),
             kind: kind::BYTES,
             durable: shape.persistent,
             priority: shape.priority,
@@ -392,44 +468,27 @@ impl Connection for Core {
             PLAIN
         };
         let responds = !shape.settled;
-        let correlation = 0;
-        let last = if body.len() <= CHUNK_BYTES {
+        let last_packet = if body.len() <= CHUNK_BYTES {
             Packet::Send {
                 message: Message { body, header },
                 responds,
-                correlation,
+                correlation: 0,
             }
         } else {
-            self.write(channel, &Packet::SendLarge { header }, None);
-            for bytes in body.chunks(CHUNK_BYTES) {
-                self.write(
-                    channel,
-                    &Packet::SendChunk {
-                        bytes,
-                        end: BodyEnd(None),
-                        responds: false,
-                        correlation,
-                    },
-                    None,
-                );
-            }
-
+            self.write_large(channel, header, body);
             Packet::SendChunk {
                 bytes: &[],
                 end: BodyEnd(Some(body.len() as i64)),
                 responds,
-                correlation,
+                correlation: 0,
             }
         };
 
-        self.write(
-            channel,
-            &last,
-            responds.then_some(Pending::Send {
-                link,
-                sequence: id.sequence,
-            }),
-        );
+        let pending = Pending::Send {
+            link,
+            sequence: id.sequence,
+        };
+        self.write(channel, &last_packet, responds.then_some(pending));
         Ok(true)
     }
 
@@ -440,9 +499,7 @@ impl Connection for Core {
         );
 
         self.last_id += 1;
-        let (address, routing) = routed(receiver.address);
         let id = self.last_id;
-        let [a, b, c] = &mut <[Vec<u8>; 3]>::default();
         let channel = if receiver.transacted {
             TRANSACTED
         } else if receiver.presettled {
@@ -450,67 +507,39 @@ impl Connection for Core {
         } else {
             PLAIN
         };
+        let queue = self.create_queue(channel, id, receiver);
 
-        let (name, durable) = match (receiver.subscription, &self.client_id) {
-            _ if routing == ANYCAST => (address.into(), true),
-            (Some(name), Some(client)) => (
-                [client, name]
-                    .map(|part| part.replace('.', r"\."))
-                    .join("."),
-                true,
-            ),
-            _ => (format!("{}-{id}", self.name), false),
-        };
-
-        let name = Text::new(&name, a);
-        let filter = receiver.selector.map(|text| Text::new(text, b));
-        let queue = NewQueue {
-            address: Text::new(address, c),
-            name,
-            filter: filter.filter(|_| routing == MULTICAST),
-            durable,
-        };
-
-        let attributes = QueueAttributes::default();
-        let create = Packet::CreateQueue {
-            queue,
-            temporary: !durable,
-            responds: true,
-            auto_created: true,
-            routing,
-            max_consumers: -1,
-            purges: false,
-            attributes,
-        };
-
-        self.write(channel, &create, Some(Pending::Nothing));
+        let mut queue_bytes = Vec::new();
+        let mut filter_bytes = Vec::new();
         let consumer = NewConsumer {
             id,
-            queue: name,
-            filter,
+            queue: Text::new(&queue, &mut queue_bytes),
+            filter: receiver
+                .selector
+                .map(|text| Text::new(text, &mut filter_bytes)),
             browses: receiver.browses,
             responds: true,
             priority: receiver.priority.into(),
         };
+        let attached = Pending::Event(Event::Attached {
+            link,
+            temporary: None,
+        });
         self.write(
             channel,
             &Packet::CreateConsumer { consumer },
-            Some(Pending::Event(Event::Attached {
-                link,
-                temporary: None,
-            })),
+            Some(attached),
         );
-        self.consumers.insert(
-            id,
-            Consumer {
-                link,
-                channel,
-                prefetch: receiver.credit,
-                confirms: receiver.confirms,
-                browses: receiver.browses,
-                ..Consumer::default()
-            },
-        );
+
+        let consumer = Consumer {
+            link,
+            channel,
+            prefetch: receiver.credit,
+            confirms: receiver.confirms,
+            browses: receiver.browses,
+            ..Consumer::default()
+        };
+        self.consumers.insert(id, consumer);
         Ok(())
     }
 

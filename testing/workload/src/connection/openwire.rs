@@ -60,10 +60,52 @@ struct Transaction {
     /// `None` for a local transaction.
     branch: Option<Branch>,
     local_number: i64,
-    /// The link, consumer and delivery of everything that it has received.
-    received: Vec<(u64, i64, u32)>,
+    /// The deliveries that the transaction has consumed.
+    received: Vec<Received>,
     /// How many of these have been acknowledged.
     acknowledged: usize,
+}
+
+/// A delivery that a transaction has consumed. The order of the fields sorts deliveries by consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Received {
+    link: u64,
+    /// The value in the consumer's id, which changes when the link is opened again.
+    consumer: i64,
+    delivery: u32,
+}
+
+impl Received {
+    /// Returns whether `next` is the following delivery to the same consumer.
+    fn is_followed_by(&self, next: &Received) -> bool {
+        self.link == next.link
+            && self.consumer == next.consumer
+            && self.delivery + 1 == next.delivery
+    }
+}
+
+/// Returns the branch that an XA request names, and the operation on it.
+fn xa_operation(request: &Request<'_>) -> (Branch, Operation) {
+    let branch = match request {
+        Request::Start(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        Request::End(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        Request::Prepare(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        Request::Commit(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        Request::Rollback(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        Request::Forget(xa) => Branch::of(xa.format_id, xa.global_id, xa.branch_qualifier),
+        _ => unreachable!("OpenWire has no {request:?}"),
+    };
+
+    let operation = match request {
+        Request::Start(_) => Operation::Begin,
+        Request::End(_) => Operation::End,
+        Request::Prepare(_) => Operation::Prepare,
+        Request::Commit(xa) if xa.one_phase => Operation::CommitOnePhase,
+        Request::Commit(_) => Operation::CommitTwoPhase,
+        Request::Rollback(_) => Operation::Rollback,
+        _ => Operation::Forget,
+    };
+    (branch, operation)
 }
 
 impl Transaction {
@@ -300,8 +342,8 @@ impl OpenWire {
             }
             (Pending::Login, _) => {
                 self.is_open = true;
-                for state in self.failover.iter_mut() {
-                    state.has_connected = true;
+                if let Some(failover) = &mut self.failover {
+                    failover.has_connected = true;
                 }
                 let session_id = SessionId {
                     connection_id: self.id.as_str().into(),
@@ -416,6 +458,25 @@ impl OpenWire {
         });
     }
 
+    /// Ends or decides an XA branch, which may have been started on an earlier connection.
+    fn conclude_branch(
+        &mut self,
+        link: u64,
+        branch: Branch,
+        operation: Operation,
+    ) -> Result<(), Lost> {
+        let tx = branch.name().into_bytes();
+        let recovered = Transaction {
+            branch: Some(branch),
+            local_number: 0,
+            received: Vec::new(),
+            acknowledged: 0,
+        };
+        self.transactions.entry(tx.clone()).or_insert(recovered);
+
+        self.conclude(link, tx, operation)
+    }
+
     /// Sends the acks that the transaction has held back, and then the command that ends or decides it.
     fn conclude(&mut self, link: u64, tx: Vec<u8>, operation: Operation) -> Result<(), Lost> {
         let transaction = self
@@ -426,22 +487,24 @@ impl OpenWire {
         transaction.received[start..].sort_unstable();
 
         let transaction_id = Some(transaction.id(&self.id));
-        for run in transaction.received[start..].chunk_by(|a, b| (a.0, a.1, a.2 + 1) == *b) {
-            let (link, value, first) = run[0];
-            let (.., last) = run[run.len() - 1];
-            let consumer = self
+        // One ack covers each run of consecutive deliveries.
+        for run in transaction.received[start..].chunk_by(Received::is_followed_by) {
+            let first = run[0];
+            let last = run[run.len() - 1];
+            let ack = self
                 .consumers
-                .get_mut(&link)
-                .filter(|consumer| consumer.value == value);
-            let ack = consumer
-                .and_then(|consumer| consumer.ack(&self.id, AckKind::Standard, first, last));
-            self.commands.send(
-                MessageAck {
-                    transaction_id,
-                    ..ack.ok_or("a transaction has lost its consumer")?
-                },
-                None,
-            );
+                .get_mut(&first.link)
+                .filter(|consumer| consumer.value == first.consumer)
+                .and_then(|consumer| {
+                    consumer.ack(&self.id, AckKind::Standard, first.delivery, last.delivery)
+                })
+                .ok_or("a transaction has lost its consumer")?;
+
+            let ack = MessageAck {
+                transaction_id,
+                ..ack
+            };
+            self.commands.send(ack, None);
         }
 
         let pending = Pending::Transaction {
@@ -507,11 +570,12 @@ impl OpenWire {
         }
     }
 
-    fn on_outcome(&mut self, (link, value, number): (u64, i64, u32), committed: bool) {
+    fn on_outcome(&mut self, received: Received, committed: bool) {
+        let number = received.delivery;
         let Some(consumer) = self
             .consumers
-            .get_mut(&link)
-            .filter(|consumer| consumer.value == value)
+            .get_mut(&received.link)
+            .filter(|consumer| consumer.value == received.consumer)
         else {
             return;
         };
@@ -598,25 +662,23 @@ impl Connection for OpenWire {
             map.put(SCHEDULED_DELAY, Primitive::Long(times.delay_ms.into()));
         }
 
+        let address = self
+            .producers
+            .get(&link)
+            .ok_or_else(|| unknown_link(link))?;
+        let transaction = message.tx.and_then(|tx| self.transactions.get(tx));
         let command = Message {
             kind: MessageKind::Bytes,
             producer_id: producer_id(&self.id, link),
-            destination: destination(
-                self.producers
-                    .get(&link)
-                    .ok_or_else(|| unknown_link(link))?,
-            ),
-            transaction_id: message
-                .tx
-                .and_then(|tx| self.transactions.get(tx))
-                .map(|tx| tx.id(&self.id)),
+            destination: destination(address),
+            transaction_id: transaction.map(|transaction| transaction.id(&self.id)),
             message_id: MessageId {
                 producer_id: producer_id(&self.id, id.producer.into()),
                 producer_sequence_id: id.sequence as i64,
                 ..MessageId::default()
             },
             group_id: labels.group.map(Into::into),
-            group_sequence: -i32::from(labels.closes_group),
+            group_sequence: if labels.closes_group { -1 } else { 0 },
             persistent: shape.persistent,
             expiration: message.expires_wall_ms.unwrap_or(0),
             priority: shape.priority as i8,
@@ -626,13 +688,13 @@ impl Connection for OpenWire {
             ..Message::default()
         };
 
-        self.commands.send(
-            command,
-            (!shape.settled).then_some(Pending::Send {
-                link,
-                sequence: id.sequence,
-            }),
-        );
+        let wants_outcome = !shape.settled;
+        let pending = Pending::Send {
+            link,
+            sequence: id.sequence,
+        };
+        self.commands
+            .send(command, wants_outcome.then_some(pending));
         Ok(true)
     }
 
@@ -727,7 +789,11 @@ impl Connection for OpenWire {
             pending,
         );
         if let Some(transaction) = transaction {
-            transaction.received.push((link, consumer.value, delivery));
+            transaction.received.push(Received {
+                link,
+                consumer: consumer.value,
+                delivery,
+            });
         } else {
             let state = self.failover.as_mut().filter(|_| kind != AckKind::Poison);
             consumer.remove(delivery, state.map(|state| &mut state.audit));
@@ -768,85 +834,35 @@ impl Connection for OpenWire {
     }
 
     fn request(&mut self, link: u64, request: &Request<'_>) -> Result<(), Lost> {
-        let (branch, operation) = match request {
-            Request::Declare => (None, Operation::Begin),
+        match request {
+            Request::Declare => self.begin(link, None),
             Request::Discharge(discharge) => {
                 let operation = if discharge.fail {
                     Operation::Rollback
                 } else {
                     Operation::CommitOnePhase
                 };
-                return self.conclude(link, discharge.txn_id.to_vec(), operation);
+                self.conclude(link, discharge.txn_id.to_vec(), operation)?;
             }
             Request::Recover(_) => {
                 let operation = Operation::Recover;
-                let tx = Vec::new();
                 let info = TransactionInfo {
                     operation,
                     ..TransactionInfo::default()
                 };
-                self.commands.send(
-                    info,
-                    Some(Pending::Transaction {
-                        link,
-                        tx,
-                        operation,
-                    }),
-                );
-                return Ok(());
-            }
-            Request::Start(xa) => (
-                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
-                Operation::Begin,
-            ),
-            Request::End(xa) => (
-                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
-                Operation::End,
-            ),
-            Request::Prepare(xa) => (
-                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
-                Operation::Prepare,
-            ),
-            Request::Commit(xa) => {
-                let operation = if xa.one_phase {
-                    Operation::CommitOnePhase
-                } else {
-                    Operation::CommitTwoPhase
-                };
-                (
-                    Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
+                let pending = Pending::Transaction {
+                    link,
+                    tx: Vec::new(),
                     operation,
-                )
-            }
-            Request::Rollback(xa) => (
-                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
-                Operation::Rollback,
-            ),
-            Request::Forget(xa) => (
-                Some((xa.format_id, xa.global_id, xa.branch_qualifier)),
-                Operation::Forget,
-            ),
-            _ => unreachable!("OpenWire has no {request:?}"),
-        };
-
-        match branch.map(|(format, global, qualifier)| Branch::of(format, global, qualifier)) {
-            Some(branch) if operation != Operation::Begin => {
-                // The branch may be one of an earlier connection.
-                let tx = branch.name().into_bytes();
-                let recovered = Transaction {
-                    branch: Some(branch),
-                    local_number: 0,
-                    received: Vec::new(),
-                    acknowledged: 0,
                 };
-                self.transactions.entry(tx.clone()).or_insert(recovered);
-                self.conclude(link, tx, operation)
+                self.commands.send(info, Some(pending));
             }
-            branch => {
-                self.begin(link, branch);
-                Ok(())
-            }
+            _ => match xa_operation(request) {
+                (branch, Operation::Begin) => self.begin(link, Some(branch)),
+                (branch, operation) => self.conclude_branch(link, branch, operation)?,
+            },
         }
+        Ok(())
     }
 
     fn close(&mut self, _now_ms: u64) -> Result<(), Lost> {

@@ -302,29 +302,27 @@ impl Connection for Stomp {
             .get(&link)
             .ok_or_else(|| unknown_link(link))?
             .clone();
-        self.write(
-            Command::Send,
-            (!shape.settled).then_some(Pending::Send {
-                link,
-                sequence: id.sequence,
-            }),
-        )
-        .header("destination", destination)
-        .header("content-length", message.body.len())
-        .header("persistent", shape.persistent)
-        .header("priority", shape.priority)
-        .header("timestamp", 0)
-        .optional("transaction", message.tx.map(String::from_utf8_lossy))
-        .optional("expires", message.expires_wall_ms)
-        .optional(
-            SCHEDULED_DELAY,
-            (times.delay_ms > 0).then_some(times.delay_ms),
-        )
-        .optional(DUPLICATE_ID, message.has_duplicate_id.then_some(id))
-        .optional("type", labels.color)
-        .optional("JMSXGroupID", labels.group)
-        .optional("JMSXGroupSeq", labels.closes_group.then_some(-1))
-        .finish(message.body);
+        let wants_outcome = !shape.settled;
+        let pending = Pending::Send {
+            link,
+            sequence: id.sequence,
+        };
+        let delay_ms = (times.delay_ms > 0).then_some(times.delay_ms);
+
+        self.write(Command::Send, wants_outcome.then_some(pending))
+            .header("destination", destination)
+            .header("content-length", message.body.len())
+            .header("persistent", shape.persistent)
+            .header("priority", shape.priority)
+            .header("timestamp", 0)
+            .optional("transaction", message.tx.map(String::from_utf8_lossy))
+            .optional("expires", message.expires_wall_ms)
+            .optional(SCHEDULED_DELAY, delay_ms)
+            .optional(DUPLICATE_ID, message.has_duplicate_id.then_some(id))
+            .optional("type", labels.color)
+            .optional("JMSXGroupID", labels.group)
+            .optional("JMSXGroupSeq", labels.closes_group.then_some(-1))
+            .finish(message.body);
         Ok(true)
     }
 

@@ -143,18 +143,21 @@ impl Consumer {
 
     /// Returns why the library withholds a buffered delivery from the application.
     pub(super) fn check(&self, number: u32, audit: Option<&Audit>) -> Option<Poison> {
-        let Unsettled {
-            identity,
-            redeliveries,
-            ..
-        } = self.unsettled.get(&number).filter(|_| !self.browses)?;
-        if audit
-            .and_then(|audit| audit.get(&self.address))
-            .is_some_and(|consumed| consumed.contains(identity))
+        if self.browses {
+            return None;
+        }
+        let delivery = self.unsettled.get(&number)?;
+
+        if let Some(audit) = audit
+            && let Some(consumed) = audit.get(&self.address)
+            && consumed.contains(&delivery.identity)
         {
             return Some(Poison::Duplicate);
         }
-        (self.transacted && *redeliveries > MAXIMUM_REDELIVERIES).then_some(Poison::RedeliveryLimit)
+        if self.transacted && delivery.redeliveries > MAXIMUM_REDELIVERIES {
+            return Some(Poison::RedeliveryLimit);
+        }
+        None
     }
 
     /// Returns the ack for a range of buffered deliveries.
