@@ -25,6 +25,52 @@ pub struct Case {
     pub owed: Owed,
 }
 
+impl Case {
+    /// Returns a case that the broker must answer by closing the connection with this error condition.
+    fn closes(name: &'static str, bytes: Vec<u8>, condition: &'static str) -> Case {
+        Case {
+            name,
+            bytes,
+            owed: Owed::Close(condition),
+        }
+    }
+
+    fn undecodable(name: &'static str, bytes: Vec<u8>) -> Case {
+        Case::closes(name, bytes, "amqp:decode-error")
+    }
+
+    fn misframed(name: &'static str, bytes: Vec<u8>) -> Case {
+        Case::closes(name, bytes, "amqp:connection:framing-error")
+    }
+
+    fn out_of_order(name: &'static str, bytes: Vec<u8>) -> Case {
+        Case::closes(name, bytes, "amqp:illegal-state")
+    }
+
+    /// Returns a message that the broker must reject, while the connection stays open.
+    fn rejected(name: &'static str, bytes: Vec<u8>) -> Case {
+        Case {
+            name,
+            bytes,
+            owed: Owed::Reject("amqp:decode-error"),
+        }
+    }
+
+    /// Returns an unusual case that the broker must accept.
+    fn legal(name: &'static str, bytes: Vec<u8>) -> Case {
+        Case {
+            name,
+            bytes,
+            owed: Owed::Fine,
+        }
+    }
+}
+
+/// Encodes a frame on channel 0 with this body.
+fn frame_of(body: &[u8]) -> Vec<u8> {
+    frame(0, |out| out.extend(body))
+}
+
 /// Encodes a list32, map32 or array32 header with this size and count, and no elements.
 fn compound(code: u8, size: u32, count: u32) -> Vec<u8> {
     [&[code][..], &size.to_be_bytes(), &count.to_be_bytes()].concat()
@@ -95,294 +141,197 @@ fn raw(size: u32, doff: u8, rest: &[u8]) -> Vec<u8> {
 
 /// Returns the cases that are sent right after `open`.
 pub fn connection_cases() -> Vec<Case> {
-    const DECODE: Owed = Owed::Close("amqp:decode-error");
-    const FRAMING: Owed = Owed::Close("amqp:connection:framing-error");
-    let mut cases = vec![
-        (
+    let mut cases = begin_property_cases();
+    cases.extend(performative_cases());
+    cases.extend(framing_cases());
+    cases
+}
+
+/// Returns `begin` frames whose properties are malformed or expensive to decode.
+fn begin_property_cases() -> Vec<Case> {
+    let endless_nulls = [&compound(0xf0, 5, u32::MAX)[..], &[0x40]].concat();
+
+    vec![
+        Case::undecodable(
             "begin, properties nested 6,000 times",
             begin(&map_of(&nested_lists(6_000))),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin of 60 KB, inconsistent sizes",
             begin(&[0xc1, 0xff, 2, 0x40].repeat(15_000)),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, 20,000 described values",
             begin(&[0x00, 0x53, 0x01].repeat(20_000)),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, nested arrays",
             begin(&map_of(&nested_arrays(6_000))),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, map32 of 4 G entries",
             begin(&compound(0xd1, 4, u32::MAX - 1)),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, list32 of 4 G entries",
             begin(&map_of(&compound(0xd0, 4, u32::MAX))),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, array32 of 4 G nulls",
-            begin(&map_of(
-                &[&compound(0xf0, 5, u32::MAX)[..], &[0x40]].concat(),
-            )),
-            DECODE,
+            begin(&map_of(&endless_nulls)),
         ),
-        (
-            "begin, compound of size 0",
-            begin(&compound(0xd1, 0, 0)),
-            DECODE,
-        ),
-        ("begin, map8 of size 0", begin(&[0xc1, 0, 0]), DECODE),
-        (
+        Case::undecodable("begin, compound of size 0", begin(&compound(0xd1, 0, 0))),
+        Case::undecodable("begin, map8 of size 0", begin(&[0xc1, 0, 0])),
+        Case::legal(
             "begin, map as a key, which is harmless",
             begin(&[0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41]),
-            Owed::Fine,
         ),
-        (
+        Case::undecodable(
             "begin, text that is no UTF-8",
             begin(&map_of(&[0xa1, 2, 0xc3, 0x28])),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, a surrogate as char",
             begin(&map_of(&[0x73, 0, 0, 0xdf, 0xff])),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "begin, binary32 of 4 GiB",
             begin(&map_of(&[0xb0, 0xff, 0xff, 0xff, 0xff, 1])),
-            DECODE,
         ),
-        (
+    ]
+}
+
+/// Returns well-formed frames whose performative is malformed or not allowed.
+fn performative_cases() -> Vec<Case> {
+    let valid_begin = composite(0x11, 4, &[0x40, 0x43, 0x43, 0x43]);
+
+    vec![
+        Case::undecodable(
             "begin, a list32 of size 0 itself",
-            frame(0, |o| {
-                o.extend([0, 0x53, 0x11, 0xd0, 0, 0, 0, 0, 0, 0, 0, 0])
-            }),
-            DECODE,
+            frame_of(&[0, 0x53, 0x11, 0xd0, 0, 0, 0, 0, 0, 0, 0, 0]),
         ),
-        (
-            "begin without windows",
-            frame(0, |o| o.extend(composite(0x11, 0, &[]))),
-            DECODE,
-        ),
-        (
+        Case::undecodable("begin without windows", frame_of(&composite(0x11, 0, &[]))),
+        Case::undecodable(
             "begin, four mandatory nulls",
-            frame(0, |o| o.extend(composite(0x11, 4, &[0x40; 4]))),
-            DECODE,
+            frame_of(&composite(0x11, 4, &[0x40; 4])),
         ),
-        (
-            "an unknown performative",
-            frame(0, |o| o.extend([0, 0x53, 0x99, 0x45])),
-            DECODE,
-        ),
-        (
-            "a performative cut off",
-            frame(0, |o| o.extend([0, 0x53, 0x11])),
-            DECODE,
-        ),
-        (
-            "a descriptor that is a list",
-            frame(0, |o| o.extend([0, 0x45, 0x45])),
-            DECODE,
-        ),
-        (
-            "20,000 descriptors of descriptors",
-            frame(0, |o| o.extend([0; 20_000])),
-            DECODE,
-        ),
-        (
+        Case::undecodable("an unknown performative", frame_of(&[0, 0x53, 0x99, 0x45])),
+        Case::undecodable("a performative cut off", frame_of(&[0, 0x53, 0x11])),
+        Case::undecodable("a descriptor that is a list", frame_of(&[0, 0x45, 0x45])),
+        Case::undecodable("20,000 descriptors of descriptors", frame_of(&[0; 20_000])),
+        Case::undecodable(
             "payload behind begin",
-            frame(0, |o| {
-                o.extend([&composite(0x11, 4, &[0x40, 0x43, 0x43, 0x43])[..], b"x"].concat())
-            }),
-            DECODE,
+            frame_of(&[&valid_begin[..], b"x"].concat()),
         ),
-        (
-            "a second open",
-            open(0, &[]),
-            Owed::Close("amqp:illegal-state"),
-        ),
-        ("frame of 4 GiB", raw(u32::MAX, 2, &[]), FRAMING),
-        (
-            "frame one above the limit",
-            raw((1 << 20) + 1, 2, &[]),
-            FRAMING,
-        ),
-        ("frame type 7", vec![0, 0, 0, 8, 2, 7, 0, 0], FRAMING),
-        (
-            "a SASL frame after the login",
-            vec![0, 0, 0, 8, 2, 1, 0, 0],
-            FRAMING,
-        ),
-        (
+        Case::out_of_order("a second open", open(0, &[])),
+    ]
+}
+
+/// Returns frames with unusual or invalid headers.
+fn framing_cases() -> Vec<Case> {
+    let mut cases = vec![
+        Case::misframed("frame of 4 GiB", raw(u32::MAX, 2, &[])),
+        Case::misframed("frame one above the limit", raw((1 << 20) + 1, 2, &[])),
+        Case::misframed("frame type 7", vec![0, 0, 0, 8, 2, 7, 0, 0]),
+        Case::misframed("a SASL frame after the login", vec![0, 0, 0, 8, 2, 1, 0, 0]),
+        Case::legal(
             "an extended header, which is legal",
             raw(12, 3, &[1, 2, 3, 4]),
-            Owed::Fine,
         ),
-        ("an empty frame", raw(8, 2, &[]), Owed::Fine),
+        Case::legal("an empty frame", raw(8, 2, &[])),
     ];
 
     for size in 0..8 {
-        cases.push(("frame of size 0 to 7", raw(size, 2, &[]), FRAMING));
+        cases.push(Case::misframed("frame of size 0 to 7", raw(size, 2, &[])));
     }
-
-    for doff in [0, 1, 3, 255] {
-        cases.push((
+    for data_offset in [0, 1, 3, 255] {
+        let bytes = raw(8, data_offset, &[]);
+        cases.push(Case::misframed(
             "data offset 0, 1, 3, 255 of 8 bytes",
-            raw(8, doff, &[]),
-            FRAMING,
+            bytes,
         ));
     }
-
     cases
-        .into_iter()
-        .map(|(name, bytes, owed)| Case { name, bytes, owed })
-        .collect()
 }
 
 /// Returns the cases that are sent in place of `open`.
 pub fn open_cases() -> Vec<Case> {
-    const DECODE: Owed = Owed::Close("amqp:decode-error");
     let capabilities = [&[0x40; 6][..], &compound(0xf0, 6, u32::MAX), &[0xa3, 0]].concat();
     let properties = |value: &[u8]| open(9, &[&[0x40; 8][..], value].concat());
-    [
-        (
-            "open, capabilities of 4 G entries",
-            open(7, &capabilities),
-            DECODE,
-        ),
-        (
+
+    vec![
+        Case::undecodable("open, capabilities of 4 G entries", open(7, &capabilities)),
+        Case::undecodable(
             "open, properties nested 600 times",
             properties(&map_of(&nested_lists(600))),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "open, 2,000 described values",
             properties(&[0x00, 0x53, 0x01].repeat(2_000)),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "open, properties of size 0",
             properties(&compound(0xd1, 0, 0)),
-            DECODE,
         ),
-        (
+        Case::undecodable(
             "open without container-id",
-            frame(0, |o| o.extend(composite(0x10, 0, &[]))),
-            DECODE,
+            frame_of(&composite(0x10, 0, &[])),
         ),
-        (
+        Case::undecodable(
             "open, container-id no UTF-8",
-            frame(0, |o| o.extend(composite(0x10, 1, &[0xa1, 2, 0xc3, 0x28]))),
-            DECODE,
+            frame_of(&composite(0x10, 1, &[0xa1, 2, 0xc3, 0x28])),
         ),
-        (
-            "open of 60 KB",
-            properties(&map_of(&nested_lists(6_000))),
-            Owed::Close("amqp:connection:framing-error"),
-        ),
-        (
-            "begin before open",
-            begin(&[0x40]),
-            Owed::Close("amqp:illegal-state"),
-        ),
-        (
-            "transfer before open",
-            transfer(0, 0, &[]),
-            Owed::Close("amqp:illegal-state"),
-        ),
+        Case::misframed("open of 60 KB", properties(&map_of(&nested_lists(6_000)))),
+        Case::out_of_order("begin before open", begin(&[0x40])),
+        Case::out_of_order("transfer before open", transfer(0, 0, &[])),
     ]
-    .into_iter()
-    .map(|(name, bytes, owed)| Case { name, bytes, owed })
-    .collect()
 }
 
 /// Returns the cases for messages. Their bytes are only the message, which the caller wraps in a transfer.
 pub fn message_cases() -> Vec<Case> {
-    const REJECT: Owed = Owed::Reject("amqp:decode-error");
-    let value = |bytes: &[u8]| [&[0x00, 0x53, 0x77], bytes].concat();
     let section = |code: u8, bytes: &[u8]| [&[0x00, 0x53, code], bytes].concat();
-    [
-        (
+    let value = |bytes: &[u8]| section(0x77, bytes);
+
+    let nested_descriptors = [&[0x00, 0x53, 0x01].repeat(20_000)[..], &[0x40]].concat();
+    let endless_list = [&compound(0xd0, 8, u32::MAX)[..], &[0x40; 4]].concat();
+    let endless_map = [&compound(0xd1, 8, u32::MAX - 1)[..], &[0x40; 4]].concat();
+    let endless_array = [&compound(0xf0, 5, u32::MAX)[..], &[0x40]].concat();
+    let map_as_key = [0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41];
+    let header = section(0x70, &[0x45]);
+
+    vec![
+        Case::rejected(
             "20,000 nested list8, inconsistent sizes",
             value(&[0xc0, 0xff, 1].repeat(20_000)),
-            REJECT,
         ),
-        ("7,000 nested list32", value(&nested_lists(7_000)), REJECT),
-        (
-            "20,000 nested described values",
-            value(&[&[0x00, 0x53, 0x01].repeat(20_000)[..], &[0x40]].concat()),
-            REJECT,
-        ),
-        (
-            "20,000 nested arrays",
-            value(&nested_arrays(20_000)),
-            REJECT,
-        ),
-        (
-            "list32 of 4 G in 16 bytes",
-            value(&[&compound(0xd0, 8, u32::MAX)[..], &[0x40; 4]].concat()),
-            REJECT,
-        ),
-        (
-            "application-properties of 4 G",
-            section(
-                0x74,
-                &[&compound(0xd1, 8, u32::MAX - 1)[..], &[0x40; 4]].concat(),
-            ),
-            REJECT,
-        ),
-        (
-            "array32 of 4 G nulls",
-            value(&[&compound(0xf0, 5, u32::MAX)[..], &[0x40]].concat()),
-            REJECT,
-        ),
-        ("compound of size 0", value(&compound(0xd0, 0, 0)), REJECT),
-        ("header of size 0", section(0x70, &[0xc0, 0]), REJECT),
-        (
+        Case::rejected("7,000 nested list32", value(&nested_lists(7_000))),
+        Case::rejected("20,000 nested described values", value(&nested_descriptors)),
+        Case::rejected("20,000 nested arrays", value(&nested_arrays(20_000))),
+        Case::rejected("list32 of 4 G in 16 bytes", value(&endless_list)),
+        Case::rejected("application-properties of 4 G", section(0x74, &endless_map)),
+        Case::rejected("array32 of 4 G nulls", value(&endless_array)),
+        Case::rejected("compound of size 0", value(&compound(0xd0, 0, 0))),
+        Case::rejected("header of size 0", section(0x70, &[0xc0, 0])),
+        Case::rejected(
             "map as a key of application-properties",
-            section(0x74, &[0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41]),
-            REJECT,
+            section(0x74, &map_as_key),
         ),
-        (
+        Case::legal(
             "map as a key in the body, which is legal",
-            value(&[0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41]),
-            Owed::Fine,
+            value(&map_as_key),
         ),
-        (
+        Case::rejected(
             "data of 4 GiB",
             section(0x75, &[0xb0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3]),
-            REJECT,
         ),
-        ("an empty payload", Vec::new(), REJECT),
-        ("no section at all", b"hello".to_vec(), REJECT),
-        (
-            "two headers",
-            [
-                section(0x70, &[0x45]),
-                section(0x70, &[0x45]),
-                value(&[0x40]),
-            ]
-            .concat(),
-            REJECT,
-        ),
-        (
+        Case::rejected("an empty payload", Vec::new()),
+        Case::rejected("no section at all", b"hello".to_vec()),
+        Case::rejected("two headers", [header.repeat(2), value(&[0x40])].concat()),
+        Case::rejected(
             "body before properties",
             [value(&[0x40]), section(0x73, &[0x45])].concat(),
-            REJECT,
         ),
     ]
-    .into_iter()
-    .map(|(name, bytes, owed)| Case { name, bytes, owed })
-    .collect()
 }
 
 /// Returns opening bytes that are not AMQP 1.0, each with a name.

@@ -234,27 +234,8 @@ fn main() -> ExitCode {
         Verb::Balanced(options) => behind_balancer(&options),
         Verb::Definitions(options) => contested_definitions(&options),
         Verb::Replicas(options) => replica_sets(&options),
-        Verb::Upgrade(Upgrade { run, store, from }) => {
-            branches(&run, "upgrade", |dir, count, seed| {
-                if store == "postgres" {
-                    balanced::upgrade_on_postgres(dir, &from, count, seed)
-                } else {
-                    balanced::upgrade(dir, &from, count, seed)
-                }
-            })
-        }
-        Verb::Postgres(Postgres { run, lease_ms }) => {
-            branches(&run, "postgres", |dir, faults, seed| {
-                postgres::run(
-                    dir,
-                    postgres::Plan {
-                        faults,
-                        lease_ms,
-                        seed,
-                    },
-                )
-            })
-        }
+        Verb::Upgrade(options) => rolling_upgrade(&options),
+        Verb::Postgres(options) => take_overs(&options),
         Verb::Patroni(run) => branches(&run, "patroni", balanced::patroni),
         Verb::Worker(options) => transform::work(&options).map(|()| true),
         Verb::Kills(options) => {
@@ -262,17 +243,7 @@ fn main() -> ExitCode {
         }
         Verb::Power(options) => power(&options),
         Verb::Flushes(options) => flushes(&options),
-        // Third-party clients are covered by the ordinary runs.
-        Verb::Planted(options) => campaign(
-            &Kills {
-                only_ours: true,
-                faults: false,
-                retention: false,
-                ..options
-            },
-            "--planted",
-        )
-        .and_then(|campaign| planted::run(&campaign)),
+        Verb::Planted(options) => planted_faults(options),
         Verb::Producer(options) => harness::run_client(Kind::Producer, &options).map(|()| true),
         Verb::Consumer(options) => harness::run_client(Kind::Consumer, &options).map(|()| true),
         Verb::Transactor(options) => harness::run_client(Kind::Transactor, &options).map(|()| true),
@@ -363,24 +334,58 @@ fn network(options: &Nodes) -> Result<bool, String> {
     })
 }
 
+fn rolling_upgrade(options: &Upgrade) -> Result<bool, String> {
+    branches(&options.run, "upgrade", |dir, count, seed| {
+        if options.store == "postgres" {
+            balanced::upgrade_on_postgres(dir, &options.from, count, seed)
+        } else {
+            balanced::upgrade(dir, &options.from, count, seed)
+        }
+    })
+}
+
+fn take_overs(options: &Postgres) -> Result<bool, String> {
+    branches(&options.run, "postgres", |dir, faults, seed| {
+        let plan = postgres::Plan {
+            faults,
+            lease_ms: options.lease_ms,
+            seed,
+        };
+        postgres::run(dir, plan)
+    })
+}
+
+fn planted_faults(options: Kills) -> Result<bool, String> {
+    // Third-party clients are covered by the ordinary runs.
+    let options = Kills {
+        only_ours: true,
+        faults: false,
+        retention: false,
+        ..options
+    };
+    planted::run(&campaign(&options, "--planted")?)
+}
+
 fn behind_balancer(options: &Balanced) -> Result<bool, String> {
-    let start =
-        || packhorse_postgres::Postgres::start().ok_or("PostgreSQL's server programs are missing");
-    let database = (options.store == "postgres").then(start).transpose()?;
-    let database = database.as_ref();
-    let wait_limit = Duration::from_millis(options.wait_limit_ms);
-    branches(&options.run, "balanced", |dir, kills, seed| {
-        balanced::run(
-            dir,
-            balanced::Plan {
-                kills,
-                database,
-                wait_limit,
-                seed,
-                amqp091: options.amqp091,
-                alone: options.alone,
-            },
+    let database = if options.store == "postgres" {
+        Some(
+            packhorse_postgres::Postgres::start()
+                .ok_or("PostgreSQL's server programs are missing")?,
         )
+    } else {
+        None
+    };
+
+    branches(&options.run, "balanced", |dir, kills, seed| {
+        let plan = balanced::Plan {
+            kills,
+            database: database.as_ref(),
+            wait_limit: Duration::from_millis(options.wait_limit_ms),
+            seed,
+            amqp091: options.amqp091,
+            alone: options.alone,
+        };
+        balanced::run(dir, plan)
     })
 }
 

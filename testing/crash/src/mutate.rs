@@ -110,7 +110,9 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
             let again = units[at].clone();
             units.insert(other, again);
         }
-        6 if units.len() > 2 => drop(units.remove(at)),
+        6 if units.len() > 2 => {
+            units.remove(at);
+        }
         7 => units.swap(at, other),
         8 => {
             let bytes: Vec<u8> = (0..1 + random.below(12)).map(|_| random.byte()).collect();
@@ -136,10 +138,9 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
             units[at][..4].copy_from_slice(&size.to_be_bytes());
         }
         _ => {
-            let tail = units[other]
-                .split_at(random.below(units[other].len().max(1)))
-                .1
-                .to_vec();
+            // Replace the rest of this unit with the tail of another.
+            let start = random.below(units[other].len().max(1));
+            let tail = units[other][start..].to_vec();
             units[at].splice(place.min(length).., tail);
         }
     }

@@ -61,28 +61,24 @@ impl Pair {
 
     /// Waits until both have made progress. Fails if one has exited or is stuck.
     pub fn goes_on(&self) -> Result<(), String> {
-        let begin = (
-            self.confirmed.load(Ordering::Relaxed),
-            self.received.load(Ordering::Relaxed),
-        );
+        let confirmed_before = self.confirmed.load(Ordering::Relaxed);
+        let received_before = self.received.load(Ordering::Relaxed);
         let until = Instant::now() + STALL_TIMEOUT;
 
         loop {
-            let now = (
-                self.confirmed.load(Ordering::Relaxed),
-                self.received.load(Ordering::Relaxed),
-            );
-            if now.0 > begin.0 && now.1 > begin.1 {
+            let confirmed = self.confirmed.load(Ordering::Relaxed);
+            let received = self.received.load(Ordering::Relaxed);
+            if confirmed > confirmed_before && received > received_before {
                 return Ok(());
             }
             if self.producer.is_finished() || self.consumer.is_finished() {
                 return Err(format!(
-                    "the well-behaved pair has ended after {now:?} messages"
+                    "the well-behaved pair has ended after ({confirmed}, {received}) messages"
                 ));
             }
             if Instant::now() > until {
                 return Err(format!(
-                    "the well-behaved pair stands still at {now:?} messages"
+                    "the well-behaved pair stands still at ({confirmed}, {received}) messages"
                 ));
             }
             pause(Duration::from_millis(1));

@@ -496,23 +496,22 @@ fn summarize(frame: &[u8]) -> Heard {
         };
     };
 
+    summarize_performative(performative, channel)
+}
+
+fn summarize_performative(performative: Performative<'_>, channel: u16) -> Heard {
     let mut heard = Heard {
         what: performative.name(),
         channel,
         ..Heard::default()
     };
-    let words = |error: Option<Error<'_>>| {
-        error.map(|e| {
-            (
-                e.condition.to_string(),
-                e.description.unwrap_or_default().to_string(),
-            )
-        })
-    };
 
     match performative {
         Performative::Attach(attach) => heard.handle = Some(attach.handle),
-        Performative::Flow(flow) => (heard.handle, heard.credit) = (flow.handle, flow.link_credit),
+        Performative::Flow(flow) => {
+            heard.handle = flow.handle;
+            heard.credit = flow.link_credit;
+        }
         Performative::Transfer(transfer) => {
             heard.handle = Some(transfer.handle);
             heard.delivery = transfer.delivery_id;
@@ -523,17 +522,23 @@ fn summarize(frame: &[u8]) -> Heard {
                 Some(DeliveryState::Accepted) => heard.state = "accepted".into(),
                 Some(DeliveryState::Rejected(rejected)) => {
                     heard.state = "rejected".into();
-                    heard.error = words(rejected.error);
+                    heard.error = rejected.error.map(condition_and_description);
                 }
                 other => heard.state = format!("{other:?}"),
             }
         }
         Performative::Detach(detach) => {
-            (heard.handle, heard.error) = (Some(detach.handle), words(detach.error))
+            heard.handle = Some(detach.handle);
+            heard.error = detach.error.map(condition_and_description);
         }
-        Performative::End(end) => heard.error = words(end.error),
-        Performative::Close(close) => heard.error = words(close.error),
+        Performative::End(end) => heard.error = end.error.map(condition_and_description),
+        Performative::Close(close) => heard.error = close.error.map(condition_and_description),
         _ => {}
     }
     heard
+}
+
+fn condition_and_description(error: Error<'_>) -> (String, String) {
+    let description = error.description.unwrap_or_default();
+    (error.condition.to_string(), description.to_string())
 }

@@ -5,7 +5,7 @@
 //! enabled, its runs must be clean. This module must not depend on how a fault works: its runs are checked like any
 //! other.
 
-use crate::harness::{Campaign, Death, KillNine};
+use crate::harness::{Campaign, Death, KillNine, Verdict};
 use crate::power::{Layer, PowerCut};
 use serde_json::Value;
 use std::fmt;
@@ -142,10 +142,11 @@ pub(crate) fn faults(broker: &Path) -> Result<Vec<String>, String> {
     let output = output.map_err(|e| format!("{}: {e}", broker.display()))?;
     let said: Value = serde_json::from_slice(&output.stdout)
         .map_err(|e| format!("{}: `version --json` is no JSON: {e}", broker.display()))?;
-    let faults = said["planted"]
-        .as_array()
-        .map(|names| names.iter().filter_map(Value::as_str).map(str::to_owned));
-    let faults: Vec<String> = faults.into_iter().flatten().collect();
+
+    let mut faults = Vec::new();
+    if let Some(names) = said["planted"].as_array() {
+        faults.extend(names.iter().filter_map(Value::as_str).map(str::to_owned));
+    }
     if faults.is_empty() {
         return Err(format!(
             "{}: not built with the feature `planted`",
@@ -153,6 +154,22 @@ pub(crate) fn faults(broker: &Path) -> Result<Vec<String>, String> {
         ));
     }
     Ok(faults)
+}
+
+/// Returns the line that best shows a fault's effect: a violation, or else an error that the broker has logged.
+fn evidence_of<'a>(verdict: &'a Verdict, broken: &'a [String]) -> &'a str {
+    let mut lines = broken.iter().flat_map(|why| why.lines());
+    if verdict.violated.is_empty()
+        && let Some(logged) = lines.find(|line| line.contains(" ERROR "))
+    {
+        return logged;
+    }
+
+    let first_line = verdict
+        .evidence
+        .as_ref()
+        .and_then(|text| text.lines().next());
+    first_line.unwrap_or("0 violations")
 }
 
 /// Runs until the fault violates an invariant, or the kills or cuts are used up. If the result is as expected, removes
@@ -171,15 +188,18 @@ fn run_fault(
     };
 
     let mut campaign = Campaign {
-        environment: fault
-            .map(|fault| (VARIABLE.to_owned(), fault.to_owned()))
-            .into_iter()
-            .collect(),
+        environment: Vec::new(),
         dir: pattern.dir.join(name),
-        // Check after every kill, to learn how many it takes.
-        kills_per_run: if fault.is_none() { most as u32 } else { 1 },
+        kills_per_run: most as u32,
         ..pattern.clone()
     };
+    if let Some(fault) = fault {
+        campaign
+            .environment
+            .push((VARIABLE.to_owned(), fault.to_owned()));
+        // Check after every kill, to learn how many it takes.
+        campaign.kills_per_run = 1;
+    }
 
     let begin = Instant::now();
     let mut made = 0;
@@ -205,28 +225,15 @@ fn run_fault(
         .iter()
         .map(|(invariant, _)| invariant.code())
         .collect();
-    let (found, good) = match (codes.as_slice(), refused_after) {
-        ([], Some(cuts)) => {
-            made = cuts;
-            ("start refused".to_owned(), true)
-        }
-        ([], None) => ("–".to_owned(), fault.is_none() && verdict.is_clean()),
-        (codes, _) => (codes.join(" "), fault.is_some()),
+    let (found, good) = if !codes.is_empty() {
+        (codes.join(" "), fault.is_some())
+    } else if let Some(cuts) = refused_after {
+        made = cuts;
+        ("start refused".to_owned(), true)
+    } else {
+        ("–".to_owned(), fault.is_none() && verdict.is_clean())
     };
-
-    let evidence = match codes.as_slice() {
-        [] => broken
-            .iter()
-            .flat_map(|why| why.lines())
-            .find(|line| line.contains(" ERROR ")),
-        _ => None,
-    };
-
-    let evidence = evidence.or(verdict
-        .evidence
-        .as_ref()
-        .and_then(|text| text.lines().next()));
-    let evidence = evidence.unwrap_or("0 violations").to_owned();
+    let evidence = evidence_of(&verdict, &broken).to_owned();
     if good && !pattern.keep {
         fs::remove_dir_all(&campaign.dir)
             .map_err(|e| format!("cannot remove {}: {e}", campaign.dir.display()))?;

@@ -62,7 +62,8 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
         draw,
     };
 
-    for index in 0..if plan.alone { 1 } else { NODES } {
+    let nodes = if plan.alone { 1 } else { NODES };
+    for index in 0..nodes {
         campaign.join(index);
     }
 

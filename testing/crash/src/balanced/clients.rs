@@ -140,6 +140,28 @@ impl Clients {
     }
 
     fn turn(&mut self) {
+        self.wait_for_work();
+
+        for index in 0..self.all.len() {
+            self.connect(index);
+
+            let Client { person, socket, .. } = &mut self.all[index];
+            let mut around = Around {
+                now_us: 0,
+                books: &mut self.books,
+                book: person.book,
+                press: &mut self.press,
+                wrong: &mut self.wrong,
+            };
+            let result = socket.read_and_act(person, &mut around);
+            if !socket.write(person) || result.is_err() {
+                self.close(index);
+            }
+        }
+    }
+
+    /// Blocks until a socket is ready or a client's next action is due.
+    fn wait_for_work(&self) {
         let now = now_us();
         let next = self
             .all
@@ -147,46 +169,18 @@ impl Clients {
             .filter_map(|client| client.person.next_at(now))
             .min();
         let wait_us = next.map_or(POLL_US, |at| at.saturating_sub(now).min(POLL_US));
+        let timeout = Timespec {
+            tv_sec: 0,
+            tv_nsec: wait_us as i64 * 1000,
+        };
+
         let mut sockets: Vec<_> = self
             .all
             .iter()
-            .filter_map(|one| one.socket.interest(&one.person, now))
+            .filter_map(|client| client.socket.interest(&client.person, now))
             .collect();
-
         // An interrupted wait only makes the next step earlier.
-        let _ = poll(
-            &mut sockets,
-            Some(&Timespec {
-                tv_sec: 0,
-                tv_nsec: wait_us as i64 * 1000,
-            }),
-        );
-
-        for index in 0..self.all.len() {
-            self.connect(index);
-            let Clients {
-                all,
-                books,
-                press,
-                wrong,
-                ..
-            } = self;
-
-            let Client { person, socket, .. } = &mut all[index];
-            let result = socket.read_and_act(
-                person,
-                &mut Around {
-                    now_us: 0,
-                    books,
-                    book: person.book,
-                    press,
-                    wrong,
-                },
-            );
-            if !socket.write(person) || result.is_err() {
-                self.close(index);
-            }
-        }
+        let _ = poll(&mut sockets, Some(&timeout));
     }
 
     fn connect(&mut self, index: usize) {

@@ -19,16 +19,12 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Prepares the node with this number, without starting it.
 pub(super) fn node(dir: &Path, number: usize) -> Node {
-    let node =
-        Node::new(dir, &host_name(number)).with(&["--shards", &(1 + number % 2).to_string()]);
-    node.with(&[
-        "--openwire",
-        "127.0.0.1:0",
-        "--stomp",
-        "127.0.0.1:0",
-        "--set",
-        "queues.delivery_limit=0",
-    ])
+    let shards = 1 + number % 2;
+    Node::new(dir, &host_name(number))
+        .with(&["--shards", &shards.to_string()])
+        .with(&["--openwire", "127.0.0.1:0"])
+        .with(&["--stomp", "127.0.0.1:0"])
+        .with(&["--set", "queues.delivery_limit=0"])
 }
 
 /// A running cluster with its clients. The methods panic if it gets stuck.
@@ -178,66 +174,63 @@ impl Cluster {
         });
         self.until("the clients to finish", || {
             self.clients
-                .with(|clients| clients.people().all(|one| one.is_done()))
+                .with(|clients| clients.people().all(|person| person.is_done()))
         });
         self.dismiss(|role| !matches!(role, Role::Subscribe(_)));
-        self.clients.with(|clients| {
-            let manner = Manner {
-                careful: true,
-                presettled: false,
-                credit: 200,
-                hold: 1,
-                hold_us: 1,
-                accepts: 100,
-            };
 
-            let dead_letters = clients
-                .nodes
-                .keys()
-                .map(|node| (*node, "DLQ", Use::DeadLetters));
-
-            for (node, queue, purpose) in dead_letters
-                .chain([(0, QUEUE, Use::Consume)])
-                .collect::<Vec<_>>()
-            {
-                let ins = vec![In::new(Queue::new(0, queue), purpose, manner)];
-                let mut consumer = Consumer::new(ins, purpose, Draw::new(0, 0), u64::MAX);
-                consumer.calm = true;
-                clients.add(Role::Consume(consumer), Some(node));
-            }
-
-            Rule::ALL
-                .map(|rule| rule.final_visitor(&mut clients.draw))
-                .into_iter()
-                .for_each(|role| clients.add(role, None));
-        });
-
-        // The nodes are read one after another, so only two equal readings show that no message passed between them.
-        let read = || {
-            self.nodes
-                .iter()
-                .map(|node| node.get("status")["totals"].take())
-                .collect::<Vec<_>>()
-        };
-        self.until("empty queues", || {
-            let totals = read();
-            totals
-                .iter()
-                .all(|node| node["depth"] == 0 && node["staged"] == 0)
-                && totals == read()
-        });
+        self.add_final_consumers();
+        self.until("empty queues", || self.are_queues_empty());
         self.dismiss(|_| true);
     }
 
-    fn dismiss(&self, selects: fn(&Role) -> bool) {
-        self.clients.with(move |all| {
-            all.people()
-                .filter(|one| selects(&one.role))
-                .for_each(|one| one.dismiss())
+    /// Adds consumers that empty the shared queue, each node's dead-letter queue and the visitors' queues.
+    fn add_final_consumers(&self) {
+        self.clients.with(|clients| {
+            let nodes: Vec<_> = clients.nodes.keys().copied().collect();
+            for node in nodes {
+                clients.add(final_consumer("DLQ", Use::DeadLetters), Some(node));
+            }
+            clients.add(final_consumer(QUEUE, Use::Consume), Some(0));
+
+            let visitors = Rule::ALL.map(|rule| rule.final_visitor(&mut clients.draw));
+            for visitor in visitors {
+                clients.add(visitor, None);
+            }
         });
+    }
+
+    fn are_queues_empty(&self) -> bool {
+        let read_totals = || -> Vec<_> {
+            self.nodes
+                .iter()
+                .map(|node| node.get("status")["totals"].take())
+                .collect()
+        };
+
+        let totals = read_totals();
+        let are_empty = totals
+            .iter()
+            .all(|node| node["depth"] == 0 && node["staged"] == 0);
+        // The nodes are read one after another, so only two equal readings show that no message passed between them.
+        are_empty && totals == read_totals()
+    }
+
+    /// Tells the selected clients to disconnect, and waits until they have.
+    fn dismiss(&self, selects: fn(&Role) -> bool) {
+        self.clients.with(move |clients| {
+            for person in clients.people() {
+                if selects(&person.role) {
+                    person.dismiss();
+                }
+            }
+        });
+
         self.until("the clients to leave", || {
-            self.clients
-                .with(|clients| clients.people().all(|one| one.stage != Stage::Leaving))
+            self.clients.with(|clients| {
+                clients
+                    .people()
+                    .all(|person| person.stage != Stage::Leaving)
+            })
         });
     }
 
@@ -249,43 +242,40 @@ impl Cluster {
             mut figures,
             ..
         } = self;
-        let (books, wrong, connections) = clients.with(|clients| {
+
+        let (books, protocol_errors, connections) = clients.with(|clients| {
             let subscriptions = (0..clients.books.topics.listeners.len()).map(subscription_name);
             for queue in subscriptions.chain([QUEUE.into(), queue_name(0, "DLQ")]) {
                 clients.record(&Event::Drained { queue: &queue });
             }
-            (
-                std::mem::take(&mut clients.books),
-                clients.wrong.clone(),
-                clients.connections,
-            )
+
+            let books = std::mem::take(&mut clients.books);
+            (books, clients.wrong.clone(), clients.connections)
         });
 
         let oracle = &books.cluster.oracle;
         let topic = &books.topics.oracle;
-        figures.found.extend(
-            [
-                oracle.violations(),
-                topic.violations(),
-                wrong,
-                books.contents.wrong.clone(),
-            ]
-            .concat(),
-        );
+        figures.found.extend(oracle.violations());
+        figures.found.extend(topic.violations());
+        figures.found.extend(protocol_errors);
+        figures.found.extend_from_slice(&books.contents.wrong);
 
+        let checks = oracle.checks();
         let counts = [
             ("connections", connections as u64),
             ("confirmed", books.confirmed),
             ("topic messages", topic.sent()),
-            ("ordered deliveries", oracle.checks().ordered),
-            ("uses of a client id", oracle.checks().client_ids),
-            ("timed deliveries", oracle.checks().timed),
-            ("ms of longest wait", oracle.checks().longest_wait_us / 1000),
+            ("ordered deliveries", checks.ordered),
+            ("uses of a client id", checks.client_ids),
+            ("timed deliveries", checks.timed),
+            ("ms of longest wait", checks.longest_wait_us / 1000),
         ];
-        counts
-            .into_iter()
-            .filter(|(_, count)| *count > 0)
-            .for_each(|(name, count)| figures.count(name, count));
+        for (name, count) in counts {
+            if count > 0 {
+                figures.count(name, count);
+            }
+        }
+
         check_histories(dir, &books.into_files(), &mut figures);
         figures
     }
@@ -344,4 +334,21 @@ fn definitions(node: &Node) -> Definitions {
 /// Returns how [`definitions`] names a queue without settings.
 pub(super) fn plain_queue(name: &str) -> String {
     format!("[[queue]]name={name:?}")
+}
+
+/// Returns a consumer that accepts every message of a queue at once.
+fn final_consumer(queue: &str, purpose: Use) -> Role {
+    let manner = Manner {
+        careful: true,
+        presettled: false,
+        credit: 200,
+        hold: 1,
+        hold_us: 1,
+        accepts: 100,
+    };
+    let links = vec![In::new(Queue::new(0, queue), purpose, manner)];
+
+    let mut consumer = Consumer::new(links, purpose, Draw::new(0, 0), u64::MAX);
+    consumer.calm = true;
+    Role::Consume(consumer)
 }

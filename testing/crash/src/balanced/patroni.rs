@@ -46,11 +46,9 @@ pub fn patroni(dir: &Path, count: u64, seed: u64) -> Figures {
             std::fs::read_to_string(&log).is_ok_and(|log| log.contains("standby http="))
         });
         if run % TAKE_OVERS_PER_FAILOVER == 0 {
-            fail_over(
-                &mut site,
-                &mut cluster,
-                (run / TAKE_OVERS_PER_FAILOVER).is_multiple_of(FAILOVERS_PER_LOST_MACHINE),
-            );
+            let failover = run / TAKE_OVERS_PER_FAILOVER;
+            let loses_machine = failover.is_multiple_of(FAILOVERS_PER_LOST_MACHINE);
+            fail_over(&mut site, &mut cluster, loses_machine);
         }
 
         cluster.await_traffic(TRAFFIC);

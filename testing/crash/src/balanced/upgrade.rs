@@ -243,10 +243,9 @@ impl Plan<'_> {
         }
 
         if index == 0 || self.has_conflicts {
-            for (name, password, flags) in [(ADMIN.0, ADMIN.1, "--role admin")]
-                .iter()
-                .chain(USERS[index])
-            {
+            let (admin, admin_password) = ADMIN;
+            let administrator = [(admin, admin_password, "--role admin")];
+            for (name, password, flags) in administrator.iter().chain(USERS[index]) {
                 std::fs::write(node.dir.join("password"), password)
                     .expect("the directory is writable");
                 node.cli(&format!(

@@ -304,14 +304,18 @@ impl Registers {
     /// Reads every name that was ever used, on every node. Returns whether all reads succeeded.
     pub(super) fn read_all(&self, scene: &Scene) -> bool {
         let definitions = Vec::from_iter(self.0.lock().unwrap().keys().copied());
-        definitions.into_iter().all(|definition| {
-            (0..scene.ports.len()).all(|node| {
-                self.record(scene, node, definition, |ports| {
+
+        for definition in definitions {
+            for node in 0..scene.ports.len() {
+                let result = self.record(scene, node, definition, |ports| {
                     self.read(definition, ports)
-                })
-                .is_some()
-            })
-        })
+                });
+                if result.is_none() {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     pub(super) fn check(&self, dir: &Path, lease_ms: u64, figures: &mut Figures) {

@@ -154,30 +154,33 @@ impl Verdict {
         }
 
         self.broken.extend(outcome.broken.iter().cloned());
+        self.add_report(outcome);
+        self.violated = outcome.violated();
+        self.evidence = outcome.evidence().or_else(|| self.broken.first().cloned());
+    }
+
+    /// Adds what the checker has judged in a run. A run of which it could judge too little is broken.
+    fn add_report(&mut self, outcome: &Outcome) {
         if self.judged.is_empty() {
             self.judged = Invariant::ALL.map(|invariant| (invariant, 0)).to_vec();
         }
+        let Some(report) = &outcome.report else {
+            return;
+        };
 
-        if let Some(report) = &outcome.report {
-            self.confirmed += report.totals.confirmed;
-            self.acknowledged += report.totals.acknowledged_confirmed;
-            for (invariant, sum) in self.judged.iter_mut() {
-                *sum += report.judged(*invariant);
-            }
-
-            let judged = report.judged(Invariant::Lost);
-            if outcome.broken.is_empty()
-                && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT
-            {
-                let all = tally.confirmed_persistent;
-                self.broken.push(format!(
-                    "blind: I1 judged {judged} of {all} confirmed persistent messages"
-                ));
-            }
+        self.confirmed += report.totals.confirmed;
+        self.acknowledged += report.totals.acknowledged_confirmed;
+        for (invariant, sum) in &mut self.judged {
+            *sum += report.judged(*invariant);
         }
 
-        self.violated = outcome.violated();
-        self.evidence = outcome.evidence().or_else(|| self.broken.first().cloned());
+        let judged = report.judged(Invariant::Lost);
+        let all = outcome.tally.confirmed_persistent;
+        if outcome.broken.is_empty() && judged * 100 < all * MIN_CHECKED_PERCENT {
+            self.broken.push(format!(
+                "blind: I1 judged {judged} of {all} confirmed persistent messages"
+            ));
+        }
     }
 }
 
@@ -186,7 +189,7 @@ impl fmt::Display for Verdict {
         let judged: Vec<String> = self
             .judged
             .iter()
-            .map(|(one, count)| format!("{} {count}", one.code()))
+            .map(|(invariant, count)| format!("{} {count}", invariant.code()))
             .collect();
         writeln!(
             f,
@@ -257,8 +260,9 @@ impl Campaign {
 
         let begin = Instant::now();
         let mut seed = self.seed;
+        let max_attempts = self.kills * MAX_ATTEMPTS_PER_KILL + u64::from(self.kills_per_run);
         while verdict.counted < self.kills {
-            if verdict.made >= self.kills * MAX_ATTEMPTS_PER_KILL + u64::from(self.kills_per_run) {
+            if verdict.made >= max_attempts {
                 verdict.broken.push(format!(
                     "blind: of {} kills only {} counted",
                     verdict.made, verdict.counted
@@ -272,15 +276,15 @@ impl Campaign {
             println!("{}", describe(&outcome, &verdict, begin.elapsed()));
 
             let folder = self.folder(seed);
-            if verdict.is_clean() {
-                if !self.keep {
-                    fs::remove_dir_all(&folder)
-                        .map_err(|e| format!("cannot remove {}: {e}", folder.display()))?;
-                }
-            } else {
+            if !verdict.is_clean() {
                 verdict.replay = Some(self.replay(seed));
                 self.explain(&outcome, &verdict, &folder);
                 break;
+            }
+
+            if !self.keep {
+                fs::remove_dir_all(&folder)
+                    .map_err(|e| format!("cannot remove {}: {e}", folder.display()))?;
             }
             seed += 1;
         }
@@ -371,20 +375,21 @@ fn coverage_gaps(verdict: &Verdict, kills: u64) -> Vec<String> {
         0..10 => 0,
         kills => (kills / KILLS_PER_HIT).max(1),
     };
-    let met = [
-        ("amid the end of a transaction", verdict.amid_decisions),
-        ("amid doubt", verdict.amid_doubt),
-    ];
-    let faults = verdict
-        .hits
-        .iter()
-        .flat_map(|hits| hits.each().chain([("pause", verdict.pauses)]));
-    let replays = verdict.amid_replays.map(|count| ("amid a replay", count));
-    let too_rare = faults
-        .chain(met)
-        .chain(replays)
-        .filter(|(_, hits)| *hits < least);
-    too_rare
+
+    let mut counts = Vec::new();
+    if let Some(hits) = &verdict.hits {
+        counts.extend(hits.each());
+        counts.push(("pause", verdict.pauses));
+    }
+    counts.push(("amid the end of a transaction", verdict.amid_decisions));
+    counts.push(("amid doubt", verdict.amid_doubt));
+    if let Some(count) = verdict.amid_replays {
+        counts.push(("amid a replay", count));
+    }
+
+    counts
+        .into_iter()
+        .filter(|(_, hits)| *hits < least)
         .map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}"))
         .collect()
 }

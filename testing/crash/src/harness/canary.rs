@@ -51,52 +51,24 @@ pub(super) struct Canary {
 impl Canary {
     /// Starts watching. Writes the history `machine.jsonl`, and flushes a scratch file in `dir`.
     pub(super) fn start(dir: &Path, run: u64) -> Result<Canary, String> {
-        let mut writer =
+        let writer =
             HistoryWriter::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
         let path = dir.join("canary");
         let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+
         let stop = Arc::new(AtomicBool::new(false));
-        let is_stopped = Arc::clone(&stop);
-        let processes = Arc::<Mutex<Vec<u32>>>::default();
-        let followed = Arc::clone(&processes);
-        let watch = move || {
-            let mut stalls = 0;
-            let mut since = now_ns();
-            let mut waits = CpuWaits::default();
-            while !is_stopped.load(Ordering::Relaxed) {
-                let begin = now_ns();
-                flush(&file).map_err(|e| format!("{}: {e}", path.display()))?;
-                pause(SLEEP);
-                let end = now_ns();
-                if end - since <= STALL_NS {
-                    continue;
-                }
-
-                let window = std::mem::replace(&mut since, end);
-                let pids = followed.lock().unwrap().clone();
-                let longest_wait_ns = pids.into_iter().map(|pid| waits.longest_ns(pid)).max();
-                let is_starved = longest_wait_ns > Some((end - window) * STARVED_PERCENT / 100);
-
-                if is_starved || end - begin > STALL_NS {
-                    stalls += 1;
-                    let fault = |start| Event::Fault {
-                        kind: "stall",
-                        target: "machine",
-                        start,
-                    };
-                    writer.put(if is_starved { window } else { begin }, &fault(true))?;
-                    writer.put(end, &fault(false))?;
-                }
-            }
-
-            writer.record(&Event::End)?;
-            Ok(stalls)
+        let processes = Arc::default();
+        let watcher = Watcher {
+            writer,
+            path,
+            file,
+            stop: Arc::clone(&stop),
+            processes: Arc::clone(&processes),
         };
-
         Ok(Canary {
             stop,
             processes,
-            thread: std::thread::spawn(watch),
+            thread: std::thread::spawn(move || watcher.watch()),
         })
     }
 
@@ -145,6 +117,59 @@ fn flush(file: &File) -> io::Result<()> {
     file.set_len(0)?;
     file.write_all_at(&[0x55; 512], 0)?;
     file.sync_data()
+}
+
+/// The state of the canary's thread.
+struct Watcher {
+    writer: HistoryWriter,
+    /// The scratch file whose flushes show a stalled disk.
+    file: File,
+    path: PathBuf,
+    stop: Arc<AtomicBool>,
+    /// The processes whose waiting for a CPU counts as a stall.
+    processes: Arc<Mutex<Vec<u32>>>,
+}
+
+impl Watcher {
+    /// Records stalls until it is told to stop. Returns their number.
+    fn watch(mut self) -> Result<u64, String> {
+        let mut stalls = 0;
+        let mut last_check = now_ns();
+        let mut waits = CpuWaits::default();
+
+        while !self.stop.load(Ordering::Relaxed) {
+            let begin = now_ns();
+            flush(&self.file).map_err(|e| format!("{}: {e}", self.path.display()))?;
+            pause(SLEEP);
+            let end = now_ns();
+            if end - last_check <= STALL_NS {
+                continue;
+            }
+
+            let window_start = std::mem::replace(&mut last_check, end);
+            let pids = self.processes.lock().unwrap().clone();
+            let longest_wait_ns = pids.into_iter().map(|pid| waits.longest_ns(pid)).max();
+            let is_starved = longest_wait_ns > Some((end - window_start) * STARVED_PERCENT / 100);
+
+            if is_starved || end - begin > STALL_NS {
+                stalls += 1;
+                self.record_stall(if is_starved { window_start } else { begin }, end)?;
+            }
+        }
+
+        self.writer.record(&Event::End)?;
+        Ok(stalls)
+    }
+
+    fn record_stall(&mut self, from_ns: u64, until_ns: u64) -> Result<(), String> {
+        let fault = |start| Event::Fault {
+            kind: "stall",
+            target: "machine",
+            start,
+        };
+        self.writer.put(from_ns, &fault(true))?;
+        self.writer.put(until_ns, &fault(false))
+    }
 }
 
 #[cfg(test)]

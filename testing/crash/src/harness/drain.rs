@@ -35,7 +35,16 @@ impl Drain<'_> {
 
         self.fleet.hold_consumers(self.timeout)?;
         self.record_idle_counters(broker)?;
+
         self.fleet.let_finish()?;
+        self.await_empty_queues(broker)?;
+        self.fleet.end_consumers(self.timeout)?;
+
+        self.read_dead_letters(broker)?;
+        self.record_idle_counters(broker)
+    }
+
+    fn await_empty_queues(&mut self, broker: &Broker) -> Result<(), String> {
         let until = Instant::now() + self.timeout;
 
         for name in self.plan.all_queues() {
@@ -58,40 +67,35 @@ impl Drain<'_> {
                 pause(Duration::from_millis(2));
             }
         }
+        self.writer.flush()
+    }
 
-        self.writer.flush()?;
-        self.fleet.end_consumers(self.timeout)?;
-        let to = self.amqp;
-        let run = self.plan.run;
-        let dead = dead_letters::read(
-            dead_letters::NAME,
-            to,
-            broker,
-            run,
-            self.writer,
-            self.timeout,
-        )?;
-
-        dead_letters::read(
-            dead_letters::EXPIRY,
-            to,
-            broker,
-            run,
-            self.writer,
-            self.timeout,
-        )?;
+    /// Empties the dead-letter and expiry queues into the history, and checks the dead letters' reasons.
+    fn read_dead_letters(&mut self, broker: &Broker) -> Result<(), String> {
+        let mut read = |queue| {
+            dead_letters::read(
+                queue,
+                self.amqp,
+                broker,
+                self.plan.run,
+                self.writer,
+                self.timeout,
+            )
+        };
+        let dead = read(dead_letters::NAME)?;
+        read(dead_letters::EXPIRY)?;
         self.outcome.dead_letters = dead.len() as u64;
 
         // Consumers reject messages and fail deliveries. Nothing else in a run justifies a dead letter.
-        if let Some(letter) = dead
+        let unjustified = dead
             .iter()
-            .find(|letter| !["rejected", "delivery-limit"].contains(&&*letter.reason))
-        {
+            .find(|letter| letter.reason != "rejected" && letter.reason != "delivery-limit");
+        if let Some(letter) = unjustified {
             self.outcome
                 .broken
                 .push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
-        self.record_idle_counters(broker)
+        Ok(())
     }
 
     /// Records the counters of each queue once they have stopped changing. All clients must be idle.
@@ -117,15 +121,10 @@ impl Drain<'_> {
                 };
 
                 // The broker may still be moving dead letters although the clients are idle.
-                let still = [
-                    count("scheduled"),
-                    count("moving"),
-                    count("staged"),
-                    count("removing"),
-                ]
-                .iter()
-                .all(|n| n.unwrap_or(0) == 0);
-                if still && before == Some(counters) {
+                let is_idle = ["scheduled", "moving", "staged", "removing"]
+                    .into_iter()
+                    .all(|key| count(key).unwrap_or(0) == 0);
+                if is_idle && before == Some(counters) {
                     self.writer.put(
                         at,
                         &Event::Counters {

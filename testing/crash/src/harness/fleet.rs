@@ -70,44 +70,34 @@ impl Fleet {
             let name = format!("{}-{number}", kind.name());
             let log = setup.dir.join(format!("{name}.log"));
             let stderr = File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
+
             let mut command = plan.client(number);
-            command.args([
-                "--number",
-                &number.to_string(),
-                "--to",
-                &to(number).to_string(),
-            ]);
-            command.args([
-                "--run",
-                &plan.run.to_string(),
-                "--seed",
-                &plan.client_seed(number).to_string(),
-            ]);
+            command
+                .args(["--number", &number.to_string()])
+                .args(["--to", &to(number).to_string()])
+                .args(["--run", &plan.run.to_string()])
+                .args(["--seed", &plan.client_seed(number).to_string()]);
             command
                 .arg("--history")
-                .arg(history.join(format!("{name}.history")))
-                .arg("--flow")
-                .arg(&flow);
+                .arg(history.join(format!("{name}.history")));
+            command.arg("--flow").arg(&flow);
 
-            let transacts = TRANSACTING.contains(&number);
-            let queues = if transacts {
-                plan.queues_of_transactions(nth)
+            if TRANSACTING.contains(&number) {
+                command.args(["--queue", &plan.queues_of_transactions(nth).join(",")]);
             } else {
-                plan.queues_of(nth)
-            };
-            command.args(["--queue", &queues.join(",")]);
-            if let Some(once) = plan.once.as_ref().filter(|_| nth == 0 && !transacts) {
-                command.args(["--once", once]);
+                command.args(["--queue", &plan.queues_of(nth).join(",")]);
+                if nth == 0
+                    && let Some(once) = &plan.once
+                {
+                    command.args(["--once", once]);
+                }
             }
 
-            fleet.add(
-                name,
-                log,
-                command
-                    .stdin(Stdio::piped())
-                    .stdout(Stdio::null())
-                    .stderr(stderr),
-            )?;
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .stderr(stderr);
+            fleet.add(name, log, &mut command)?;
         }
         Ok(fleet)
     }

@@ -20,7 +20,7 @@ use packhorse_test_support::{log_tail, pause};
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::BufReader;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Number of sends and of deliveries that must be in flight when the kill timer starts and when it fires. It is a
@@ -144,51 +144,11 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     let begin = Instant::now();
     let dir = setup.dir.join("history");
     fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-    setup.settings.extend(plan.settings.iter().cloned());
-
-    let config = setup.dir.join("packhorse.toml");
-    let retention = if plan.retention {
-        retention::ADDRESS
-    } else {
-        ""
-    };
-    fs::write(&config, format!("address = [{ADDRESSES}{retention}]"))
-        .map_err(|e| format!("{}: {e}", config.display()))?;
-    setup
-        .environment
-        .push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
+    configure_broker(plan, &mut setup)?;
 
     let writer = HistoryWriter::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
     let canary = Canary::start(&setup.dir, plan.run)?;
-    let listeners: Vec<_> = (0..CLIENTS)
-        .map(|client| setup.address(plan.protocol(client)))
-        .collect();
-    let mut network = if plan.faults {
-        Some(Network::open(&listeners)?)
-    } else {
-        None
-    };
-
-    let to = |client: usize| {
-        network
-            .as_ref()
-            .map_or(listeners[client], |network| network.door(client))
-    };
-    let fleet = Fleet::start(plan, &setup, to)?;
-
-    if let Some(network) = &mut network {
-        let names = (0..CLIENTS)
-            .map(|client| fleet.name(client).to_owned())
-            .collect();
-        network.disturb(
-            &dir,
-            plan.run,
-            plan.seed ^ 0x6e65_7477,
-            names,
-            &setup.flow(),
-        )?;
-    }
-
+    let (fleet, network) = start_clients(plan, &setup, &dir)?;
     let mut run = Run {
         plan,
         retention: plan.retention.then(|| Retention::new(&setup, plan.run)),
@@ -212,48 +172,89 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
         run.outcome.broken.push(broken);
     }
     run.calm()?;
-    run.outcome.checkpoints = Checkpoints::read(&run.setup.data).newest;
 
-    let Run {
-        fleet,
-        canary,
-        mut outcome,
-        killed_at,
-        setup,
-        death,
-        ..
-    } = run;
-
+    let mut outcome = run.outcome;
+    outcome.checkpoints = Checkpoints::read(&run.setup.data).newest;
     // Kill any clients that are still running, so that their histories no longer change.
-    drop(fleet);
-    outcome.stalls = canary.end()?;
-    let log = fs::read(setup.log()).unwrap_or_default();
-    let log = String::from_utf8_lossy(&log);
-    let emptied = |line: &str| {
-        line.split_once("compaction emptied ")?
-            .1
-            .split(' ')
-            .next()?
-            .parse::<u64>()
-            .ok()
-    };
+    drop(run.fleet);
+    outcome.stalls = run.canary.end()?;
 
-    outcome.compacted = log.lines().filter_map(emptied).sum();
-    let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
-    if let Some(line) = log.lines().filter(bad).find(|line| !death.explains(line)) {
-        outcome
-            .broken
-            .push(format!("the broker's log says: {line}"));
-    }
-
+    read_broker_log(&run.setup, run.death, &mut outcome);
+    let histories = histories(&dir)?;
     judge(
         &mut outcome,
-        &histories(&dir)?,
-        &killed_at,
+        &histories,
+        &run.killed_at,
         &checker_options()?,
     )?;
     outcome.took = begin.elapsed();
     Ok(outcome)
+}
+
+/// Adds the plan's settings to `setup`, and writes the configuration file with the addresses.
+fn configure_broker(plan: &Plan, setup: &mut Setup) -> Result<(), String> {
+    setup.settings.extend(plan.settings.iter().cloned());
+
+    let config = setup.dir.join("packhorse.toml");
+    let retention = if plan.retention {
+        retention::ADDRESS
+    } else {
+        ""
+    };
+    fs::write(&config, format!("address = [{ADDRESSES}{retention}]"))
+        .map_err(|e| format!("{}: {e}", config.display()))?;
+
+    let variable = ("PACKHORSE_CONFIG".into(), config.display().to_string());
+    setup.environment.push(variable);
+    Ok(())
+}
+
+/// Starts the clients. If the plan has network faults, the clients connect through a proxy that injects them.
+fn start_clients(
+    plan: &Plan,
+    setup: &Setup,
+    history_dir: &Path,
+) -> Result<(Fleet, Option<Network>), String> {
+    let listeners: Vec<_> = (0..CLIENTS)
+        .map(|client| setup.address(plan.protocol(client)))
+        .collect();
+    if !plan.faults {
+        let fleet = Fleet::start(plan, setup, |client| listeners[client])?;
+        return Ok((fleet, None));
+    }
+
+    let mut network = Network::open(&listeners)?;
+    let fleet = Fleet::start(plan, setup, |client| network.door(client))?;
+
+    let names = (0..CLIENTS)
+        .map(|client| fleet.name(client).to_owned())
+        .collect();
+    let seed = plan.seed ^ 0x6e65_7477;
+    network.disturb(history_dir, plan.run, seed, names, &setup.flow())?;
+    Ok((fleet, Some(network)))
+}
+
+/// Counts the compacted segments in the broker's log, and reports the first error that `death` does not explain.
+fn read_broker_log(setup: &Setup, death: &dyn Death, outcome: &mut Outcome) {
+    let log = fs::read(setup.log()).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    outcome.compacted = log.lines().filter_map(emptied_segments).sum();
+
+    let is_error = |line: &str| line.contains(" ERROR ") || line.contains("assertion failed");
+    let unexplained = log
+        .lines()
+        .find(|line| is_error(line) && !death.explains(line));
+    if let Some(line) = unexplained {
+        outcome
+            .broken
+            .push(format!("the broker's log says: {line}"));
+    }
+}
+
+/// Returns the number in a log line that says `compaction emptied N …`.
+fn emptied_segments(line: &str) -> Option<u64> {
+    let (_, rest) = line.split_once("compaction emptied ")?;
+    rest.split(' ').next()?.parse().ok()
 }
 
 /// Reads the histories to count what was in flight and to run the checker.
@@ -314,19 +315,7 @@ impl Run<'_> {
                 _ => {}
             }
 
-            if let Some(retention) = &mut self.retention {
-                let queue = self.random.pick(&self.plan.queues);
-                if self.killed_at.len().is_multiple_of(2) {
-                    let lead = Duration::from_micros(self.random.number() % 20_000);
-                    let is_running = retention.begin_replay(queue, lead, &mut self.writer)?;
-                    self.outcome.amid_replays += u64::from(is_running);
-                } else {
-                    let queue = (self.random.below(2) == 0).then_some(queue.as_str());
-                    let retain_ms = *self.random.pick(&[0, 1, 20]);
-                    retention.shorten(queue, retain_ms, &mut self.writer)?;
-                }
-            }
-
+            self.disturb_retention()?;
             self.kill(broker)?;
             if self.random.below(5) == 0 {
                 self.kill_starting()?;
@@ -359,9 +348,30 @@ impl Run<'_> {
         self.writer.record(&Event::Broker { change })
     }
 
+    /// Before a kill, either begins a replay or shortens the retention, in turn.
+    fn disturb_retention(&mut self) -> Result<(), Broken> {
+        let Some(retention) = &mut self.retention else {
+            return Ok(());
+        };
+        let queue = self.random.pick(&self.plan.queues);
+
+        if self.killed_at.len().is_multiple_of(2) {
+            let lead = Duration::from_micros(self.random.number() % 20_000);
+            if retention.begin_replay(queue, lead, &mut self.writer)? {
+                self.outcome.amid_replays += 1;
+            }
+        } else {
+            let queue = (self.random.below(2) == 0).then_some(queue.as_str());
+            let retain_ms = *self.random.pick(&[0, 1, 20]);
+            retention.shorten(queue, retain_ms, &mut self.writer)?;
+        }
+        Ok(())
+    }
+
     fn start(&mut self) -> Result<Broker, Broken> {
         self.draw_shards();
-        let (begin, broker) = (Instant::now(), Broker::begin(&self.setup, self.death)?);
+        let begin = Instant::now();
+        let broker = Broker::begin(&self.setup, self.death)?;
         // A pause at a random point makes some starts much longer than others.
         let is_slow = !self.start_time.is_zero() && self.random.below(4) == 0;
         if is_slow {
@@ -448,7 +458,8 @@ impl Run<'_> {
         let time = Duration::from_millis(10 + self.random.number() % 250);
 
         // The broker is chosen as often as all clients together.
-        let target = if which < self.fleet.count() {
+        let is_client = which < self.fleet.count();
+        let target = if is_client {
             self.fleet.name(which).to_owned()
         } else {
             "broker".to_owned()
@@ -459,9 +470,12 @@ impl Run<'_> {
             start,
         };
 
-        let signal = |signal| match which < self.fleet.count() {
-            true => self.fleet.signal(which, signal),
-            false => broker.signal(signal),
+        let signal = |signal| {
+            if is_client {
+                self.fleet.signal(which, signal)
+            } else {
+                broker.signal(signal)
+            }
         };
         self.writer.record(&fault(true))?;
         signal(Signal::STOP);

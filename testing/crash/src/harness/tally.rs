@@ -82,6 +82,142 @@ struct Receiver {
     at_kills: Vec<(usize, u64, u64)>,
 }
 
+/// The state of the links while one history is read.
+#[derive(Default)]
+struct Links {
+    senders: BTreeMap<u32, Sender>,
+    receivers: BTreeMap<u32, Receiver>,
+}
+
+impl Links {
+    /// Remembers what is in flight on each link at this kill.
+    fn at_kill(&mut self, kill: usize) {
+        for sender in self.senders.values_mut() {
+            if sender.open > 0 {
+                sender.at_kills.push((kill, sender.open));
+            }
+        }
+        for receiver in self.receivers.values_mut() {
+            if receiver.open + receiver.asked > 0 {
+                receiver
+                    .at_kills
+                    .push((kill, receiver.open, receiver.asked));
+            }
+        }
+    }
+
+    fn sender(&mut self, producer: u32) -> &mut Sender {
+        self.senders.entry(producer).or_default()
+    }
+
+    fn receiver(&mut self, consumer: u32) -> &mut Receiver {
+        self.receivers.entry(consumer).or_default()
+    }
+
+    fn apply_to_senders(&mut self, event: &Event<'_>, tally: &mut Tally) {
+        match *event {
+            Event::Send {
+                message,
+                persistent,
+                size_bytes,
+                queue,
+                tx,
+                ..
+            } => {
+                let sender = self.sender(message.producer);
+                // Pre-settled messages never get an answer, and those of a transaction count with its commit.
+                if queue != ONCE && tx.is_none() {
+                    sender.open += 1;
+                }
+
+                if !persistent || tx.is_some() {
+                    sender.volatile.insert(message.sequence);
+                } else if size_bytes > LARGE_BYTES {
+                    sender.large.insert(message.sequence);
+                }
+            }
+            Event::SentOk { message } => {
+                let sender = self.sender(message.producer);
+                sender.answer(message.sequence);
+                sender.answered = true;
+
+                if !sender.volatile.remove(&message.sequence) {
+                    tally.confirmed_persistent += 1;
+                }
+                if sender.large.remove(&message.sequence) {
+                    tally.confirmed_large += 1;
+                }
+            }
+            Event::SentRejected { message, .. } => {
+                self.sender(message.producer).answer(message.sequence)
+            }
+            Event::SentUnknown { message } => {
+                let sender = self.sender(message.producer);
+                sender.answer(message.sequence);
+                sender.lost.insert(message.sequence);
+            }
+            _ => {}
+        }
+    }
+
+    fn apply_to_receivers(&mut self, event: &Event<'_>, tally: &mut Tally) {
+        match *event {
+            Event::Recv {
+                consumer,
+                redelivered,
+                ..
+            } => {
+                self.receiver(consumer).open += 1;
+                tally.redelivered += u64::from(redelivered);
+            }
+            Event::Ack {
+                consumer,
+                confirmed,
+                ..
+            } => {
+                let receiver = self.receiver(consumer);
+                if confirmed {
+                    receiver.asked = receiver.asked.saturating_sub(1);
+                    receiver.answered = true;
+                } else {
+                    receiver.open = receiver.open.saturating_sub(1);
+                    receiver.asked += 1;
+                }
+            }
+            Event::Release { consumer, .. }
+            | Event::Reject { consumer, .. }
+            | Event::Modified { consumer, .. } => {
+                let receiver = self.receiver(consumer);
+                receiver.open = receiver.open.saturating_sub(1);
+            }
+            Event::Detach { consumer, .. } => {
+                let receiver = self.receiver(consumer);
+                receiver.open = 0;
+                receiver.asked = 0;
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds what was in flight at each kill. Waiting for an answer counts only on links that ever got one.
+    fn add_in_flight(self, kills: &mut [InFlight]) {
+        for sender in self.senders.into_values().filter(|sender| sender.answered) {
+            for (kill, open) in sender.at_kills {
+                kills[kill].unconfirmed += open;
+            }
+        }
+
+        for receiver in self.receivers.into_values() {
+            for (kill, open, asked) in receiver.at_kills {
+                kills[kill].unacknowledged += open;
+                if receiver.answered {
+                    kills[kill].unacknowledged += asked;
+                }
+            }
+        }
+    }
+}
+
 /// The state of the transactions while one history is read.
 #[derive(Default)]
 struct Transactions {
@@ -190,6 +326,7 @@ impl Tally {
         Ok(tally)
     }
 
+    /// Adds the statistics of one history.
     fn add(
         &mut self,
         name: String,
@@ -200,118 +337,26 @@ impl Tally {
             return Ok(());
         };
 
-        let mut senders: BTreeMap<u32, Sender> = BTreeMap::new();
-        let mut receivers: BTreeMap<u32, Receiver> = BTreeMap::new();
+        let mut links = Links::default();
         let mut transactions = Transactions::default();
-        let mut next = 0;
-
+        let mut next_kill = 0;
         while source.advance()? {
-            while next < kills.len() && source.at_ns() > kills[next] {
-                senders
-                    .values_mut()
-                    .filter(|one| one.open > 0)
-                    .for_each(|one| one.at_kills.push((next, one.open)));
-                let receivers = receivers
-                    .values_mut()
-                    .filter(|one| one.open + one.asked > 0);
-                for one in receivers {
-                    one.at_kills.push((next, one.open, one.asked));
-                }
-                transactions.at_kill(next);
-                next += 1;
+            while next_kill < kills.len() && source.at_ns() > kills[next_kill] {
+                links.at_kill(next_kill);
+                transactions.at_kill(next_kill);
+                next_kill += 1;
             }
 
             let event = source.event()?;
             self.confirmed_persistent += transactions.take(&event, self);
-            match event {
-                Event::Send {
-                    message,
-                    persistent,
-                    size_bytes,
-                    queue,
-                    tx,
-                    ..
-                } => {
-                    let sender = senders.entry(message.producer).or_default();
-                    // Pre-settled messages never get an answer, and those of a transaction count with its commit.
-                    sender.open += u64::from(queue != ONCE && tx.is_none());
-                    if !persistent || tx.is_some() {
-                        sender.volatile.insert(message.sequence);
-                    } else if size_bytes > LARGE_BYTES {
-                        sender.large.insert(message.sequence);
-                    }
-                }
-                Event::SentOk { message } => {
-                    let sender = senders.entry(message.producer).or_default();
-                    sender.answer(message.sequence);
-                    sender.answered = true;
-                    self.confirmed_persistent +=
-                        u64::from(!sender.volatile.remove(&message.sequence));
-                    self.confirmed_large += u64::from(sender.large.remove(&message.sequence));
-                }
-                Event::SentRejected { message, .. } => {
-                    senders
-                        .entry(message.producer)
-                        .or_default()
-                        .answer(message.sequence);
-                }
-                Event::SentUnknown { message } => {
-                    let sender = senders.entry(message.producer).or_default();
-                    sender.answer(message.sequence);
-                    sender.lost.insert(message.sequence);
-                }
-                Event::Recv {
-                    consumer,
-                    redelivered,
-                    ..
-                } => {
-                    receivers.entry(consumer).or_default().open += 1;
-                    self.redelivered += u64::from(redelivered);
-                }
-                Event::Ack {
-                    consumer,
-                    confirmed,
-                    ..
-                } => {
-                    let receiver = receivers.entry(consumer).or_default();
-                    if confirmed {
-                        receiver.asked = receiver.asked.saturating_sub(1);
-                        receiver.answered = true;
-                    } else {
-                        receiver.open = receiver.open.saturating_sub(1);
-                        receiver.asked += 1;
-                    }
-                }
-                Event::Release { consumer, .. }
-                | Event::Reject { consumer, .. }
-                | Event::Modified { consumer, .. } => {
-                    let receiver = receivers.entry(consumer).or_default();
-                    receiver.open = receiver.open.saturating_sub(1);
-                }
-                Event::Detach { consumer, .. } => {
-                    let receiver = receivers.entry(consumer).or_default();
-                    receiver.open = 0;
-                    receiver.asked = 0;
-                }
-                _ => {}
-            }
+            links.apply_to_senders(&event, self);
+            links.apply_to_receivers(&event, self);
         }
 
-        for sender in senders.into_values().filter(|sender| sender.answered) {
-            for (kill, open) in sender.at_kills.iter() {
-                self.kills[*kill].unconfirmed += open;
-            }
-        }
-
+        links.add_in_flight(&mut self.kills);
         for (kill, deciding, in_doubt) in transactions.at_kills {
             self.kills[kill].deciding += deciding;
             self.kills[kill].in_doubt += in_doubt;
-        }
-
-        for receiver in receivers.into_values() {
-            for (kill, open, asked) in receiver.at_kills {
-                self.kills[kill].unacknowledged += open + if receiver.answered { asked } else { 0 };
-            }
         }
         Ok(())
     }

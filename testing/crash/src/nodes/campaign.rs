@@ -118,47 +118,44 @@ impl Campaign {
         let nodes = start_nodes(dir, plan);
         nodes.iter().for_each(Node::await_ready);
 
+        // Each entry is a node and a queue. A direct queue is consumed on the node after its producer's.
         let mut sources = vec![(0, LARGE)];
         let mut sinks = vec![(1, LARGE)];
-        sources.extend((0..plan.nodes).zip(DIRECT));
-        sinks.extend((1..plan.nodes).chain([0]).zip(DIRECT));
-
-        if plan.topology == Topology::Cluster {
-            sources.extend(
-                (0..plan.nodes)
-                    .map(|node| (node, ROAMING))
-                    .chain([(0, SHARED)]),
-            );
-            sinks.extend(
-                (1..plan.nodes)
-                    .map(|node| (node, SHARED))
-                    .chain([(0, ROAMING)]),
-            );
+        for (node, queue) in (0..plan.nodes).zip(DIRECT) {
+            sources.push((node, queue));
+            sinks.push(((node + 1) % plan.nodes, queue));
         }
 
-        let producers = sources.into_iter().zip(1u8..).map(|((node, queue), id)| {
+        if plan.topology == Topology::Cluster {
+            sources.extend((0..plan.nodes).map(|node| (node, ROAMING)));
+            sources.push((0, SHARED));
+            sinks.extend((1..plan.nodes).map(|node| (node, SHARED)));
+            sinks.push((0, ROAMING));
+        }
+
+        let mut producers = Vec::new();
+        for ((node, queue), id) in sources.into_iter().zip(1u8..) {
             let size = if queue == LARGE {
                 1_200_000
             } else {
                 100 * usize::from(id)
             };
-            let again = Again::ByNumbers(Numbering::new([id; 16]));
-            (
-                node,
-                Producer {
-                    most: 0,
-                    again,
-                    ..Producer::new(id.into(), queue, 200, size)
-                },
-            )
-        });
+            let producer = Producer {
+                most: 0,
+                again: Again::ByNumbers(Numbering::new([id; 16])),
+                ..Producer::new(id.into(), queue, 200, size)
+            };
+            producers.push((node, producer));
+        }
+
+        let mut consumers = Vec::new();
+        for (node, queue) in sinks {
+            consumers.push(nodes[node].consume(Consumer::new(queue, CREDIT)));
+        }
 
         Campaign {
-            producers: producers.collect(),
-            consumers: sinks
-                .iter()
-                .map(|&(node, queue)| nodes[node].consume(Consumer::new(queue, CREDIT)))
-                .collect(),
+            producers,
+            consumers,
             nodes,
             stopped: Vec::new(),
             faults: Vec::new(),
@@ -282,15 +279,14 @@ impl Campaign {
             ..
         } = self;
         stopped.extend(consumers.into_iter().map(Running::stop));
-        for node in nodes.iter() {
+        for node in &nodes {
             node.proxy.calm();
         }
 
-        for (kind, _) in faults
-            .iter()
-            .filter(|(_, felt)| felt.try_recv().is_ok_and(|felt| felt.done))
-        {
-            figures.fault(kind.name());
+        for (kind, result) in &faults {
+            if result.try_recv().is_ok_and(|felt| felt.done) {
+                figures.fault(kind.name());
+            }
         }
 
         for queue in DIRECT.into_iter().chain([LARGE, SHARED, ROAMING]) {

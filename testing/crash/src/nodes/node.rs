@@ -167,11 +167,11 @@ impl Node {
                 .env("PACKHORSE_AMQP", broker.amqp().to_string());
         }
 
-        command.envs(
-            self.login
-                .iter()
-                .flat_map(|login| [("PACKHORSE_USER", login.0), ("PACKHORSE_PASSWORD", login.1)]),
-        );
+        if let Some((user, password)) = self.login {
+            command
+                .env("PACKHORSE_USER", user)
+                .env("PACKHORSE_PASSWORD", password);
+        }
         command.output().expect("the binary can be run")
     }
 

@@ -303,8 +303,14 @@ impl Layer {
     /// Returns what a cut could undo now: the numbers of writes, of their bytes, and of directory changes.
     pub fn unsynced(&self) -> (usize, usize, usize) {
         let state = self.shared.lock();
-        let files = state.tree.files().map(content::Content::unsynced);
-        let (writes, bytes) = files.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1));
+
+        let mut writes = 0;
+        let mut bytes = 0;
+        for file in state.tree.files() {
+            let (file_writes, file_bytes) = file.unsynced();
+            writes += file_writes;
+            bytes += file_bytes;
+        }
         (writes, bytes, state.tree.unsynced())
     }
 }

@@ -206,23 +206,29 @@ impl Tree {
 
     /// Renames a file, replacing the target if it exists.
     pub(crate) fn rename(&mut self, from: (Node, &[u8]), to: (Node, &[u8])) -> Result<(), Refused> {
-        let node = self.lookup(from.0, from.1)?;
-        if self.folder(to.0)?.live.get(to.1) == Some(&node) {
+        let (old_folder, old_name) = from;
+        let (new_folder, new_name) = to;
+
+        let node = self.lookup(old_folder, old_name)?;
+        if self.folder(new_folder)?.live.get(new_name) == Some(&node) {
             return Ok(());
         }
-
+        // Only files can be renamed.
         self.file(node)?;
-        self.folder(from.0)?.live.remove(from.1);
-        self.folder(to.0)?.live.insert(to.1.to_vec(), node);
-        self.item_mut(node)?.path = self.path(to.0, to.1);
+
+        self.folder(old_folder)?.live.remove(old_name);
+        self.folder(new_folder)?
+            .live
+            .insert(new_name.to_vec(), node);
+        self.item_mut(node)?.path = self.path(new_folder, new_name);
 
         let kind = Kind::Rename {
-            folder: from.0,
-            name: from.1.to_vec(),
+            folder: old_folder,
+            name: old_name.to_vec(),
         };
         self.pending.push(Change {
-            folder: to.0,
-            name: to.1.to_vec(),
+            folder: new_folder,
+            name: new_name.to_vec(),
             node,
             kind,
         });

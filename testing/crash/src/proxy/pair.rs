@@ -253,108 +253,137 @@ impl Pair {
         newer: bool,
     ) -> Option<ActiveFault> {
         let Fault { kind, rude, .. } = active.fault;
-        let late = now >= active.until;
-        let felt = |done, bytes| Felt { done, bytes };
-        let end = match (kind, active.stage) {
-            (Kind::Cut(way), _) if self.limited(way).at_limit() => {
+        let is_connected = self.client.is_some() || self.broker.is_some();
+
+        let result = match kind {
+            Kind::Cut(way) if self.limited(way).at_limit() => {
                 let bytes = self.limited(way).written;
                 self.cut(way, rude, now);
-                felt(true, bytes)
+                Some(Felt { done: true, bytes })
             }
-            (Kind::OldAlive, Stage::Gathers) if late => {
+            Kind::OldAlive => self.advance_old_alive(&mut active, now, newer),
+            _ if now < active.until && is_connected => None,
+            _ => Some(self.end_timed_fault(kind, rude)),
+        };
+
+        let Some(felt) = result else {
+            return Some(active);
+        };
+        let _ = active.reply.send(felt);
+        None
+    }
+
+    /// Advances the stages of `OldAlive`, and returns its result once it is over. `newer` says that the client has
+    /// connected again.
+    fn advance_old_alive(
+        &mut self,
+        active: &mut ActiveFault,
+        now: u64,
+        newer: bool,
+    ) -> Option<Felt> {
+        let is_late = now >= active.until;
+
+        match active.stage {
+            Stage::Gathers if is_late => {
                 // Collect everything that the client has sent so far. It receives nothing more.
                 if let Some(client) = &self.client {
                     self.up.read(client, now);
                 }
-
                 if self.up.held() == 0 || self.client.is_none() {
                     self.up.set_free();
-                    felt(false, 0)
-                } else {
-                    // A plain close is graceful, unless unread input turns it into a reset.
-                    if rude {
-                        reset(&mut self.client)
-                    } else {
-                        self.client = None
-                    }
-                    self.up.source = Source::Ended;
-                    self.down.flow = Flow::Dropped;
-                    active.until = now + active.fault.time.as_nanos() as u64;
-                    active.stage = Stage::Waits;
-                    return Some(active);
+                    return Some(Felt::default());
                 }
-            }
-            (Kind::OldAlive, Stage::Waits) if newer || late => {
-                if !newer {
-                    self.abort();
-                    felt(false, 0)
+
+                // A plain close is graceful, unless unread input turns it into a reset.
+                if active.fault.rude {
+                    reset(&mut self.client);
                 } else {
-                    let before = self.up.written;
-                    self.up.flow = Flow::Free;
-                    active.until = now + CLOSE_TIMEOUT_NS;
-                    active.stage = Stage::Releases { before };
-                    self.carry(now);
-                    return Some(active);
+                    self.client = None;
                 }
+                self.up.source = Source::Ended;
+                self.down.flow = Flow::Dropped;
+
+                active.until = now + active.fault.time.as_nanos() as u64;
+                active.stage = Stage::Waits;
+                None
             }
-            (Kind::OldAlive, Stage::Releases { before }) if late || self.up.is_done() => {
+            Stage::Waits if newer => {
+                self.up.flow = Flow::Free;
+                active.until = now + CLOSE_TIMEOUT_NS;
+                active.stage = Stage::Releases {
+                    before: self.up.written,
+                };
+                self.carry(now);
+                None
+            }
+            Stage::Waits if is_late => {
+                self.abort();
+                Some(Felt::default())
+            }
+            Stage::Releases { before } if is_late || self.up.is_done() => {
                 let bytes = self.up.written - before;
                 // Otherwise `end_if_done` closes the connection.
-                if late {
-                    self.abort()
+                if is_late {
+                    self.abort();
                 }
-                felt(bytes > 0, bytes)
+                Some(Felt {
+                    done: bytes > 0,
+                    bytes,
+                })
             }
-            (Kind::OldAlive, _) => return Some(active),
-            _ if !late && (self.client.is_some() || self.broker.is_some()) => return Some(active),
-            (Kind::Blackhole(way), _) => {
+            _ => None,
+        }
+    }
+
+    /// Ends a fault whose time is up or whose connection is gone, and returns what it did.
+    fn end_timed_fault(&mut self, kind: Kind, rude: bool) -> Felt {
+        match kind {
+            Kind::Blackhole(way) => {
                 let bytes = self.withheld(way);
                 if rude {
-                    self.abort()
+                    self.abort();
                 } else {
-                    self.pipe(way).set_free()
+                    self.pipe(way).set_free();
                 }
-                felt(bytes > 0, bytes)
+                Felt {
+                    done: bytes > 0,
+                    bytes,
+                }
             }
-            (Kind::Reset, _) => {
-                let bytes = self.withheld(Way::ToBroker) + self.withheld(Way::ToClient);
-                self.abort();
-                felt(true, bytes)
-            }
-            (Kind::HalfOpenClient | Kind::HalfOpenBroker, _) => {
-                let way = if kind == Kind::HalfOpenClient {
-                    Way::ToBroker
-                } else {
-                    Way::ToClient
-                };
-                let bytes = self.withheld(way);
-                self.abort();
-                felt(true, bytes)
-            }
-            (Kind::OneByte | Kind::Delay, _) => {
+            Kind::Reset => self.abort_withholding(&[Way::ToBroker, Way::ToClient]),
+            Kind::HalfOpenClient => self.abort_withholding(&[Way::ToBroker]),
+            Kind::HalfOpenBroker => self.abort_withholding(&[Way::ToClient]),
+            Kind::OneByte | Kind::Delay => {
                 let bytes = self.up.slowed + self.down.slowed;
+                let least = if kind == Kind::OneByte {
+                    MIN_SINGLE_BYTES
+                } else {
+                    1
+                };
                 self.up.set_free();
                 self.down.set_free();
-                felt(
-                    bytes
-                        >= if kind == Kind::OneByte {
-                            MIN_SINGLE_BYTES
-                        } else {
-                            1
-                        },
+                Felt {
+                    done: bytes >= least,
                     bytes,
-                )
+                }
             }
-            (Kind::Cut(_), _) => {
+            // The connection did not reach the offset of the cut.
+            Kind::Cut(_) => {
                 self.up.set_free();
                 self.down.set_free();
                 self.up.limit = None;
                 self.down.limit = None;
-                felt(false, 0)
+                Felt::default()
             }
-        };
-        let _ = active.reply.send(end);
-        None
+            Kind::OldAlive => unreachable!("it ends in `advance_old_alive`"),
+        }
+    }
+
+    /// Aborts the connection, and reports the bytes that were withheld in these directions.
+    fn abort_withholding(&mut self, ways: &[Way]) -> Felt {
+        let bytes = ways.iter().map(|way| self.withheld(*way)).sum();
+        self.abort();
+        Felt { done: true, bytes }
     }
 
     /// Returns the bytes of one direction that have reached the proxy and have not been forwarded.

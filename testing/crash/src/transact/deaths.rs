@@ -27,6 +27,8 @@ const SETTINGS: [&str; 4] = [
 ];
 /// Timeout for a branch whose connection stays open but silent. No other connection can end the work in such a branch.
 const TIMEOUT_MS: u64 = 1_500;
+/// The XA return code for an unknown branch.
+const XAER_NOTA: i32 = -4;
 /// Maximum wait for such a branch to time out.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -416,66 +418,83 @@ impl Deaths {
         let wrong = self.bench.ledger.judge(&listed);
         expect("recover", &wrong, wrong.is_empty())?;
 
-        let is_listed = listed.contains(&branch.name);
-        let happened = match (branch.heuristic, self.bench.ledger.heard(&branch.name)) {
-            (Some(commits), _) => {
-                // A heuristically completed branch is listed until it is forgotten.
-                expect(
-                    "listed before the forget",
-                    is_listed,
-                    is_listed || cell.when != When::Before,
-                )?;
-                expect(
-                    "listed after it",
-                    is_listed,
-                    !is_listed || cell.when != When::After,
-                )?;
-
-                let decision = branch.decision.unwrap_or(false);
-                if is_listed {
-                    let code = self
-                        .bench
-                        .ledger
-                        .decide(&mut manager, &branch.name, decision)
-                        .map_err(describe)?;
-                    // The forget that was sent before the failure may have arrived only now.
-                    let late = cell.when == When::During && code == -4;
-                    expect(
-                        "what the manager hears again",
-                        code,
-                        late || code == heuristic(commits),
-                    )?;
-                }
-
-                let code = manager.forget(&branch.name).map_err(describe)?;
-                expect(
-                    "forget",
-                    code,
-                    code == 0 || (code == -4 && cell.when != When::Before),
-                )?;
+        let happened = match branch.heuristic {
+            Some(commits) => {
+                let is_listed = listed.contains(&branch.name);
+                self.forget_heuristic(&mut manager, branch, cell, is_listed, commits)?;
                 commits
             }
-            (None, Some(Heard::Decided(commits))) => {
-                let code = self
-                    .bench
-                    .ledger
-                    .decide(&mut manager, &branch.name, commits)
-                    .map_err(describe)?;
-                expect("the same decision again", code, code == 0)?;
-                commits
-            }
-            (None, _) => {
-                let decision = branch.decision.unwrap_or(false);
-                let code = self.decide(&mut manager, branch, decision)?;
-                let fine = code == 0 || (!decision && matches!(code, -4 | 100..=107));
-                expect(&format!("the decision (commit: {decision})"), code, fine)?;
-                decision
-            }
+            None => self.complete(&mut manager, branch)?,
         };
+        let outcome = if happened { "committed" } else { "rolled back" };
+        self.figures.count(outcome, 1);
 
-        self.figures
-            .count(if happened { "committed" } else { "rolled back" }, 1);
-        drop((silent, manager));
+        drop(silent);
+        drop(manager);
+        self.await_idle_queues();
+        self.bench.nothing_in_doubt();
+        self.check_queues(branch, happened)
+    }
+
+    /// Checks that a heuristically completed branch is listed until it is forgotten, and forgets it.
+    fn forget_heuristic(
+        &mut self,
+        manager: &mut Manager,
+        branch: &Branch,
+        cell: Cell,
+        is_listed: bool,
+        commits: bool,
+    ) -> Result<(), String> {
+        match cell.when {
+            When::Before => expect("listed before the forget", is_listed, is_listed)?,
+            When::After => expect("listed after it", is_listed, !is_listed)?,
+            When::During => {}
+        }
+
+        if is_listed {
+            let decision = branch.decision.unwrap_or(false);
+            let code = self
+                .bench
+                .ledger
+                .decide(manager, &branch.name, decision)
+                .map_err(describe)?;
+            // The forget that was sent before the failure may have arrived only now.
+            let was_forgotten_late = cell.when == When::During && code == XAER_NOTA;
+            let is_expected = was_forgotten_late || code == heuristic(commits);
+            expect("what the manager hears again", code, is_expected)?;
+        }
+
+        let code = manager.forget(&branch.name).map_err(describe)?;
+        let was_forgotten = code == XAER_NOTA && cell.when != When::Before;
+        expect("forget", code, code == 0 || was_forgotten)
+    }
+
+    /// Sends the manager's decision, or repeats the one that was confirmed. Returns whether the branch has committed.
+    fn complete(&mut self, manager: &mut Manager, branch: &Branch) -> Result<bool, String> {
+        if let Some(Heard::Decided(commits)) = self.bench.ledger.heard(&branch.name) {
+            let code = self
+                .bench
+                .ledger
+                .decide(manager, &branch.name, commits)
+                .map_err(describe)?;
+            expect("the same decision again", code, code == 0)?;
+            return Ok(commits);
+        }
+
+        let decision = branch.decision.unwrap_or(false);
+        let code = self.decide(manager, branch, decision)?;
+        // The codes from 100 to 107 say why the broker has rolled the branch back.
+        let was_rolled_back = matches!(code, XAER_NOTA | 100..=107);
+        let is_expected = code == 0 || (!decision && was_rolled_back);
+        expect(
+            &format!("the decision (commit: {decision})"),
+            code,
+            is_expected,
+        )?;
+        Ok(decision)
+    }
+
+    fn await_idle_queues(&mut self) {
         self.bench
             .broker()
             .until("the queues are at rest", |broker| {
@@ -485,18 +504,22 @@ impl Deaths {
                     count("depth") == count("ready") && count("staged") == 0
                 })
             });
-        self.bench.nothing_in_doubt();
+    }
 
+    /// Checks that the branch's message is in the output queue if the branch has committed, and else in the input queue.
+    fn check_queues(&mut self, branch: &Branch, happened: bool) -> Result<(), String> {
         let mut taker = self.bench.client("taker");
-        for (queue, there) in [(IN, !happened), (OUT, happened)] {
+
+        for (queue, has_message) in [(IN, !happened), (OUT, happened)] {
             let taken = taker.take(queue).map_err(describe)?;
             let numbers: Vec<u64> = taken.iter().map(|(number, _)| *number).collect();
-            let expected = if there { vec![branch.number] } else { vec![] };
-            expect(
-                &format!("{queue} (it happened: {happened})"),
-                &numbers,
-                numbers == expected,
-            )?;
+            let expected = if has_message {
+                vec![branch.number]
+            } else {
+                vec![]
+            };
+            let what = format!("{queue} (it happened: {happened})");
+            expect(&what, &numbers, numbers == expected)?;
         }
         Ok(())
     }

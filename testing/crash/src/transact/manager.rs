@@ -100,7 +100,9 @@ impl Inbox {
             Event::Answer { link, said } => {
                 let token = self.asked.entry(link).or_default().pop_front();
                 let answer = self.read(said);
-                self.answers.extend(token.zip(Some(answer)));
+                if let Some(token) = token {
+                    self.answers.insert(token, answer);
+                }
             }
             Event::Delivered(delivery) => {
                 let (_, number) = books::read_body(delivery.body()).map_err(Broken::Refused)?;
@@ -111,8 +113,12 @@ impl Inbox {
                     deliveries: delivery.count,
                 });
             }
-            Event::Drained { link } => drop(self.drained.insert(link)),
-            Event::Confirmed { delivery, .. } => drop(self.settled.insert(delivery)),
+            Event::Drained { link } => {
+                self.drained.insert(link);
+            }
+            Event::Confirmed { delivery, .. } => {
+                self.settled.insert(delivery);
+            }
             Event::LinkEnded { link, error } => {
                 return Err(Broken::Refused(format!("link {link}: {error:?}")));
             }

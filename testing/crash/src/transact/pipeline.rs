@@ -48,16 +48,16 @@ impl Log {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
             read => read.map_err(|e| format!("{}: {e}", self.0.display()))?,
         };
-        let line = |line: &str| {
+
+        let parse = |line: &str| {
             let mut words = line.split(' ');
             let branch = words.next()?.to_owned();
-            Some((
-                branch,
-                (words.next()?.parse().ok()?, words.next()?.parse().ok()?),
-            ))
+            let number = words.next()?.parse().ok()?;
+            let commit = words.next()?.parse().ok()?;
+            Some((branch, (number, commit)))
         };
         text.lines()
-            .map(|text| line(text).ok_or_else(|| format!("the log has the line {text:?}")))
+            .map(|line| parse(line).ok_or_else(|| format!("the log has the line {line:?}")))
             .collect()
     }
 }

@@ -151,26 +151,17 @@ impl Run<'_> {
         let mut command = Command::new(&self.plan.program);
         command
             .arg("worker")
-            .args(["--role", &format!("{role:?}").to_lowercase()]);
-        command.args(["--number", &number.to_string(), "--life", &life.to_string()]);
-        command.args([
-            "--to",
-            &self.setup.amqp.to_string(),
-            "--run",
-            &self.run.to_string(),
-        ]);
-        command.args([
-            "--seed",
-            &self.random.number().to_string(),
-            "--origins",
-            &self.plan.messages.to_string(),
-        ]);
-        command
+            .args(["--role", &format!("{role:?}").to_lowercase()])
+            .args(["--number", &number.to_string()])
+            .args(["--life", &life.to_string()])
+            .args(["--to", &self.setup.amqp.to_string()])
+            .args(["--run", &self.run.to_string()])
+            .args(["--seed", &self.random.number().to_string()])
+            .args(["--origins", &self.plan.messages.to_string()])
             .arg("--history")
             .arg(history)
             .arg("--book")
-            .arg(self.plan.dir.join(format!("{name}.book")));
-        command
+            .arg(self.plan.dir.join(format!("{name}.book")))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(stderr);
@@ -307,46 +298,10 @@ impl Run<'_> {
         &mut self,
         mut broker: Broker,
     ) -> Result<std::collections::HashMap<u64, u32>, String> {
-        for worker in &mut self.workers[1..] {
-            let stdin = worker
-                .child
-                .stdin
-                .as_mut()
-                .ok_or("a worker's input is not piped")?;
-            let written = stdin
-                .write_all(format!("{}\n", Order::End.word()).as_bytes())
-                .and_then(|()| stdin.flush());
-            written.map_err(|e| format!("a worker takes no orders: {e}"))?;
-        }
-
-        let until = Instant::now() + TIMEOUT;
-        for index in 1..self.workers.len() {
-            loop {
-                match self.workers[index].child.try_wait() {
-                    Ok(Some(status)) if status.success() => break,
-                    Ok(None) if Instant::now() < until => pause(Duration::from_millis(2)),
-                    other => return Err(format!("a transformer does not end in order: {other:?}")),
-                }
-            }
-        }
+        self.end_transformers()?;
 
         // All committed messages must become visible, and must survive one more kill.
-        let until = Instant::now() + APPLIED;
-        loop {
-            // Dead letters are reported below; do not wait for them here.
-            let out = self.depth(&broker, OUT)? + self.depth(&broker, dead_letters::NAME)?;
-            if out == self.plan.messages {
-                break;
-            }
-            if Instant::now() > until {
-                self.figures
-                    .found
-                    .push(format!("{out} messages are in {OUT} before the last kill"));
-                break;
-            }
-            pause(Duration::from_millis(2));
-        }
-
+        self.await_output(&broker)?;
         self.writer.record(&Event::Broker {
             change: BrokerChange::Kill,
         })?;
@@ -356,31 +311,7 @@ impl Run<'_> {
 
         let depth = self.depth(&broker, OUT)?;
         let origins = sink::take(self.setup.amqp, self.run, SINK, depth, &mut self.writer)?;
-        for queue in [IN, OUT] {
-            let at = now_ns();
-            match self.depth(&broker, queue)? {
-                0 => self.writer.put(at, &Event::Drained { queue })?,
-                left => self
-                    .figures
-                    .found
-                    .push(format!("{left} messages are left in {queue}")),
-            }
-        }
-
-        let dead = dead_letters::read(
-            dead_letters::NAME,
-            self.setup.amqp,
-            &broker,
-            self.run,
-            &mut self.writer,
-            TIMEOUT,
-        )?;
-
-        for letter in dead {
-            self.figures
-                .found
-                .push(format!("a healthy message was dead-lettered: {letter:?}"));
-        }
+        self.check_nothing_is_left(&broker)?;
 
         self.writer.record(&Event::Broker {
             change: BrokerChange::Exit(None),
@@ -394,6 +325,82 @@ impl Run<'_> {
 
         self.writer.record(&Event::End)?;
         Ok(origins)
+    }
+
+    /// Tells the transformers to exit, and waits until they have.
+    fn end_transformers(&mut self) -> Result<(), String> {
+        let order = format!("{}\n", Order::End.word());
+        for worker in &mut self.workers[1..] {
+            let stdin = worker
+                .child
+                .stdin
+                .as_mut()
+                .ok_or("a worker's input is not piped")?;
+            let written = stdin
+                .write_all(order.as_bytes())
+                .and_then(|()| stdin.flush());
+            written.map_err(|e| format!("a worker takes no orders: {e}"))?;
+        }
+
+        let until = Instant::now() + TIMEOUT;
+        for worker in &mut self.workers[1..] {
+            loop {
+                match worker.child.try_wait() {
+                    Ok(Some(status)) if status.success() => break,
+                    Ok(None) if Instant::now() < until => pause(Duration::from_millis(2)),
+                    other => return Err(format!("a transformer does not end in order: {other:?}")),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every message has reached the output queue. Records a violation if that takes too long.
+    fn await_output(&mut self, broker: &Broker) -> Result<(), String> {
+        let until = Instant::now() + APPLIED;
+        loop {
+            // Dead letters will never arrive, and are reported separately.
+            let out = self.depth(broker, OUT)? + self.depth(broker, dead_letters::NAME)?;
+            if out == self.plan.messages {
+                return Ok(());
+            }
+
+            if Instant::now() > until {
+                let what = format!("{out} messages are in {OUT} before the last kill");
+                self.figures.found.push(what);
+                return Ok(());
+            }
+            pause(Duration::from_millis(2));
+        }
+    }
+
+    /// Records a violation for any message that is still queued or was dead-lettered.
+    fn check_nothing_is_left(&mut self, broker: &Broker) -> Result<(), String> {
+        for queue in [IN, OUT] {
+            let at = now_ns();
+            match self.depth(broker, queue)? {
+                0 => self.writer.put(at, &Event::Drained { queue })?,
+                left => self
+                    .figures
+                    .found
+                    .push(format!("{left} messages are left in {queue}")),
+            }
+        }
+
+        let dead = dead_letters::read(
+            dead_letters::NAME,
+            self.setup.amqp,
+            broker,
+            self.run,
+            &mut self.writer,
+            TIMEOUT,
+        )?;
+        for letter in dead {
+            self.figures
+                .found
+                .push(format!("a healthy message was dead-lettered: {letter:?}"));
+        }
+        Ok(())
     }
 
     /// Checks that each origin was received exactly once.
@@ -424,18 +431,12 @@ impl Run<'_> {
             self.tally(path)?;
         }
 
-        let sources = files.iter().map(|path| {
-            let name = path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-            File::open(path).map(|file| (name, BufReader::with_capacity(1 << 16, file)))
-        });
-
-        let sources = sources
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| format!("cannot read a history: {e}"))?;
+        let mut sources = Vec::new();
+        for path in &files {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let file = File::open(path).map_err(|e| format!("cannot read a history: {e}"))?;
+            sources.push((name.into_owned(), BufReader::with_capacity(1 << 16, file)));
+        }
         let report: Report = check_files(sources, &checker_options()?)
             .map_err(|e| format!("not to be judged: {e}"))?;
         for violation in report.violations().iter().take(10) {
@@ -465,29 +466,25 @@ impl Run<'_> {
     fn tally(&mut self, path: &std::path::Path) -> Result<(), String> {
         let name = path.display().to_string();
         let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;
-        let mut counts = [0; 3];
-        let read = || -> Result<(), packhorse_history::HistoryError> {
-            let Some(mut source) = Source::open(name.clone(), BufReader::new(file))? else {
-                return Ok(());
-            };
-            while source.advance()? {
-                match source.event()? {
-                    Event::CommitOk { .. } => counts[0] += 1,
-                    Event::RollbackOk { .. } => counts[1] += 1,
-                    Event::CommitUnknown { .. } => counts[2] += 1,
+        let describe = |error: packhorse_history::HistoryError| error.to_string();
+
+        let mut committed = 0;
+        let mut rolled_back = 0;
+        let mut unanswered = 0;
+        if let Some(mut source) = Source::open(name, BufReader::new(file)).map_err(describe)? {
+            while source.advance().map_err(describe)? {
+                match source.event().map_err(describe)? {
+                    Event::CommitOk { .. } => committed += 1,
+                    Event::RollbackOk { .. } => rolled_back += 1,
+                    Event::CommitUnknown { .. } => unanswered += 1,
                     _ => {}
                 }
             }
-            Ok(())
-        };
-
-        read().map_err(|e| e.to_string())?;
-        for (what, count) in ["committed", "rolled back", "commits without an answer"]
-            .iter()
-            .zip(counts)
-        {
-            self.figures.count(what, count);
         }
+
+        self.figures.count("committed", committed);
+        self.figures.count("rolled back", rolled_back);
+        self.figures.count("commits without an answer", unanswered);
         Ok(())
     }
 }

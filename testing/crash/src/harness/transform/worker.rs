@@ -464,16 +464,17 @@ impl Worker<'_> {
         origins: &[u64],
         took: Option<(LinkId, &[Got])>,
     ) -> Result<(), End> {
-        let tx = (!origins.is_empty()).then(|| self.tx_number());
-        if let Some(tx) = tx {
-            self.writer.put(
-                now_ns(),
-                &Event::TxBegin {
-                    tx,
-                    xid: None,
-                    broker: None,
-                },
-            )?;
+        // An empty transaction is not recorded in the history, so it has no number.
+        let mut tx = None;
+        if !origins.is_empty() {
+            let number = self.tx_number();
+            let begin = Event::TxBegin {
+                tx: number,
+                xid: None,
+                broker: None,
+            };
+            self.writer.put(now_ns(), &begin)?;
+            tx = Some(number);
         }
 
         let txn = match self.ask(open, &Request::Declare)? {
@@ -481,24 +482,23 @@ impl Worker<'_> {
             reply => return Err(End::Failed(format!("{reply:?} to a declare"))),
         };
 
-        if let (Some((link, all)), Some(consumer)) = (took, self.consumer) {
-            for got in all {
-                self.writer.put(
-                    now_ns(),
-                    &Event::Ack {
-                        message: got.message,
-                        consumer,
-                        confirmed: false,
-                        tx,
-                    },
-                )?;
-                open.wire
-                    .client
+        if let Some((link, deliveries)) = took
+            && let Some(consumer) = self.consumer
+        {
+            for got in deliveries {
+                let ack = Event::Ack {
+                    message: got.message,
+                    consumer,
+                    confirmed: false,
+                    tx,
+                };
+                self.writer.put(now_ns(), &ack)?;
+                let client = &mut open.wire.client;
+                client
                     .settle_in(&txn, link, got.delivery, Verdict::Accept)
                     .map_err(misuse)?;
             }
         }
-
         for origin in origins {
             self.send(open, &txn, tx, *origin)?;
         }
@@ -506,39 +506,43 @@ impl Worker<'_> {
         if let Some(tx) = tx
             && self.random.below(ROLLBACK_ONE_IN) == 0
         {
-            let reply = self.ask(
-                open,
-                &Request::Discharge(Discharge {
-                    txn_id: &txn,
-                    fail: true,
-                }),
-            )?;
-            if reply != Reply::Accepted {
-                return Err(End::Failed(format!("{reply:?} to a rollback")));
-            }
-            self.writer.put(now_ns(), &Event::RollbackOk { tx })?;
-            return Ok(());
+            return self.roll_back(open, &txn, tx);
+        }
+        let next_origin = origins.last().map_or(self.book.origins(), |last| last + 1);
+        self.commit(open, &txn, tx, next_origin)
+    }
+
+    fn roll_back(&mut self, open: &mut Open, txn_id: &[u8], tx: u64) -> Result<(), End> {
+        let request = Request::Discharge(Discharge { txn_id, fail: true });
+        let reply = self.ask(open, &request)?;
+        if reply != Reply::Accepted {
+            return Err(End::Failed(format!("{reply:?} to a rollback")));
         }
 
-        let counter = self.book.ask(
-            tx,
-            origins.last().map_or(self.book.origins(), |last| last + 1),
-        )?;
+        self.writer.put(now_ns(), &Event::RollbackOk { tx })?;
+        Ok(())
+    }
+
+    /// Sends a named commit. Notes it in the book first, so that a later process can ask for its outcome.
+    fn commit(
+        &mut self,
+        open: &mut Open,
+        txn_id: &[u8],
+        tx: Option<u64>,
+        next_origin: u64,
+    ) -> Result<(), End> {
+        let counter = self.book.ask(tx, next_origin)?;
         if let Some(tx) = tx {
             self.writer.put(now_ns(), &Event::CommitSent { tx })?;
         }
 
-        let broker = open.broker;
-        let session = self.session();
-        match self.ask(
-            open,
-            &Request::TxCommit(TxCommit {
-                txn_id: &txn,
-                broker,
-                session,
-                counter,
-            }),
-        )? {
+        let request = Request::TxCommit(TxCommit {
+            txn_id,
+            broker: open.broker,
+            session: self.session(),
+            counter,
+        });
+        match self.ask(open, &request)? {
             Reply::Accepted => self.record_outcome(true)?,
             Reply::Rejected(why) if why.starts_with("amqp:transaction:") => {
                 self.record_outcome(false)?
@@ -618,22 +622,18 @@ impl Worker<'_> {
     fn transform(&mut self, open: &mut Open) -> Result<(), End> {
         let consumer = self.link_number();
         let at = now_ns();
-        self.writer.put(
-            at,
-            &Event::Attach {
-                consumer,
-                queue: IN,
-                presettled: false,
-                filtered: false,
-            },
-        )?;
-        self.writer.put(
-            at,
-            &Event::Credit {
-                consumer,
-                credit: CREDIT,
-            },
-        )?;
+        let attach = Event::Attach {
+            consumer,
+            queue: IN,
+            presettled: false,
+            filtered: false,
+        };
+        let credit = Event::Credit {
+            consumer,
+            credit: CREDIT,
+        };
+        self.writer.put(at, &attach)?;
+        self.writer.put(at, &credit)?;
 
         let receiver = ReceiverOptions {
             name: "in",
@@ -642,13 +642,10 @@ impl Worker<'_> {
             credit: CREDIT,
             token: 2,
         };
-
-        let link = open
-            .wire
-            .client
-            .receiver(open.session, &receiver)
-            .map_err(misuse)?;
-        (self.consumer, open.inbox.consumer) = (Some(consumer), consumer);
+        let client = &mut open.wire.client;
+        let link = client.receiver(open.session, &receiver).map_err(misuse)?;
+        self.consumer = Some(consumer);
+        open.inbox.consumer = consumer;
 
         loop {
             self.listen()?;
@@ -677,13 +674,7 @@ impl Worker<'_> {
             }
 
             if open.wire.client.credit(link) <= CREDIT / 2 {
-                self.writer.put(
-                    now_ns(),
-                    &Event::Credit {
-                        consumer,
-                        credit: CREDIT,
-                    },
-                )?;
+                self.writer.put(now_ns(), &credit)?;
                 open.wire.client.grant(link, CREDIT).map_err(misuse)?;
             }
         }
