@@ -70,22 +70,27 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
+fn create_idle_queues(broker: &Running, numbers: std::ops::Range<usize>) -> Result<(), String> {
+    let definitions: String = numbers
+        .map(|number| format!("[[queue]]\nname = \"idle{number}\"\n"))
+        .collect();
+    let address = broker.http().unwrap_or_default();
+
+    agent()
+        .post(format!("http://{address}/api/v1/definitions"))
+        .content_type("application/toml")
+        .send(definitions)
+        .map_err(|error| format!("cannot create queues: {error}"))?;
+    Ok(())
+}
+
 /// Refreshes each page as a browser would. Pages share snapshots, so only the mean includes what those cost.
 fn compare_sizes(options: &Options) -> Result<(), String> {
     let sizes = [options.queues, 10 * options.queues];
     let brokers = [start(options)?, start(options)?];
     for (queues, (_, broker)) in sizes.into_iter().zip(&brokers) {
-        let idle = String::from_iter(
-            (queues / 10..queues).map(|n| format!("[[queue]]\nname = \"idle{n}\"\n")),
-        );
-        let request = agent().post(format!(
-            "http://{}/api/v1/definitions",
-            broker.http().unwrap_or_default()
-        ));
-        request
-            .content_type("application/toml")
-            .send(idle)
-            .map_err(|error| format!("cannot create queues: {error}"))?;
+        // One queue in ten has a message, and the others are idle.
+        create_idle_queues(broker, queues / 10..queues)?;
         fill(options, broker, queues / 10, 1)?;
     }
 

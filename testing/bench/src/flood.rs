@@ -81,10 +81,10 @@ impl Flood {
             act(count, &mut socket, Session::new(connection))?;
             open.push_front(socket);
             open.truncate(per_second as usize * HOLD_SECONDS);
+
             count += 1;
-            pause(
-                (Duration::from_secs(count.into()) / per_second).saturating_sub(started.elapsed()),
-            );
+            let next_due = Duration::from_secs(count.into()) / per_second;
+            pause(next_due.saturating_sub(started.elapsed()));
         }
         Ok(f64::from(count) / started.elapsed().as_secs_f64())
     }

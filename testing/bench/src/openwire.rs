@@ -1,7 +1,7 @@
 //! B3 and B6 with a stock JMS client, beside Classic and Artemis. The load is `peers/JmsLoad.java`.
 
 use crate::slow_flush::FlushDelay;
-use crate::stats::{print_target, report};
+use crate::stats::{print_target, report, rotation};
 use crate::system::{System, listener, text};
 use clap::Args;
 use packhorse_test_support::SlowFlush;
@@ -64,49 +64,45 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         systems.push(System::peer(Path::new(PEERS), name)?);
     }
 
-    let is_chosen =
-        |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
-    for (name, workers, batch) in CASES
-        .into_iter()
-        .filter(|(name, ..)| is_chosen(*name) && (options.core || *name != "B2"))
-    {
+    for (name, workers, batch) in CASES {
+        let is_chosen = options.cases.is_empty() || options.cases.iter().any(|case| case == name);
+        if !is_chosen || (name == "B2" && !options.core) {
+            continue;
+        }
+
         let mut rounds = vec![vec![0.0; systems.len()]; options.rounds.into()];
         for (round, rates) in rounds.iter_mut().enumerate() {
-            for (index, system) in systems
-                .iter()
-                .enumerate()
-                .cycle()
-                .skip(round)
-                .take(systems.len())
-            {
-                rates[index] = measure(options, system, workers, batch)?;
+            for index in rotation(round, systems.len()) {
+                let system = &systems[index];
+                let rate = measure(options, system, workers, batch)?;
                 println!(
-                    "round {}, {name}, {}: {:.0} msg/s",
+                    "round {}, {name}, {}: {rate:.0} msg/s",
                     round + 1,
-                    system.name(),
-                    rates[index]
+                    system.name()
                 );
+                rates[index] = rate;
             }
         }
-
-        for (index, system) in systems.iter().enumerate() {
-            report(
-                &format!("{name}, {}, msg/s", system.name()),
-                rounds.iter().map(|rates| rates[index]),
-            );
-        }
-
-        if systems.len() > 1 {
-            let ratios = rounds
-                .iter()
-                .map(|rates| rates[0] / rates[1..].iter().copied().fold(0.0, f64::max));
-            print_target(
-                "2 × the better peer",
-                report(&format!("{name}, ratio to the better peer"), ratios) >= 2.0,
-            );
-        }
+        report_case(name, &systems, &rounds);
     }
     Ok(())
+}
+
+/// Prints the median rate of each system, and the ratio of ours, which is the first, to the better peer.
+fn report_case(name: &str, systems: &[System], rounds: &[Vec<f64>]) {
+    for (index, system) in systems.iter().enumerate() {
+        let rates = rounds.iter().map(|rates| rates[index]);
+        report(&format!("{name}, {}, msg/s", system.name()), rates);
+    }
+
+    if systems.len() > 1 {
+        let ratios = rounds.iter().map(|rates| {
+            let best_peer = rates[1..].iter().copied().fold(0.0, f64::max);
+            rates[0] / best_peer
+        });
+        let ratio = report(&format!("{name}, ratio to the better peer"), ratios);
+        print_target("2 × the better peer", ratio >= 2.0);
+    }
 }
 
 fn measure(

@@ -1,6 +1,6 @@
 //! AMQP 0-9-1 with RabbitMQ's PerfTest: B2 and B3 beside RabbitMQ, and the cost of many bindings.
 
-use crate::stats::{print_target, report};
+use crate::stats::{print_target, report, rotation};
 use crate::system::{Running, System, text};
 use crate::usage::Snapshot;
 use clap::Args;
@@ -59,69 +59,72 @@ fn perf_test(broker: &Running, flags: &str) -> Result<String, String> {
     text(Command::new(Path::new(PEERS).join("rabbitmq")).args(flags.split(' ')))
 }
 
-/// Ratios are taken within rounds.
+/// Compares our rate with that of RabbitMQ's quorum and classic queues. Ratios are taken within rounds.
 fn compare_rates(options: &Options, ours: &System, case: &str) -> Result<(), Box<dyn Error>> {
     let peer = System::peer(Path::new(PEERS), "rabbitmq")?;
     let systems = [(ours, "quorum"), (&peer, "quorum"), (&peer, "classic")];
+
     let mut rounds = vec![[0.0; 3]; options.rounds.into()];
     for (round, rates) in rounds.iter_mut().enumerate() {
-        for (index, (system, kind)) in systems
-            .iter()
-            .enumerate()
-            .cycle()
-            .skip(round)
-            .take(systems.len())
-        {
-            let dir = tempfile::Builder::new()
-                .prefix("packhorse-bench")
-                .tempdir_in(&options.dir)?;
-            let shape = if case == "B2" { B2 } else { B3 };
-            let seconds = options.warm_up + options.seconds + 1;
-            let flags = format!("{shape} --queue-args x-queue-type={kind} --time {seconds}");
-            let output = perf_test(&system.start(dir.path(), &[])?.0, &flags)?;
-            let each = output.lines().filter_map(|line| {
-                line.split_once("received: ")?
-                    .1
-                    .split(' ')
-                    .next()?
-                    .parse()
-                    .ok()
-            });
-
-            let each: Vec<f64> = each
-                .skip(options.warm_up.into())
-                .take(options.seconds.into())
-                .collect();
-            if each.is_empty() {
-                return Err(format!("PerfTest has reported no rates:\n{output}").into());
-            }
-
-            rates[index] = each.iter().sum::<f64>() / each.len() as f64;
+        for index in rotation(round, systems.len()) {
+            let (system, kind) = systems[index];
+            let rate = mean_rate(options, system, kind, case)?;
             println!(
-                "round {}, {case}, {} {kind}: {:.0} msg/s",
+                "round {}, {case}, {} {kind}: {rate:.0} msg/s",
                 round + 1,
-                system.name(),
-                rates[index]
+                system.name()
             );
+            rates[index] = rate;
         }
     }
 
     for (index, (system, kind)) in systems.iter().enumerate() {
-        report(
-            &format!("{case}, {} {kind}, msg/s", system.name()),
-            rounds.iter().map(|rates| rates[index]),
-        );
+        let rates = rounds.iter().map(|rates| rates[index]);
+        report(&format!("{case}, {} {kind}, msg/s", system.name()), rates);
     }
 
     for (index, target) in [(1, 3.0), (2, 1.0)] {
-        let kind = systems[index].1;
+        let (_, kind) = systems[index];
         let ratios = rounds.iter().map(|rates| rates[0] / rates[index]);
-        print_target(
-            &format!("{target} × {kind} queues"),
-            report(&format!("{case}, ratio to {kind} queues"), ratios) >= target,
-        );
+        let ratio = report(&format!("{case}, ratio to {kind} queues"), ratios);
+        print_target(&format!("{target} × {kind} queues"), ratio >= target);
     }
     Ok(())
+}
+
+/// Runs PerfTest against a new broker, and returns the mean rate of deliveries after the warm-up.
+fn mean_rate(
+    options: &Options,
+    system: &System,
+    queue_type: &str,
+    case: &str,
+) -> Result<f64, Box<dyn Error>> {
+    let dir = tempfile::Builder::new()
+        .prefix("packhorse-bench")
+        .tempdir_in(&options.dir)?;
+    let (broker, _) = system.start(dir.path(), &[])?;
+
+    let shape = if case == "B2" { B2 } else { B3 };
+    let seconds = options.warm_up + options.seconds + 1;
+    let flags = format!("{shape} --queue-args x-queue-type={queue_type} --time {seconds}");
+    let output = perf_test(&broker, &flags)?;
+
+    // PerfTest prints one line per second.
+    let rates: Vec<f64> = output
+        .lines()
+        .filter_map(received_rate)
+        .skip(options.warm_up.into())
+        .take(options.seconds.into())
+        .collect();
+    if rates.is_empty() {
+        return Err(format!("PerfTest has reported no rates:\n{output}").into());
+    }
+    Ok(rates.iter().sum::<f64>() / rates.len() as f64)
+}
+
+fn received_rate(line: &str) -> Option<f64> {
+    let (_, rest) = line.split_once("received: ")?;
+    rest.split(' ').next()?.parse().ok()
 }
 
 fn compare_bindings(options: &Options, ours: &System) -> Result<(), Box<dyn Error>> {

@@ -30,7 +30,9 @@ pub(crate) fn measure(
     let start_ns = monotonic_ns() + slot::LEAD.as_nanos() as u64;
     consumer.begin(start_ns)?;
     producer.begin(start_ns)?;
-    while monotonic_ns() < start_ns + ((times.warm_up + times.measured) * 1e9) as u64 {
+
+    let end_ns = start_ns + ((times.warm_up + times.measured) * 1e9) as u64;
+    while monotonic_ns() < end_ns {
         meanwhile()?;
     }
 
@@ -45,5 +47,7 @@ pub(crate) fn measure(
     }
 
     let rate = |side: &Value| side["per_second"].as_f64().unwrap_or(0.0);
-    Ok(rate(&produced.figures["producer"]).min(rate(&consumed.figures["consumer"])))
+    let confirmed = rate(&produced.figures["producer"]);
+    let received = rate(&consumed.figures["consumer"]);
+    Ok(confirmed.min(received))
 }

@@ -48,19 +48,19 @@ impl Probe {
         })
     }
 
-    /// How far the disk's medians of two probes are apart: 0.4 = the slower one took 40 % longer.
+    /// Returns how much longer the slower probe's median flush took, for example 0.4 for 40 %.
     pub(crate) fn apart(&self, other: &Probe) -> f64 {
-        let a = self.small.p50_us;
-        let b = other.small.p50_us;
-        if a.min(b) > 0.0 {
-            a.max(b) / a.min(b) - 1.0
+        let faster = self.small.p50_us.min(other.small.p50_us);
+        let slower = self.small.p50_us.max(other.small.p50_us);
+        if faster > 0.0 {
+            slower / faster - 1.0
         } else {
             0.0
         }
     }
 }
 
-/// Writes blocks over a file that has them and flushes each, `in_flight` at a time.
+/// Overwrites the blocks of a file and flushes each, on `in_flight` threads.
 pub(crate) fn flushes(
     dir: &Path,
     block_bytes: usize,
@@ -68,52 +68,66 @@ pub(crate) fn flushes(
     time: Duration,
 ) -> io::Result<Flushes> {
     let path = dir.join("probe");
+    let block = vec![0x5a; block_bytes];
+    let file = create_filled(&path, &block)?;
+
+    let start = Instant::now();
+    let mut times_ns = flush_concurrently(&file, &block, in_flight, time)?;
+    let seconds = start.elapsed().as_secs_f64();
+    std::fs::remove_file(&path)?;
+
+    times_ns.sort_unstable();
+    let quantile_us = |quantile: f64| {
+        let index = ((times_ns.len() - 1) as f64 * quantile) as usize;
+        times_ns.get(index).map_or(0.0, |ns| *ns as f64 / 1000.0)
+    };
+    Ok(Flushes {
+        p50_us: quantile_us(0.5),
+        p99_us: quantile_us(0.99),
+        per_second: times_ns.len() as f64 / seconds,
+    })
+}
+
+/// Creates a file whose blocks are all allocated and durable.
+fn create_filled(path: &Path, block: &[u8]) -> io::Result<File> {
     let file = OpenOptions::new()
         .create(true)
         .truncate(true)
         .write(true)
-        .open(&path)?;
-    let block = vec![0x5a; block_bytes];
-    for at in 0..FILE_BYTES / block_bytes as u64 {
-        file.write_all_at(&block, at * block_bytes as u64)?;
+        .open(path)?;
+
+    let block_bytes = block.len() as u64;
+    for index in 0..FILE_BYTES / block_bytes {
+        file.write_all_at(block, index * block_bytes)?;
     }
-
     file.sync_all()?;
-    let start = Instant::now();
-    let mut times = std::thread::scope(|scope| {
-        let file = &file;
-        let block = &block;
-        let threads: Vec<_> = (0..in_flight)
-            .map(|number| scope.spawn(move || one(file, block, number, in_flight, time)))
+    Ok(file)
+}
+
+/// Returns the duration of every flush of every thread, in nanoseconds.
+fn flush_concurrently(
+    file: &File,
+    block: &[u8],
+    threads: u64,
+    time: Duration,
+) -> io::Result<Vec<u64>> {
+    std::thread::scope(|scope| {
+        let handles: Vec<_> = (0..threads)
+            .map(|number| scope.spawn(move || flush_repeatedly(file, block, number, threads, time)))
             .collect();
-        let mut all = Vec::new();
 
-        for thread in threads {
-            all.extend(
-                thread
-                    .join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
-            );
+        let mut times_ns = Vec::new();
+        for handle in handles {
+            match handle.join() {
+                Ok(times) => times_ns.extend(times?),
+                Err(panic) => std::panic::resume_unwind(panic),
+            }
         }
-        Ok::<_, io::Error>(all)
-    })?;
-
-    let seconds = start.elapsed().as_secs_f64();
-    std::fs::remove_file(&path)?;
-    times.sort_unstable();
-    let at = |q: f64| {
-        times
-            .get(((times.len() - 1) as f64 * q) as usize)
-            .map_or(0.0, |ns| *ns as f64 / 1000.0)
-    };
-    Ok(Flushes {
-        p50_us: at(0.5),
-        p99_us: at(0.99),
-        per_second: times.len() as f64 / seconds,
+        Ok(times_ns)
     })
 }
 
-fn one(
+fn flush_repeatedly(
     file: &File,
     block: &[u8],
     number: u64,

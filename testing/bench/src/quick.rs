@@ -180,6 +180,17 @@ fn line(round: &Value) -> String {
     )
 }
 
+/// Fails unless the route's extra work was done for all `count` messages.
+fn check_route(broker: &Running, route: Route, count: u64) -> Result<(), String> {
+    if route == Route::CopyingRule && status_number(broker, "totals", "depth")? < count {
+        return Err("the rule did not copy every message: the run is void".into());
+    }
+    if route == Route::Retention && broker.get("queues/bench")?["retained"] != count {
+        return Err("the queue did not retain every message: the run is void".into());
+    }
+    Ok(())
+}
+
 fn round(options: &Options, route: Route) -> Result<Value, String> {
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
@@ -209,6 +220,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
     let written_before = status_number(&broker, "store", "written_bytes")?;
     let flushed = flushes()?;
     let before = Snapshot::take()?;
+
     let start = monotonic_ns();
     consumer.begin(start)?;
     producer.begin(start)?;
@@ -228,13 +240,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
     if flushed == 0 {
         return Err("the broker confirmed without a single flush: the run is void".into());
     }
-    if route == Route::CopyingRule && status_number(&broker, "totals", "depth")? < options.count {
-        return Err("the rule did not copy every message: the run is void".into());
-    }
-
-    if route == Route::Retention && broker.get("queues/bench")?["retained"] != options.count {
-        return Err("the queue did not retain every message: the run is void".into());
-    }
+    check_route(&broker, route, options.count)?;
     let written = status_number(&broker, "store", "written_bytes")? - written_before;
     let count = options.count as f64;
     let latency = &produced.figures["producer"]["confirm_us"];

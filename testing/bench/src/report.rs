@@ -243,6 +243,62 @@ fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
     Ok(())
 }
 
+/// A column of a case's table.
+struct Column {
+    title: &'static str,
+    /// The name of the figure in a row.
+    figure: &'static str,
+    digits: usize,
+}
+
+/// Returns the columns for which the case has a figure.
+fn columns_of(run: &Run<'_>, case: &Case) -> Vec<Column> {
+    let column = |title, figure, digits| Column {
+        title,
+        figure,
+        digits,
+    };
+    let mut columns = vec![
+        column("messages/s", "per_second", 0),
+        column("broker CPU µs", "cpu_us", 2),
+        column("confirm p50 µs", "confirm_p50_us", 0),
+        column("p99", "confirm_p99_us", 0),
+        column("p99.9", "confirm_p99_9_us", 0),
+        column("end to end p99 µs", "end_to_end_p99_us", 0),
+        column("RSS MiB", "rss_mib", 0),
+    ];
+    if run.proton {
+        columns.push(column("confirmed/s", "confirmed_per_second", 0));
+    }
+
+    columns.retain(|column| {
+        run.rows
+            .iter()
+            .any(|row| row.case == case.name && row.get(column.figure).is_some())
+    });
+    columns
+}
+
+/// Writes a table with each system's figures for a case.
+fn figures_table(run: &Run<'_>, case: &Case, out: &mut String) {
+    let columns = columns_of(run, case);
+    let titles: Vec<_> = columns.iter().map(|column| column.title).collect();
+    let _ = writeln!(out, "| system | rounds | {} |", titles.join(" | "));
+    let _ = writeln!(out, "|---|---|{}", "---|".repeat(titles.len()));
+
+    for system in &run.systems {
+        let mut cells = Vec::new();
+        for column in &columns {
+            let range = stats::figure(run.rows, case.name, system, column.figure);
+            cells.push(cell(range, column.digits));
+        }
+
+        let rounds = counting(run, case, system);
+        let _ = writeln!(out, "| {system} | {rounds} | {} |", cells.join(" | "));
+    }
+    out.push('\n');
+}
+
 fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
     let rows = run.rows;
     if !rows.iter().any(|row| row.case == case.name) {
@@ -254,45 +310,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
         let _ = writeln!(out, "{}\n", chart::link(&run.chart_name(case.name)));
     }
 
-    let mut columns = vec![
-        ("messages/s", "per_second", 0),
-        ("broker CPU µs", "cpu_us", 2),
-        ("confirm p50 µs", "confirm_p50_us", 0),
-        ("p99", "confirm_p99_us", 0),
-        ("p99.9", "confirm_p99_9_us", 0),
-        ("end to end p99 µs", "end_to_end_p99_us", 0),
-        ("RSS MiB", "rss_mib", 0),
-    ];
-    columns.extend(
-        run.proton
-            .then_some(("confirmed/s", "confirmed_per_second", 0)),
-    );
-    columns.retain(|(_, name, _)| {
-        rows.iter()
-            .any(|row| row.case == case.name && row.get(name).is_some())
-    });
-
-    let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
-    let _ = writeln!(
-        out,
-        "| system | rounds | {} |\n|---|---|{}",
-        titles.join(" | "),
-        "---|".repeat(titles.len())
-    );
-
-    for system in &run.systems {
-        let figure =
-            |&(_, name, digits)| cell(stats::figure(rows, case.name, system, name), digits);
-        let cells: Vec<_> = columns.iter().map(figure).collect();
-        let _ = writeln!(
-            out,
-            "| {system} | {} | {} |",
-            counting(run, case, system),
-            cells.join(" | ")
-        );
-    }
-
-    out.push('\n');
+    figures_table(run, case, out);
     if run.systems.len() > 1 {
         ratios(run, case, out);
     }

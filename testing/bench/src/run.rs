@@ -85,17 +85,10 @@ pub(crate) struct Options {
     report: bool,
 }
 
-/// Runs; fails if a measurement of ours broke a promise or none counts.
+/// Runs the benchmark. Fails if a measurement of our broker broke a guarantee, or if none counts.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let cases = scenario::cases(&options.scenarios)?;
-    if options.report && cases.iter().any(Case::transacted) && !cases.iter().all(Case::transacted) {
-        return Err(
-            "B1 to B4 have a report, and B5 and B6 another one: take either with --report".into(),
-        );
-    }
-    if options.proton && cases.iter().any(Case::transacted) {
-        return Err("--proton supports only B1 to B4".into());
-    }
+    check_selection(options, &cases)?;
 
     let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
     let generator = if options.proton {
@@ -103,10 +96,10 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     } else {
         options.broker.clone()
     };
-    let slow_flush = options
-        .flush_delay
-        .map(|delay_us| FlushDelay::build(scratch.path(), delay_us))
-        .transpose()?;
+    let slow_flush = match options.flush_delay {
+        Some(delay_us) => Some(FlushDelay::build(scratch.path(), delay_us)?),
+        None => None,
+    };
     let settings = Settings {
         binary: &generator,
         dir: &options.dir,
@@ -123,11 +116,11 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     for system in &systems {
         system.install()?;
     }
+    let mut facts = Vec::new();
+    for system in &systems {
+        facts.push((system.name().to_string(), system.facts()?));
+    }
 
-    let facts = systems
-        .iter()
-        .map(|s| Ok((s.name().to_string(), s.facts()?)))
-        .collect::<Result<_, String>>()?;
     let names: Vec<_> = systems.iter().map(System::name).collect();
     let seed = options.seed.unwrap_or_else(crate::monotonic_ns);
     println!(
@@ -137,65 +130,14 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         options.rounds
     );
 
-    let mut csv = Csv::open(options, &cases)?;
-    let mut rows = Vec::new();
-    let mut order = Order::new(seed);
-    let mut share = None;
-
-    for round in 1..=options.rounds {
-        // Every other round goes the other way, so that a machine that becomes slower or faster favors no case. The first does not: some
-        // cases take their rate from an earlier one.
-        let mut turn: Vec<&Case> = cases.iter().collect();
-        if round % 2 == 0 {
-            turn.reverse();
-        }
-
-        for case in turn {
-            let Some(rate) = rate(case, &rows, &systems, &mut share) else {
-                if round == 1 {
-                    println!(
-                        "    {} is left out: it takes its rate from {PIPE_1K}, of which no measurement counts",
-                        case.name
-                    );
-                }
-                continue;
-            };
-
-            // Peers have no words for XA over AMQP.
-            let takes_part = |system: &&System| !case.ours_only() || !system.is_peer();
-            let mut turn: Vec<&System> = systems.iter().filter(takes_part).collect();
-            order.arrange(&mut turn, round);
-
-            for system in turn {
-                rows.push(one(
-                    options, &settings, system, case, rate, round, &mut csv,
-                )?);
-            }
-        }
-    }
-
-    println!("\nmedians [least … most] of the rounds that count");
-    for case in &cases {
-        println!("{}", summary::render(&rows, case.name, &names));
-    }
-
-    for target in targets::targets(&rows) {
-        let reached = report::cell(target.reached, target.digits);
-        let met = if target.met { "met" } else { "NOT MET" };
-        println!(
-            "target   {}: {reached}; wanted: {}: {met}",
-            target.what, target.wanted
-        );
-    }
+    let rows = measure_rounds(options, &settings, &systems, &cases, seed)?;
+    print_results(&rows, &cases, &names);
 
     if options.report {
         let run = Run {
             rows: &rows,
             cases: &cases,
-            systems: systems
-                .iter()
-                .map(|system| system.name().to_string())
-                .collect(),
+            systems: names.into_iter().map(str::to_string).collect(),
             facts,
             rounds: options.rounds,
             proton: options.proton,
@@ -208,6 +150,84 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         println!("written to {}", report::PAGE);
     }
     verdict(&rows, &cases)
+}
+
+/// Refuses options that do not apply to all of the selected cases.
+fn check_selection(options: &Options, cases: &[Case]) -> Result<(), String> {
+    let has_transactions = cases.iter().any(Case::transacted);
+    let is_mixed = has_transactions && !cases.iter().all(Case::transacted);
+
+    if options.report && is_mixed {
+        return Err(
+            "B1 to B4 have a report, and B5 and B6 another one: take either with --report".into(),
+        );
+    }
+    if options.proton && has_transactions {
+        return Err("--proton supports only B1 to B4".into());
+    }
+    Ok(())
+}
+
+/// Measures every case on every system, in each round.
+fn measure_rounds(
+    options: &Options,
+    settings: &Settings<'_>,
+    systems: &[System],
+    cases: &[Case],
+    seed: u64,
+) -> Result<Vec<Row>, String> {
+    let mut csv = Csv::open(options, cases)?;
+    let mut rows = Vec::new();
+    let mut order = Order::new(seed);
+    let mut share = None;
+
+    for round in 1..=options.rounds {
+        // Even rounds run backwards, so that a drift in the machine's speed favors no case. The first round runs
+        // forwards, because some cases take their rate from an earlier one.
+        let mut ordered_cases: Vec<&Case> = cases.iter().collect();
+        if round % 2 == 0 {
+            ordered_cases.reverse();
+        }
+
+        for case in ordered_cases {
+            let Some(rate) = rate(case, &rows, systems, &mut share) else {
+                if round == 1 {
+                    println!(
+                        "    {} is left out: it takes its rate from {PIPE_1K}, of which no measurement counts",
+                        case.name
+                    );
+                }
+                continue;
+            };
+
+            // Peers do not support XA over AMQP.
+            let takes_part = |system: &&System| !case.ours_only() || !system.is_peer();
+            let mut ordered_systems: Vec<&System> = systems.iter().filter(takes_part).collect();
+            order.arrange(&mut ordered_systems, round);
+
+            for system in ordered_systems {
+                let row = measure_case(options, settings, system, case, rate, round, &mut csv)?;
+                rows.push(row);
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn print_results(rows: &[Row], cases: &[Case], systems: &[&str]) {
+    println!("\nmedians [least … most] of the rounds that count");
+    for case in cases {
+        println!("{}", summary::render(rows, case.name, systems));
+    }
+
+    for target in targets::targets(rows) {
+        let reached = report::cell(target.reached, target.digits);
+        let met = if target.met { "met" } else { "NOT MET" };
+        println!(
+            "target   {}: {reached}; wanted: {}: {met}",
+            target.what, target.wanted
+        );
+    }
 }
 
 fn systems(options: &Options) -> Result<Vec<System>, String> {
@@ -238,7 +258,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
 }
 
 /// One measurement, taken again if it is void.
-fn one(
+fn measure_case(
     options: &Options,
     settings: &Settings<'_>,
     system: &System,
@@ -294,7 +314,7 @@ fn broken(row: &Row) -> bool {
     .any(|kind| row.get(kind).is_some_and(|n| n > 0.0))
 }
 
-/// The rate of a case: outer `None`, if it cannot be known; inner, if there is none.
+/// Returns the send rate of a case: `Some(None)` if it has no limit, and `None` if the rate cannot be known yet.
 fn rate(
     case: &Case,
     rows: &[Row],
@@ -304,23 +324,25 @@ fn rate(
     match case.rate {
         Rate::Window => Some(None),
         Rate::Fixed(rate) => Some(Some(rate)),
-        // Fixed when it is first needed: all rounds have the same.
         Rate::ShareOfBest(part) => {
+            // The rate is fixed when it is first needed, so that all rounds use the same.
             if share.is_none() {
                 let (ours, peers) = systems.split_at(1);
-                let best = |systems: &[System]| {
-                    let figures = systems
-                        .iter()
-                        .filter_map(|s| stats::figure(rows, PIPE_1K, s.name(), "per_second"));
-                    figures.map(|range| range.median).max_by(f64::total_cmp)
-                };
-                *share = best(peers)
-                    .or_else(|| best(ours))
-                    .map(|best| (best * part).round());
+                let best = best_rate(rows, peers).or_else(|| best_rate(rows, ours))?;
+                *share = Some((best * part).round());
             }
-            share.map(Some)
+            Some(*share)
         }
     }
+}
+
+/// Returns the highest median rate that any of these systems has reached in `PIPE_1K`.
+fn best_rate(rows: &[Row], systems: &[System]) -> Option<f64> {
+    systems
+        .iter()
+        .filter_map(|system| stats::figure(rows, PIPE_1K, system.name(), "per_second"))
+        .map(|range| range.median)
+        .max_by(f64::total_cmp)
 }
 
 /// Numbers for the order of systems.
@@ -361,15 +383,17 @@ struct Csv {
 
 impl Csv {
     fn open(options: &Options, cases: &[Case]) -> Result<Csv, String> {
-        let beside = options
-            .report
-            .then(|| report::place(cases, options.proton).csv())
-            .transpose()?;
-        let mut csv = Csv { files: Vec::new() };
-        for path in [options.csv.clone(), beside].into_iter().flatten() {
-            csv.files
-                .push(fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?);
+        let mut paths = Vec::from_iter(options.csv.clone());
+        if options.report {
+            paths.push(report::place(cases, options.proton).csv()?);
         }
+
+        let mut csv = Csv { files: Vec::new() };
+        for path in paths {
+            let file = fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+            csv.files.push(file);
+        }
+
         csv.line(&row::csv_head())?;
         Ok(csv)
     }

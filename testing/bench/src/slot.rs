@@ -96,7 +96,7 @@ impl Reading {
     }
 }
 
-/// Measures. An `Err` is a measurement that did not come about.
+/// Measures one case on one system, between two probes of the disk. Returns an error if the measurement cannot be made.
 pub(crate) fn measure(
     settings: &Settings<'_>,
     system: &System,
@@ -209,7 +209,7 @@ pub(crate) fn load_running(
     Ok(())
 }
 
-/// Counts system calls while the load goes on after the measured span: the tracer costs time, so it must not be in there.
+/// Counts system calls during the cooldown. The tracer slows the broker, so it must not run during the measurement.
 pub(crate) fn slice(
     row: &mut Row,
     producer: &mut Load,
@@ -223,15 +223,12 @@ pub(crate) fn slice(
     let calls = usage::calls(family, Duration::from_secs_f64(times.cooldown * 0.6))?;
     let count = producer.count()?.saturating_sub(before);
 
-    if let (Some(calls), true) = (calls, count > 0) {
-        row.set(
-            "sliced_flushes_per_1000",
-            calls.flushes as f64 * 1000.0 / count as f64,
-        );
-        row.set(
-            "sliced_calls_per_1000",
-            calls.all as f64 * 1000.0 / count as f64,
-        );
+    if let Some(calls) = calls
+        && count > 0
+    {
+        let per_1000 = |calls: u64| calls as f64 * 1000.0 / count as f64;
+        row.set("sliced_flushes_per_1000", per_1000(calls.flushes));
+        row.set("sliced_calls_per_1000", per_1000(calls.all));
     }
     Ok(())
 }
@@ -246,36 +243,20 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
     row.set("messages", number(producer, "counted"));
     row.set("generator_late_us", number(producer, "generator_late_us"));
 
-    // What counts is done at both ends; a queue that only grows is no throughput.
-    let received = number(consumer, "per_second");
-    row.set(
-        "per_second",
-        if case.drain_after {
-            confirmed
-        } else {
-            confirmed.min(received)
-        },
-    );
-    if !case.drain_after {
+    if case.drain_after {
+        row.set("per_second", confirmed);
+    } else {
+        // Throughput is what both ends achieve, so a queue that only grows does not count.
+        let received = number(consumer, "per_second");
+        row.set("per_second", confirmed.min(received));
         row.set("received_per_second", received);
     }
     if let Some(rate) = rate {
         row.set("rate", rate);
     }
 
-    for (prefix, latencies) in [
-        ("confirm", &producer["confirm_us"]),
-        ("end_to_end", &consumer["end_to_end_us"]),
-    ] {
-        for point in ["p50", "p90", "p99", "p99_9", "p99_99", "max"] {
-            if let Some(us) = latencies[point].as_f64() {
-                row.set(&format!("{prefix}_{point}_us"), us);
-            }
-        }
-        if let Some(count) = latencies["count"].as_f64() {
-            row.set(&format!("{prefix}_count"), count);
-        }
-    }
+    set_latencies(row, "confirm", &producer["confirm_us"]);
+    set_latencies(row, "end_to_end", &consumer["end_to_end_us"]);
 
     for kind in [
         "lost",
@@ -285,23 +266,32 @@ fn set_figures(row: &mut Row, case: &Case, rate: Option<f64>, produced: &Ended, 
         "misrouted",
         "refused",
     ] {
-        row.set(
-            kind,
-            number(&producer["violations"], kind) + number(&consumer["violations"], kind),
-        );
+        let count = number(&producer["violations"], kind) + number(&consumer["violations"], kind);
+        row.set(kind, count);
     }
 
     if (produced.violated || consumed.violated) && !only_reordered(row) {
-        let told = [producer, consumer]
+        let first = [producer, consumer]
             .iter()
             .find_map(|side| side["violations_told"][0].as_str())
             .unwrap_or("no words");
-        row.make_void(&format!("the history is wrong: {told}"));
+        row.make_void(&format!("the history is wrong: {first}"));
     }
 }
 
-/// Whether a peer's queue lost its order and nothing else is wrong: some do not promise it. The report tells how many; of ours
-/// none is allowed.
+fn set_latencies(row: &mut Row, prefix: &str, latencies: &Value) {
+    for point in ["p50", "p90", "p99", "p99_9", "p99_99", "max"] {
+        if let Some(us) = latencies[point].as_f64() {
+            row.set(&format!("{prefix}_{point}_us"), us);
+        }
+    }
+
+    if let Some(count) = latencies["count"].as_f64() {
+        row.set(&format!("{prefix}_count"), count);
+    }
+}
+
+/// Returns whether a peer's only violation is reordering, which some peers permit. Our broker must keep the order.
 fn only_reordered(row: &Row) -> bool {
     let figure = |kind| row.get(kind).unwrap_or(0.0);
     let others = ["lost", "duplicated", "corrupt", "misrouted", "refused"];
@@ -320,7 +310,7 @@ pub(crate) fn set_usage(
 ) {
     let seconds = (ended.at_ns - begun.at_ns) as f64 / 1e9;
     let measured = row.get("messages").unwrap_or(0.0);
-    // Both ends count half: with a queue that grows or shrinks, the broker does one more often than the other.
+    // Sends and deliveries count half each, because their numbers differ while a queue grows or shrinks.
     let received = row
         .get("received_per_second")
         .map_or(measured, |rate| rate * seconds);
@@ -342,19 +332,27 @@ pub(crate) fn set_usage(
         foreign / (seconds * 1e6 * cores) * 100.0,
     );
 
-    if let (Some(before), Some(after)) = (begun.delayed_flushes, ended.delayed_flushes)
-        && measured > 0.0
-    {
+    if measured > 0.0 {
+        set_store_usage(row, measured, begun, ended);
+    }
+}
+
+/// Sets the flushes and the written bytes, relative to the messages that were measured.
+fn set_store_usage(row: &mut Row, messages: f64, begun: &Reading, ended: &Reading) {
+    if let (Some(before), Some(after)) = (begun.delayed_flushes, ended.delayed_flushes) {
         let delayed = (after - before) as f64;
-        row.set("delayed_flushes_per_1000", delayed * 1000.0 / measured);
+        row.set("delayed_flushes_per_1000", delayed * 1000.0 / messages);
     }
 
-    let since = |name| Some(ended.store(name)? - begun.store(name)?);
-    if let (Some(flushes), true) = (since("flushes"), measured > 0.0) {
-        row.set("flushes_per_1000", flushes * 1000.0 / measured);
+    let increase = |name| Some(ended.store(name)? - begun.store(name)?);
+    if let Some(flushes) = increase("flushes") {
+        row.set("flushes_per_1000", flushes * 1000.0 / messages);
     }
-    let bytes = measured * row.get("message_bytes").unwrap_or(0.0);
-    if let (Some(written), true) = (since("written_bytes"), bytes > 0.0) {
+
+    let bytes = messages * row.get("message_bytes").unwrap_or(0.0);
+    if let Some(written) = increase("written_bytes")
+        && bytes > 0.0
+    {
         row.set("written_per_message_byte", written / bytes);
     }
 }
@@ -375,10 +373,11 @@ fn set_probes(row: &mut Row, before: &Probe, after: &Probe) {
     );
     row.set("cpu_score", mean(|probe| probe.cpu));
     row.set("raw_apart_percent", before.apart(after) * 100.0);
-    if let (Some(p50), Some(raw)) = (
-        row.get("confirm_p50_us"),
-        row.get("raw_4k_p50_us").filter(|raw| *raw > 0.0),
-    ) {
+
+    if let Some(p50) = row.get("confirm_p50_us")
+        && let Some(raw) = row.get("raw_4k_p50_us")
+        && raw > 0.0
+    {
         row.set("confirm_p50_over_raw", p50 / raw);
     }
 }

@@ -102,6 +102,11 @@ pub(crate) fn report(label: &str, values: impl IntoIterator<Item = f64>) -> f64 
     median
 }
 
+/// Returns the indices of `count` contenders in the order of this round, so that each is the first in turn.
+pub(crate) fn rotation(round: usize, count: usize) -> impl Iterator<Item = usize> {
+    (0..count).map(move |turn| (round + turn) % count)
+}
+
 pub(crate) fn print_target(target: &str, met: bool) {
     println!("  target: {target}: {}", if met { "met" } else { "MISSED" });
 }

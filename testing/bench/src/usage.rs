@@ -43,22 +43,12 @@ impl Snapshot {
     /// Looks at every process.
     pub(crate) fn take() -> Result<Snapshot, String> {
         let mut processes = BTreeMap::new();
-        for entry in fs::read_dir("/proc")
-            .map_err(|e| format!("/proc: {e}"))?
-            .flatten()
-        {
-            let Some(pid) = entry
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse::<u32>().ok())
-            else {
-                continue;
-            };
-
-            // It may have ended since it was listed.
-            if let Some(stat) = fs::read_to_string(entry.path().join("stat"))
-                .ok()
-                .and_then(|text| Stat::parse(&text))
+        let entries = fs::read_dir("/proc").map_err(|e| format!("/proc: {e}"))?;
+        for entry in entries.flatten() {
+            // A process may have ended since it was listed.
+            if let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>()
+                && let Ok(text) = fs::read_to_string(entry.path().join("stat"))
+                && let Some(stat) = Stat::parse(&text)
             {
                 processes.insert(pid, stat);
             }
@@ -201,16 +191,14 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     let path = dir.path().join("calls");
     let mut strace = Command::new("strace");
     strace.args(["-c", "-f", "-q", "-o"]).arg(&path);
-    strace.args(
-        pids.iter()
-            .flat_map(|pid| ["-p".to_string(), pid.to_string()]),
-    );
-    let Ok(mut child) = strace
+    for pid in pids {
+        strace.args(["-p", &pid.to_string()]);
+    }
+    strace
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-    else {
+        .stderr(Stdio::null());
+    let Ok(mut child) = strace.spawn() else {
         return Ok(None);
     };
 

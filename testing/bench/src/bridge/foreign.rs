@@ -75,12 +75,12 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
                 &["duplicated", "reordered"]
             };
 
-            let result = transfer(options, &peer, address, case);
-            let passed = result
-                .as_ref()
-                .is_ok_and(|violations| is_clean(violations, allowed));
+            let (passed, detail) = match transfer(options, &peer, address, case) {
+                Ok(violations) => (is_clean(&violations, allowed), violations.to_string()),
+                Err(error) => (false, error),
+            };
+
             let verdict = if passed { "ok" } else { "FAILED" };
-            let detail = result.map_or_else(|e| e, |v| v.to_string());
             println!(
                 "{name:<9}{:<12}{:>5} messages: {verdict} {detail}",
                 case.queue, case.count

@@ -74,21 +74,23 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     }
     let reconnect_ms = report(&format!("{count} queues: reconnect, ms"), times);
 
-    pause(Duration::from_secs(2));
-    let before = Snapshot::take()?;
-    pause(Duration::from_secs(options.seconds));
-    let after = Snapshot::take()?;
-    let percent = pids
-        .iter()
-        .map(|&pid| after.cpu_us(&before, pid))
-        .sum::<f64>()
-        / 1e4
-        / options.seconds as f64;
-
+    let percent = idle_cpu_percent(&pids, options.seconds)?;
     let idle_percent = report(&format!("{count} queues: idle CPU, % of a core"), [percent]);
     Ok(Cost {
         memory_mib,
         reconnect_ms,
         idle_percent,
     })
+}
+
+/// Lets the processes settle, and then measures their CPU time as a percentage of one core.
+fn idle_cpu_percent(pids: &[u32], seconds: u64) -> Result<f64, String> {
+    pause(Duration::from_secs(2));
+
+    let before = Snapshot::take()?;
+    pause(Duration::from_secs(seconds));
+    let after = Snapshot::take()?;
+
+    let cpu_us: f64 = pids.iter().map(|&pid| after.cpu_us(&before, pid)).sum();
+    Ok(cpu_us / 1e4 / seconds as f64)
 }

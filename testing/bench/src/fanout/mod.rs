@@ -89,33 +89,28 @@ struct Sample {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    tokio::runtime::Builder::new_current_thread()
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?
-        .block_on(async {
-            for part in &options.parts {
-                match part {
-                    Part::Topic => {
-                        compare(options, "B11, deliveries", 3.0, Workload::topic).await?
-                    }
-                    Part::Selectors => {
-                        compare(
-                            options,
-                            "1,000 selectors, messages",
-                            5.0,
-                            Workload::selectors,
-                        )
-                        .await?
-                    }
-                    Part::Requests => {
-                        compare(options, "request/reply, replies", 2.0, Workload::requests).await?
-                    }
-                    Part::Depth => depth::run(options).await?,
-                    Part::Wildcards => wildcards::run(options).await?,
-                }
-            }
-            Ok(())
-        })
+        .build()?;
+    runtime.block_on(async {
+        for part in &options.parts {
+            run_part(options, part).await?;
+        }
+        Ok(())
+    })
+}
+
+async fn run_part(options: &Options, part: &Part) -> Result<()> {
+    match part {
+        Part::Topic => compare(options, "B11, deliveries", 3.0, Workload::topic).await,
+        Part::Selectors => {
+            let case = "1,000 selectors, messages";
+            compare(options, case, 5.0, Workload::selectors).await
+        }
+        Part::Requests => compare(options, "request/reply, replies", 2.0, Workload::requests).await,
+        Part::Depth => depth::run(options).await,
+        Part::Wildcards => wildcards::run(options).await,
+    }
 }
 
 impl Options {
@@ -162,86 +157,105 @@ impl Broker {
     }
 }
 
+/// A broker under a workload, with its sample of each round.
+struct Contender {
+    system: System,
+    broker: Broker,
+    workload: Workload,
+    samples: Vec<Sample>,
+}
+
+impl Contender {
+    async fn measure_round(&mut self, seconds: f64) -> Result<()> {
+        let sample = self.broker.measure(self.workload.run_for(seconds)).await?;
+        self.samples.push(sample);
+        Ok(())
+    }
+
+    fn report(&self, case: &str) {
+        let name = self.system.name();
+        let rates = self.samples.iter().map(|sample| sample.per_second);
+        report(&format!("{case}: {name}, per second"), rates);
+
+        let cpu_us = self.samples.iter().map(|sample| sample.cpu_us);
+        report(&format!("{case}: {name}, broker CPU µs"), cpu_us);
+    }
+
+    /// Runs the workload for a second, and returns the bytes that the store has written per operation.
+    async fn bytes_per_operation(&self) -> Result<f64> {
+        let before = self.written_bytes()?;
+        let count = self.workload.run_for(1.0).await?;
+        Ok((self.written_bytes()? - before) / count as f64)
+    }
+
+    fn written_bytes(&self) -> Result<f64> {
+        let status = self.broker.running.status()?.unwrap_or_default();
+        let bytes = status["store"]["written_bytes"].as_f64();
+        Ok(bytes.ok_or("the status lacks written_bytes")?)
+    }
+}
+
+/// Returns the system to compare with: an earlier build if one is given, or else a peer, or none.
+fn rival(options: &Options) -> Result<Option<System>> {
+    if let Some(binary) = &options.baseline {
+        let arguments = options.baseline_serve.as_ref().unwrap_or(&options.serve);
+        return Ok(Some(System::Baseline {
+            binary: binary.clone(),
+            arguments: arguments.clone(),
+        }));
+    }
+
+    if options.with == "none" {
+        return Ok(None);
+    }
+    Ok(Some(System::peer(&options.peers, &options.with)?))
+}
+
+/// Measures a workload on our broker and on its rival. `peer_target` is the least ratio to a peer's rate.
 async fn compare(
     options: &Options,
     case: &str,
-    target: f64,
+    peer_target: f64,
     open: impl AsyncFn(&Broker) -> Result<Workload>,
 ) -> Result<()> {
-    let arguments = options
-        .baseline_serve
-        .as_ref()
-        .unwrap_or(&options.serve)
-        .clone();
-    let (peer, target) = match options.baseline.clone() {
-        Some(binary) => (
-            Some(System::Baseline { binary, arguments }),
-            MIN_OF_BASELINE,
-        ),
-        None => (
-            (options.with != "none")
-                .then(|| System::peer(&options.peers, &options.with))
-                .transpose()?,
-            target,
-        ),
-    };
+    let mut systems = vec![options.ours()];
+    systems.extend(rival(options)?);
 
-    let mut runs = Vec::new();
-    for system in [options.ours()].into_iter().chain(peer) {
+    let mut contenders = Vec::new();
+    for system in systems {
         let broker = options.start(&system)?;
         let workload = open(&broker).await?;
         workload.run_for(system.warm_up_seconds()).await?;
-        runs.push((system, broker, workload, Vec::new()));
+        contenders.push(Contender {
+            system,
+            broker,
+            workload,
+            samples: Vec::new(),
+        });
     }
 
     for _ in 0..options.rounds {
-        for (_, broker, workload, samples) in &mut runs {
-            samples.push(
-                broker
-                    .measure(workload.run_for(options.seconds.into()))
-                    .await?,
-            );
+        for contender in &mut contenders {
+            contender.measure_round(options.seconds.into()).await?;
         }
     }
-
-    for (system, .., samples) in &runs {
-        report(
-            &format!("{case}: {}, per second", system.name()),
-            samples.iter().map(|sample| sample.per_second),
-        );
-        report(
-            &format!("{case}: {}, broker CPU µs", system.name()),
-            samples.iter().map(|sample| sample.cpu_us),
-        );
+    for contender in &contenders {
+        contender.report(case);
     }
 
-    if let [(.., ours), (.., theirs)] = &runs[..] {
-        let ratios = ours
-            .iter()
-            .zip(theirs)
-            .map(|(ours, theirs)| ours.per_second / theirs.per_second);
-        print_target(
-            &format!("at least {target}"),
-            report(&format!("{case}: ratio of rates"), ratios) >= target,
-        );
+    if let [ours, theirs] = &contenders[..] {
+        let rounds = ours.samples.iter().zip(&theirs.samples);
+        let ratios = rounds.map(|(ours, theirs)| ours.per_second / theirs.per_second);
+        let ratio = report(&format!("{case}: ratio of rates"), ratios);
+        let target = if options.baseline.is_some() {
+            MIN_OF_BASELINE
+        } else {
+            peer_target
+        };
+        print_target(&format!("at least {target}"), ratio >= target);
     }
 
-    let (_, broker, workload, _) = &runs[0];
-    let written = || {
-        Result::Ok(
-            broker
-                .running
-                .status()?
-                .and_then(|status| status["store"]["written_bytes"].as_f64())
-                .ok_or("the status lacks written_bytes")?,
-        )
-    };
-
-    let before = written()?;
-    let count = workload.run_for(1.0).await?;
-    report(
-        &format!("{case}: packhorse, bytes written each"),
-        [(written()? - before) / count as f64],
-    );
+    let bytes = contenders[0].bytes_per_operation().await?;
+    report(&format!("{case}: packhorse, bytes written each"), [bytes]);
     Ok(())
 }

@@ -22,19 +22,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
     let server = options.server()?;
     let dir = tempfile::tempdir_in(&options.dir)?;
     let (broker, _) = options.packhorse(&server).start(dir.path(), &[])?;
-    let measure = |when: &str| -> Result<Vec<f64>> {
-        let median = |name| {
-            let rates: Result<Vec<_>> = (0..options.rounds)
-                .map(|_| pipe(options, &broker, name, None, options.times()))
-                .collect();
-            Ok(report(
-                &format!("{name} with a consumer, {when}, messages/s"),
-                rates?,
-            ))
-        };
-        CASES.into_iter().map(median).collect()
-    };
-    let normal = measure("before")?;
+    let normal = median_rates(options, &broker, "before")?;
 
     let mut session = server
         .command("psql")
@@ -49,31 +37,41 @@ pub(super) fn run(options: &Options) -> Result<()> {
     server.until(
         "SELECT count(backend_xmin) > 0 FROM pg_stat_activity WHERE state = 'idle in transaction'",
     );
-    pipe(
-        options,
-        &broker,
-        PIPE_1K,
-        Some(AGING_RATE),
-        Times {
-            measured: options.snapshot_seconds,
-            ..options.times()
-        },
-    )?;
-    let held = measure("under the snapshot")?;
+
+    let aging = Times {
+        measured: options.snapshot_seconds,
+        ..options.times()
+    };
+    pipe(options, &broker, PIPE_1K, Some(AGING_RATE), aging)?;
+
+    let held = median_rates(options, &broker, "under the snapshot")?;
     let alarms = broker.status()?.unwrap_or_default()["alarms"].to_string();
     session.wait()?;
 
     for (name, (held, normal)) in CASES.iter().zip(held.iter().zip(normal)) {
-        print_target(
-            "at least 0.7",
-            report(&format!("{name}, ratio"), [held / normal]) >= 0.7,
-        );
+        let ratio = report(&format!("{name}, ratio"), [held / normal]);
+        print_target("at least 0.7", ratio >= 0.7);
     }
     println!("alarms: {alarms}");
     if options.snapshot_seconds >= ALARM_DUE_SECONDS && !alarms.contains("vacuum-blocked") {
         return Err("the snapshot has raised no alarm".into());
     }
     Ok(())
+}
+
+/// Prints and returns the median rate of each case.
+fn median_rates(options: &Options, broker: &Running, when: &str) -> Result<Vec<f64>> {
+    let mut medians = Vec::new();
+    for name in CASES {
+        let mut rates = Vec::new();
+        for _ in 0..options.rounds {
+            rates.push(pipe(options, broker, name, None, options.times())?);
+        }
+
+        let label = format!("{name} with a consumer, {when}, messages/s");
+        medians.push(report(&label, rates));
+    }
+    Ok(medians)
 }
 
 fn pipe(

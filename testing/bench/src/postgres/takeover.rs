@@ -24,83 +24,85 @@ pub(super) fn run(options: &Options, messages: u64) -> Result<()> {
 
     let first = site.process(options.baseline.as_ref().unwrap_or(&options.broker), 0);
     let (mut holder, queues) = first.start(site.dir.path(), &["backlog".into()])?;
-    let load = |broker: &Running, role| -> Result<()> {
-        let arguments = [
-            format!("--role={role}"),
-            format!("--count={messages}"),
-            "--size=1024".into(),
-        ];
-        let ended = Load::at_once(&options.broker, broker, &queues, &arguments)?;
-        if ended.violated {
-            Err(format!("the {role} found violations: {}", ended.figures).into())
-        } else {
-            Ok(())
-        }
-    };
-    load(&holder, "producer")?;
+    run_load(options, &holder, &queues, "producer", messages)?;
 
+    measure_take_overs(options, &mut site, &mut holder)?;
+    let peak_mib = usage::memory_mib(&[holder.pid], "VmHWM:");
+    report("peak MiB of the last holder", [peak_mib]);
+
+    let started = Instant::now();
+    run_load(options, &holder, &queues, "consumer", messages)?;
+    let rate = messages as f64 / started.elapsed().as_secs_f64();
+    report("messages/s read back and verified", [rate]);
+    Ok(())
+}
+
+/// Sends or receives the backlog, as `role` says.
+fn run_load(
+    options: &Options,
+    broker: &Running,
+    queues: &[String],
+    role: &str,
+    messages: u64,
+) -> Result<()> {
+    let arguments = [
+        format!("--role={role}"),
+        format!("--count={messages}"),
+        "--size=1024".into(),
+    ];
+    let ended = Load::at_once(&options.broker, broker, queues, &arguments)?;
+
+    if ended.violated {
+        return Err(format!("the {role} found violations: {}", ended.figures).into());
+    }
+    Ok(())
+}
+
+/// Times the take-overs after the holder is stopped, killed and paused.
+fn measure_take_overs(options: &Options, site: &mut Site, holder: &mut Running) -> Result<()> {
     let addresses = site
         .ports
         .each_ref()
         .map(|ports| ports.each_ref().map(ReservedPort::address));
     let mut measure = |label: &str, binary: &Path, signal, clients: &Clients| -> Result<Vec<f64>> {
-        let rounds =
-            (0..options.rounds).map(|_| site.replace(binary, &mut holder, signal, clients));
-        let rounds = rounds.collect::<Result<Vec<_>>>()?;
-        let column = |(at, name)| {
-            report(
-                &format!("{label}, seconds: {name}"),
-                rounds.iter().map(|round: &Vec<f64>| round[at]),
-            )
-        };
-        Ok((0..)
-            .zip(NAMES.into_iter().chain(["ready"]))
-            .map(column)
-            .collect())
+        let mut rounds = Vec::new();
+        for _ in 0..options.rounds {
+            rounds.push(site.replace(binary, holder, signal, clients)?);
+        }
+        Ok(report_medians(label, &rounds))
     };
 
     let clients = Clients::start(addresses, false)?;
-    let baseline = options
-        .baseline
-        .as_ref()
-        .map(|old| measure("baseline, SIGKILL", old, Signal::KILL, &clients))
-        .transpose()?;
+    let baseline = match &options.baseline {
+        Some(old) => measure("baseline, SIGKILL", old, Signal::KILL, &clients)?,
+        None => Vec::new(),
+    };
     measure("SIGTERM", &options.broker, Signal::TERM, &clients)?;
 
     let killed = measure("SIGKILL", &options.broker, Signal::KILL, &clients)?;
-    for ((name, now), before) in NAMES.iter().zip(killed).zip(baseline.unwrap_or_default()) {
-        print_target(
-            &format!(
-                "{name} in a fifth of the baseline's time, measured {:.2}",
-                now / before
-            ),
-            now <= before / 5.0,
-        );
+    for ((name, now), before) in NAMES.iter().zip(killed).zip(baseline) {
+        let ratio = now / before;
+        let target = format!("{name} in a fifth of the baseline's time, measured {ratio:.2}");
+        print_target(&target, now <= before / 5.0);
     }
-
     drop(clients);
-    let paused = measure(
-        "SIGSTOP",
-        &options.broker,
-        Signal::STOP,
-        &Clients::start(addresses, true)?,
-    )?;
-    print_target(
-        "all within twice the lease",
-        paused.iter().all(|seconds| *seconds <= 2.0 * LEASE_S),
-    );
 
-    report(
-        "peak MiB of the last holder",
-        [usage::memory_mib(&[holder.pid], "VmHWM:")],
-    );
-    let started = Instant::now();
-    load(&holder, "consumer")?;
-    report(
-        "messages/s read back and verified",
-        [messages as f64 / started.elapsed().as_secs_f64()],
-    );
+    let clients = Clients::start(addresses, true)?;
+    let paused = measure("SIGSTOP", &options.broker, Signal::STOP, &clients)?;
+    drop(clients);
+    let is_met = paused.iter().all(|seconds| *seconds <= 2.0 * LEASE_S);
+    print_target("all within twice the lease", is_met);
     Ok(())
+}
+
+/// Prints and returns the median seconds until each client works again, and until the standby is ready.
+fn report_medians(label: &str, rounds: &[Vec<f64>]) -> Vec<f64> {
+    let mut medians = Vec::new();
+    for (column, name) in NAMES.into_iter().chain(["ready"]).enumerate() {
+        let seconds = rounds.iter().map(|round| round[column]);
+        medians.push(report(&format!("{label}, seconds: {name}"), seconds));
+    }
+    medians
 }
 
 struct Site {

@@ -86,29 +86,20 @@ pub(super) async fn many_connections(
     let before = broker.idle_rss_kib().await?;
     let started = Instant::now();
     let (idle, _links) = connect(&broker, &addresses, options.connections - active).await?;
-    results.add(
-        Part::B10,
-        "Connections opened per second",
-        per_second(idle.len(), started),
-    );
-    results.add(
-        Part::B10,
-        "RSS per idle connection, KiB",
-        (broker.idle_rss_kib().await? - before) / idle.len() as f64,
-    );
+    let rate = per_second(idle.len(), started);
+    results.add(Part::B10, "Connections opened per second", rate);
+
+    let each_kib = (broker.idle_rss_kib().await? - before) / idle.len() as f64;
+    results.add(Part::B10, "RSS per idle connection, KiB", each_kib);
     measure_load(options, Part::B10, &pairs, 50, results).await?;
 
     let started = Instant::now();
-    let closed = concurrently(
-        idle.into_iter()
-            .map(|connection| async move { Ok(connection.close().await?) }),
-    )
-    .await?;
-    results.add(
-        Part::B10,
-        "Connections closed per second",
-        per_second(closed.len(), started),
-    );
+    let closes = idle
+        .into_iter()
+        .map(|connection| async move { Ok(connection.close().await?) });
+    let closed = concurrently(closes).await?;
+    let rate = per_second(closed.len(), started);
+    results.add(Part::B10, "Connections closed per second", rate);
     results.add(Part::B10, "Peak RSS, MiB", broker.peak_rss_mib()?);
     Ok(())
 }

@@ -115,53 +115,49 @@ async fn recovered_queue(broker: Broker, count: u32) -> Result<f64> {
     Ok((broker.idle_rss_kib().await? - before_kib) / f64::from(count))
 }
 
-/// Sends to all queues in turn, over STOMP, which needs no link for each. Reads every hundredth after a restart.
-async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
-    const DEPTH: u32 = 30;
-    let arguments = vec!["--stomp".into(), "127.0.0.1:0".into()];
-    let broker = Broker::start(
-        options,
-        &System::Ours {
-            binary: options.broker.clone(),
-            arguments,
-        },
-    )?;
-
-    let socket = TcpStream::connect(broker.listener("stomp")?)?;
-    let mut frames = BufWriter::new(&socket);
-    let mut replies = BufReader::new(&socket).split(0).skip(1);
+/// Sends `depth` messages to each queue. Waits for a receipt now and then, and after the last message.
+fn fill_over_stomp(socket: &TcpStream, queues: u32, depth: u32, size: u32) -> Result<()> {
+    let mut frames = BufWriter::new(socket);
+    // The first reply is CONNECTED.
+    let mut replies = BufReader::new(socket).split(0).skip(1);
     frames.write_all(b"CONNECT\naccept-version:1.2\n\n\0")?;
 
-    for number in 0..DEPTH {
-        let body = numbered(number, options.size.unwrap_or(256))
-            .body()
-            .to_vec();
+    for number in 0..depth {
+        let body = numbered(number, size).body().to_vec();
         for queue in (0..queues).rev() {
-            let receipt = if queue % 2000 == 0 { "receipt:1\n" } else { "" };
+            let wants_receipt = queue % 2000 == 0;
+            let receipt = if wants_receipt { "receipt:1\n" } else { "" };
             write!(
                 frames,
                 "SEND\ndestination:q{queue}\ncontent-length:{}\n{receipt}\n",
                 body.len()
             )?;
-            frames
-                .write_all(&body)
-                .and_then(|()| frames.write_all(b"\0"))?;
+            frames.write_all(&body)?;
+            frames.write_all(b"\0")?;
 
-            if !receipt.is_empty() {
+            if wants_receipt {
                 frames.flush()?;
-                let reply =
-                    String::from_utf8(replies.next().ok_or("the broker closed the connection")??)?;
-                reply
-                    .trim_start()
-                    .starts_with("RECEIPT")
-                    .then_some(())
-                    .ok_or(reply)?;
+                let reply = replies.next().ok_or("the broker closed the connection")??;
+                let reply = String::from_utf8(reply)?;
+                if !reply.trim_start().starts_with("RECEIPT") {
+                    return Err(reply.into());
+                }
             }
         }
     }
+    Ok(())
+}
 
+/// Sends to all queues in turn, over STOMP, which needs no link for each. Reads every hundredth after a restart.
+async fn short_backlogs(options: &Options, queues: u32) -> Result<(f64, f64)> {
+    const DEPTH: u32 = 30;
+    let broker = Broker::start(options, &options.ours(&["--stomp", "127.0.0.1:0"]))?;
+
+    let socket = TcpStream::connect(broker.listener("stomp")?)?;
+    fill_over_stomp(&socket, queues, DEPTH, options.size.unwrap_or(256))?;
     broker.idle_rss_kib().await?;
     let filling_mib = broker.peak_rss_mib()?;
+
     let (broker, _) = broker.restart("q0").await?;
     let session = broker.session().await?;
 

@@ -9,7 +9,7 @@ use super::broker::Broker;
 use super::crowd::concurrently;
 use super::{Options, Part, Result, Results};
 use crate::stats::print_target;
-use crate::system::System;
+
 use packhorse_client::Message;
 use std::io::{BufReader, Read};
 use std::net::TcpStream;
@@ -89,18 +89,14 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     let letters = random_letters(BODY_BYTES + MESSAGES);
     let mut worst_mib = 0.0_f64;
     for shards in ["1", "4"] {
-        let arguments = [
+        let system = options.ours(&[
             "--openwire",
             "127.0.0.1:0",
             "--stomp",
             "127.0.0.1:0",
             "--shards",
             shards,
-        ];
-        let system = System::Ours {
-            binary: options.broker.clone(),
-            arguments: arguments.map(String::from).into(),
-        };
+        ]);
 
         for case in Case::ALL {
             let broker = Broker::start(options, &system)?;

@@ -88,45 +88,56 @@ pub(super) async fn check_backlog(
 }
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
-    let start = || Broker::start(options, system);
+    measure_backlogs(options, system, results).await?;
+    measure_memory(options, system, results).await?;
+    measure_disk(options, system, results).await?;
+    measure_compaction(options, system, results).await
+}
+
+/// Records a value, and prints whether it is within its limit.
+fn add_with_limit(results: &mut Results, measure: &str, value: f64, limit: f64) {
+    results.add(Part::Memory, measure, value);
+    print_target(&format!("at most {limit}"), value <= limit);
+}
+
+/// Compares a deep backlog with one of a tenth of its depth.
+async fn measure_backlogs(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let deepest = options.messages.unwrap_or(10_000_000);
+
     let mut restarts = Vec::new();
     for count in [deepest / 10, deepest] {
-        let cycle = Cycle::run(start()?, count, options.size.unwrap_or(256)).await?;
+        let broker = Broker::start(options, system)?;
+        let cycle = Cycle::run(broker, count, options.size.unwrap_or(256)).await?;
         cycle.record(Part::Memory, results);
         print_target("peak RSS at most 384 MiB", cycle.peak_mib() <= 384.0);
         restarts.push(cycle.restart_seconds);
     }
 
-    let mut check = |measure, value: f64, limit: f64| {
-        results.add(Part::Memory, measure, value);
-        print_target(&format!("at most {limit}"), value <= limit);
-    };
-    check(
-        "Ratio of the two restart times",
-        restarts[1] / restarts[0],
-        2.0,
-    );
-    check(
-        "RSS after steady load, MiB",
-        steady_load(start()?, options).await?,
-        64.0,
-    );
-    check(
-        "Idle connection with two links, KiB",
-        idle_connection(start()?, options.connections).await?,
-        16.0,
-    );
-    check(
-        "Empty queue, KiB",
-        empty_queue(start()?, (4 * options.queues).min(MAX_EMPTY_QUEUES)).await?,
-        1.0,
-    );
-    check(
-        "Disk of a new broker, MiB",
-        new_broker_disk(start()?).await?,
-        DRAINED_LIMIT_MIB,
-    );
+    let ratio = restarts[1] / restarts[0];
+    add_with_limit(results, "Ratio of the two restart times", ratio, 2.0);
+    Ok(())
+}
+
+async fn measure_memory(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+    let start = || Broker::start(options, system);
+
+    let mib = steady_load(start()?, options).await?;
+    add_with_limit(results, "RSS after steady load, MiB", mib, 64.0);
+
+    let kib = idle_connection(start()?, options.connections).await?;
+    add_with_limit(results, "Idle connection with two links, KiB", kib, 16.0);
+
+    let queues = (4 * options.queues).min(MAX_EMPTY_QUEUES);
+    let kib = empty_queue(start()?, queues).await?;
+    add_with_limit(results, "Empty queue, KiB", kib, 1.0);
+    Ok(())
+}
+
+async fn measure_disk(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+    let start = || Broker::start(options, system);
+
+    let mib = new_broker_disk(start()?).await?;
+    add_with_limit(results, "Disk of a new broker, MiB", mib, DRAINED_LIMIT_MIB);
 
     for (count, scattered_measure, drained_measure) in [
         (
@@ -141,18 +152,24 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
         ),
     ] {
         let (scattered, drained) = scattered_and_drained(start()?, options.traffic, count).await?;
-        check(scattered_measure, scattered, SCATTERED_LIMIT_MIB);
-        check(drained_measure, drained, DRAINED_LIMIT_MIB);
+        add_with_limit(results, scattered_measure, scattered, SCATTERED_LIMIT_MIB);
+        add_with_limit(results, drained_measure, drained, DRAINED_LIMIT_MIB);
     }
+    Ok(())
+}
 
+async fn measure_compaction(
+    options: &Options,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
+    let broker = Broker::start(options, system)?;
     let duration = Duration::from_secs(options.seconds.unwrap_or(15).into());
     let (without, with, written) =
-        confirms_beside_compaction(start()?, options.traffic, duration).await?;
-    check(
-        "Ratio of confirm p99 with and without compaction",
-        with / without,
-        1.3,
-    );
+        confirms_beside_compaction(broker, options.traffic, duration).await?;
+
+    let measure = "Ratio of confirm p99 with and without compaction";
+    add_with_limit(results, measure, with / without, 1.3);
     results.add(Part::Memory, "Confirm p99 without compaction, µs", without);
     results.add(Part::Memory, "Confirm p99 with compaction, µs", with);
     results.add(

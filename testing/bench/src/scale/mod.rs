@@ -141,6 +141,16 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
 }
 
+impl Options {
+    /// Returns our broker, started with these arguments.
+    fn ours(&self, arguments: &[&str]) -> System {
+        System::Ours {
+            binary: self.broker.clone(),
+            arguments: arguments.iter().map(|word| word.to_string()).collect(),
+        }
+    }
+}
+
 async fn measure(
     options: &Options,
     part: Part,

@@ -3,7 +3,7 @@
 use super::broker::{Broker, numbered};
 use super::{Options, Part, Result, Results};
 use crate::stats::print_target;
-use crate::system::System;
+
 use packhorse_client::{AckMode, ConnectOptions, ConsumerOptions};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
@@ -23,14 +23,7 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     let count = options.messages.unwrap_or(1_000_000);
     let size = options.size.unwrap_or(64);
     // With one shard, the probe waits for the thread that owns the queue.
-    let arguments = vec!["--set".into(), "broker.shards=1".into()];
-    let broker = Broker::start(
-        options,
-        &System::Ours {
-            binary: options.broker.clone(),
-            arguments,
-        },
-    )?;
+    let broker = Broker::start(options, &options.ours(&["--set", "broker.shards=1"]))?;
     broker.fill(QUEUE, 0..count, size).await?;
 
     let session = broker
@@ -60,10 +53,12 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
     tokio::time::sleep(SETTLE_TIME).await;
     let at_rest_ms = longest_round_trip_ms(&broker, || Ok(())).await?;
     results.add(Part::Returns, "Longest round trip at rest, ms", at_rest_ms);
+
     let return_all = || {
-        Ok(returned
-            .iter()
-            .try_for_each(|(_, delivery)| delivery.retry())?)
+        for (_, delivery) in returned {
+            delivery.retry()?;
+        }
+        Ok(())
     };
 
     let stall_ms = longest_round_trip_ms(&broker, return_all).await?;
@@ -83,11 +78,16 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         .chain(held_count..count)
         .collect();
     expected.sort_unstable();
+    check_order(&broker, &expected, size).await
+}
 
+/// Checks that the queue delivers exactly these messages next.
+async fn check_order(broker: &Broker, expected: &[u32], size: u32) -> Result<()> {
     // A browser would also show the messages that are still held.
-    let second = broker.session().await?.consumer(QUEUE).await?;
-    for number in expected {
-        let next = second.receive_timeout(Duration::from_secs(30)).await?;
+    let consumer = broker.session().await?.consumer(QUEUE).await?;
+
+    for &number in expected {
+        let next = consumer.receive_timeout(Duration::from_secs(30)).await?;
         if next.is_none_or(|delivery| delivery.body() != numbered(number, size).body()) {
             return Err(format!("message {number} is not at its position in the queue").into());
         }

@@ -6,7 +6,7 @@
 use super::broker::Broker;
 use super::{Options, Part, Result, Results};
 use crate::stats::print_target;
-use crate::system::System;
+
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_openwire::{
     Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationKind,
@@ -35,22 +35,17 @@ enum Protocol {
 }
 
 pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> {
-    let arguments = ["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0"]
-        .map(String::from)
-        .into();
-    let system = System::Ours {
-        binary: options.broker.clone(),
-        arguments,
-    };
-    let mut worst_mib = 0.0_f64;
-    let all = [Protocol::Amqp, Protocol::OpenWire, Protocol::Stomp];
+    let system = options.ours(&["--openwire", "127.0.0.1:0", "--stomp", "127.0.0.1:0"]);
+    let producers = [
+        (Protocol::Amqp, false),
+        (Protocol::OpenWire, false),
+        (Protocol::Stomp, false),
+        (Protocol::OpenWire, true),
+    ];
 
-    for (from, compresses) in all
-        .map(|from| (from, false))
-        .into_iter()
-        .chain([(Protocol::OpenWire, true)])
-    {
-        for to in all {
+    let mut worst_mib = 0.0_f64;
+    for (from, compresses) in producers {
+        for to in [Protocol::Amqp, Protocol::OpenWire, Protocol::Stomp] {
             let case = Case {
                 broker: Broker::start(options, &system)?,
                 from,
@@ -128,27 +123,17 @@ impl Case {
 
     /// Opens the slow consumers and one more. Each has credit for one message.
     fn subscribe(&self, address: &str, browses: bool) -> Result<Vec<TcpStream>> {
-        let open = |number| {
+        let mut sockets = Vec::new();
+        for number in 0..=CONSUMERS {
             let name = format!("{address}-{browses}-{number}");
             let opening = match self.to {
                 Protocol::Amqp => amqp_subscription(&name, address, browses),
-                Protocol::OpenWire => {
-                    let consumer_id = ConsumerId { connection_id: name.as_str().into(), session_id: 1, value: 1 };
-                    let destination = destination(address);
-                    let mut out = openwire_login(&name);
-                    let info = ConsumerInfo { consumer_id, destination, prefetch_size: 1, ..ConsumerInfo::default() };
-                    Frame::new(ConsumerInfo { browser: browses, ..info }).encode(&mut out);
-                    out
-                }
-                Protocol::Stomp => format!(
-                    "{STOMP_LOGIN}SUBSCRIBE\nid:1\ndestination:{address}\nack:client\nactivemq.prefetchSize:1\n\
-                     browser:{browses}\n\n\0"
-                )
-                .into(),
+                Protocol::OpenWire => openwire_subscription(&name, address, browses),
+                Protocol::Stomp => stomp_subscription(address, browses),
             };
-            self.connect(self.to, &opening)
-        };
-        (0..=CONSUMERS).map(open).collect()
+            sockets.push(self.connect(self.to, &opening)?);
+        }
+        Ok(sockets)
     }
 
     async fn send(&self, address: &str, is_text: bool, count: usize) -> Result<()> {
@@ -263,6 +248,31 @@ fn destination(address: &str) -> Destination<'_> {
         kind,
         name: address.rsplit('/').next().unwrap_or(address).into(),
     }
+}
+
+fn stomp_subscription(address: &str, browses: bool) -> Vec<u8> {
+    let headers = format!(
+        "id:1\ndestination:{address}\nack:client\nactivemq.prefetchSize:1\nbrowser:{browses}"
+    );
+    format!("{STOMP_LOGIN}SUBSCRIBE\n{headers}\n\n\0").into()
+}
+
+fn openwire_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
+    let consumer = ConsumerInfo {
+        consumer_id: ConsumerId {
+            connection_id: name.into(),
+            session_id: 1,
+            value: 1,
+        },
+        destination: destination(address),
+        prefetch_size: 1,
+        browser: browses,
+        ..ConsumerInfo::default()
+    };
+
+    let mut out = openwire_login(name);
+    Frame::new(consumer).encode(&mut out);
+    out
 }
 
 pub(super) fn openwire_login(name: &str) -> Vec<u8> {
