@@ -20,22 +20,7 @@ impl Balancer {
             is_stopped: Arc::default(),
         };
         let is_stopped = Arc::clone(&balancer.is_stopped);
-        thread::spawn(move || {
-            let mut turns = nodes.iter().cycle();
-            for client in listener
-                .incoming()
-                .take_while(|_| !is_stopped.load(Ordering::SeqCst))
-                .flatten()
-            {
-                if let Some(node) = turns
-                    .by_ref()
-                    .take(nodes.len())
-                    .find_map(|node| TcpStream::connect(node).ok())
-                {
-                    let _ = forward(&client, &node).and_then(|()| forward(&node, &client));
-                }
-            }
-        });
+        thread::spawn(move || distribute(&listener, &nodes, &is_stopped));
         Ok(balancer)
     }
 }
@@ -45,6 +30,23 @@ impl Drop for Balancer {
         self.is_stopped.store(true, Ordering::SeqCst);
         // Wakes the accepting thread.
         let _ = TcpStream::connect(self.address);
+    }
+}
+
+/// Passes each connection to the next node that accepts it.
+fn distribute(listener: &TcpListener, nodes: &[SocketAddr], is_stopped: &AtomicBool) {
+    let mut turns = nodes.iter().cycle();
+
+    for client in listener.incoming() {
+        if is_stopped.load(Ordering::SeqCst) {
+            return;
+        }
+        let Ok(client) = client else { continue };
+
+        let mut candidates = turns.by_ref().take(nodes.len());
+        if let Some(node) = candidates.find_map(|node| TcpStream::connect(node).ok()) {
+            let _ = forward(&client, &node).and_then(|()| forward(&node, &client));
+        }
     }
 }
 

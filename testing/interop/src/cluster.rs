@@ -99,11 +99,11 @@ impl Cluster {
         setup: Setup,
         environment: &[(&'static str, String)],
     ) -> Result<(Cluster, Vec<Broker>), String> {
-        let start_database =
-            || Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine");
-        let database = (setup.store == Store::Postgres)
-            .then(start_database)
-            .transpose()?;
+        let database = if setup.store == Store::Postgres {
+            Some(Postgres::start().ok_or("unavailable: there is no PostgreSQL on this machine")?)
+        } else {
+            None
+        };
         let ports = NODES.map(|_| LISTENERS.map(|_| ReservedPort::any()));
 
         let prepare = |conditions| Slowness::prepare(conditions, database.as_ref());
@@ -130,25 +130,15 @@ impl Cluster {
 
         let mut nodes = Vec::new();
         for ((name, ports), advertised) in NODES.into_iter().zip(&ports).zip(advertised) {
-            let mut settings = [
-                environment,
-                &membership,
-                &[
-                    ("PACKHORSE_BROKER__NAME", name.into()),
-                    ("PACKHORSE_CLUSTER__ADVERTISE", advertised.to_string()),
-                ],
-            ]
-            .concat();
-            settings.extend(
-                LISTENERS
-                    .iter()
-                    .zip(ports)
-                    .map(|((_, key), port)| (*key, port.address().to_string())),
-            );
-            nodes.push(Broker::start_with(
-                &Source::Binary(binary.into()),
-                settings,
-            )?);
+            let mut settings = [environment, &membership].concat();
+            settings.push(("PACKHORSE_BROKER__NAME", name.into()));
+            settings.push(("PACKHORSE_CLUSTER__ADVERTISE", advertised.to_string()));
+            for ((_, variable), port) in LISTENERS.into_iter().zip(ports) {
+                settings.push((variable, port.address().to_string()));
+            }
+
+            let source = Source::Binary(binary.into());
+            nodes.push(Broker::start_with(&source, settings)?);
         }
 
         await_formation(&nodes)?;
@@ -161,21 +151,18 @@ impl Cluster {
             let mut targets = Vec::from_iter(ports.iter().map(|ports| ports[index].address()));
             // The first clients of two protocols must not meet on one node.
             targets.rotate_left(index % NODES.len());
-            balancers.push((
-                scheme,
-                Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?,
-            ));
+            let balancer =
+                Balancer::start(targets).map_err(|error| format!("balancer: {error}"))?;
+            balancers.push((scheme, balancer));
         }
 
-        Ok((
-            Cluster {
-                balancers,
-                _ports: ports,
-                _database: database,
-                _slowness: slowness,
-            },
-            nodes,
-        ))
+        let cluster = Cluster {
+            balancers,
+            _ports: ports,
+            _database: database,
+            _slowness: slowness,
+        };
+        Ok((cluster, nodes))
     }
 
     pub(crate) fn listener(&self, scheme: &str) -> Result<SocketAddr, String> {

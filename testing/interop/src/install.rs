@@ -261,61 +261,71 @@ fn java(
     to: &Path,
     downloads: &Path,
 ) -> Result<Recipe, String> {
-    const CLASS_PATH: &str =
-        "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath";
     fs::create_dir_all(to).map_err(|error| error.to_string())?;
-    let mut sources = Vec::new();
-    for folder in folders {
-        let entries = fs::read_dir(from.join(folder)).map_err(|error| error.to_string())?;
-        sources.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
-    }
-
-    sources.sort(); // in the order of names, for the sum over them
+    let sources = sorted_files(from, folders)?;
     let pom = from.join("pom.xml");
-    let list = to.join("classpath");
+    let class_path_file = to.join("classpath");
     let classes = to.join("classes");
-    let files: Vec<PathBuf> = sources.iter().cloned().chain([pom.clone()]).collect();
-    once(to, &files, || {
-        run(Command::new("mvn")
-            .env("JDK_JAVA_OPTIONS", QUICK_JVM)
-            .args(["-B", "-q", "-f"])
-            .arg(&pom)
-            .arg(format!(
-                "-Dmaven.repo.local={}",
-                text(&downloads.join("repository"))
-            ))
-            .arg(CLASS_PATH)
-            .arg(format!("-Dmdep.outputFile={}", text(&list))))?;
+    let read_jars = || fs::read_to_string(&class_path_file).map_err(|error| error.to_string());
 
-        let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
-        let _ = fs::remove_dir_all(&classes);
-        run(Command::new("javac")
-            .arg(format!("-J{QUICK_JVM}"))
-            .args(["-parameters", "-encoding", "UTF-8", "-cp", &jars, "-d"])
-            .arg(&classes)
-            .args(&sources))
+    let mut inputs = sources.clone();
+    inputs.push(pom.clone());
+    once(to, &inputs, || {
+        download_jars(&pom, downloads, &class_path_file)?;
+        compile_java(&sources, &read_jars()?, &classes)
     })?;
 
-    let jars = fs::read_to_string(&list).map_err(|error| error.to_string())?;
-    // 100 MiB bodies are held whole, several times over, by this client.
-    let arguments = vec![
-        "-Xmx1500m".into(),
-        "-XX:+UseSerialGC".into(),
-        QUICK_JVM.into(),
-        "-cp".into(),
-        format!(
-            "{}:{}:{jars}",
-            text(&classes),
-            text(&from.join("src/main/resources"))
-        ),
-        main.into(),
+    let resources = from.join("src/main/resources");
+    let class_path = format!("{}:{}:{}", text(&classes), text(&resources), read_jars()?);
+    // This client holds several whole copies of a 100 MiB body.
+    let arguments = [
+        "-Xmx1500m",
+        "-XX:+UseSerialGC",
+        QUICK_JVM,
+        "-cp",
+        &class_path,
+        main,
     ];
-
     Ok(Recipe {
         program: "java".into(),
-        arguments,
+        arguments: arguments.map(String::from).into(),
         environment: Vec::new(),
     })
+}
+
+/// Returns the files in these folders, sorted so that their checksum is stable.
+fn sorted_files(root: &Path, folders: &[&str]) -> Result<Vec<PathBuf>, String> {
+    let mut files = Vec::new();
+    for folder in folders {
+        let entries = fs::read_dir(root.join(folder)).map_err(|error| error.to_string())?;
+        files.extend(entries.flatten().map(|entry| entry.path()));
+    }
+
+    files.sort();
+    Ok(files)
+}
+
+/// Lets Maven fetch a project's dependencies, and write their paths to `class_path_file`.
+fn download_jars(pom: &Path, downloads: &Path, class_path_file: &Path) -> Result<(), String> {
+    const GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath";
+    let repository = downloads.join("repository");
+
+    run(Command::new("mvn")
+        .env("JDK_JAVA_OPTIONS", QUICK_JVM)
+        .args(["-B", "-q", "-f"])
+        .arg(pom)
+        .arg(format!("-Dmaven.repo.local={}", text(&repository)))
+        .arg(GOAL)
+        .arg(format!("-Dmdep.outputFile={}", text(class_path_file))))
+}
+
+fn compile_java(sources: &[PathBuf], jars: &str, classes: &Path) -> Result<(), String> {
+    let _ = fs::remove_dir_all(classes);
+    run(Command::new("javac")
+        .arg(format!("-J{QUICK_JVM}"))
+        .args(["-parameters", "-encoding", "UTF-8", "-cp", jars, "-d"])
+        .arg(classes)
+        .args(sources))
 }
 
 fn go(from: &Path, to: &Path, name: &str) -> Result<Recipe, String> {

@@ -127,65 +127,29 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     let sources = home.join("clients");
 
     if let Some(name) = &arguments.prepare {
-        let names = std::slice::from_ref(name);
-        for kind in chosen(
-            &table::CLIENTS,
-            names,
-            |kind, name| kind.name() == name,
-            "client",
-        )? {
+        for kind in chosen_clients(std::slice::from_ref(name))? {
             let recipe = prepared(kind, &cache, &sources)?;
             println!("{}", recipe.program);
-            recipe
-                .arguments
-                .iter()
-                .filter(|_| arguments.with_arguments)
-                .for_each(|word| println!("{word}"));
+            if arguments.with_arguments {
+                for word in &recipe.arguments {
+                    println!("{word}");
+                }
+            }
         }
         return Ok(true);
     }
 
     if arguments.differential {
-        return differential::run(
-            &arguments.differential_options,
-            &source(arguments)?,
-            home,
-            strict,
-        );
+        let options = &arguments.differential_options;
+        return differential::run(options, &source(arguments)?, home, strict);
     }
-
     if arguments.selectors || arguments.openwire {
-        let java = if arguments.openwire {
-            install::openwire(&cache, &sources)
-        } else {
-            install::prepare(Kind::QpidJms, &cache, &sources)
-        };
-        return match java {
-            Ok(java) if arguments.openwire => run_openwire(arguments, java, &cache),
-            Ok(java) => selectors::compare(&java).map_err(|error| error.to_string()),
-            Err(Missing::Tool(tool)) if !strict => {
-                println!(
-                    "SKIPPED: there is no {tool} on this machine\n0 passed, 0 failed, 1 skipped"
-                );
-                Ok(true)
-            }
-            Err(missing) => Err(describe(Kind::QpidJms, missing)),
-        };
+        return run_java_suite(arguments, &cache, &sources, strict);
     }
 
-    let kinds = chosen(
-        &table::CLIENTS,
-        &arguments.client,
-        |kind, name| kind.name() == name,
-        "client",
-    )?;
+    let kinds = chosen_clients(&arguments.client)?;
     if arguments.install {
-        install_all(&kinds, &cache, &sources)?;
-        if kinds.contains(&Kind::QpidJms) {
-            install::openwire(&cache, &sources)
-                .map_err(|missing| describe(Kind::QpidJms, missing))?;
-            install::artemis(&cache)?;
-        }
+        install_clients(&kinds, &cache, &sources)?;
         return Ok(true);
     }
 
@@ -193,29 +157,77 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         source: source(arguments)?,
         kinds,
         sample: arguments.sample,
-        features: {
-            let all: Vec<&'static Feature> = table::FEATURES.iter().collect();
-            chosen(
-                &all,
-                &arguments.feature,
-                |feature, part| feature.name.contains(part),
-                "feature",
-            )?
-        },
+        features: chosen_features(&arguments.feature)?,
         cache: &cache,
         sources: &sources,
         strict,
     };
-
     if let Some(folder) = &arguments.capture {
-        return capture_all(&plan, folder).map(|()| true);
+        capture_all(&plan, folder)?;
+        return Ok(true);
     }
+
     let report = matrix::run(&plan)?;
     if let Some(file) = &arguments.report {
         std::fs::write(file, report.clients(&plan).to_string())
             .map_err(|error| format!("{}: {error}", file.display()))?;
     }
     Ok(report.print(&plan, begin.elapsed()))
+}
+
+fn chosen_clients(names: &[String]) -> Result<Vec<Kind>, String> {
+    chosen(
+        &table::CLIENTS,
+        names,
+        |kind, name| kind.name() == name,
+        "client",
+    )
+}
+
+/// Returns the features whose names contain one of `parts`.
+fn chosen_features(parts: &[String]) -> Result<Vec<&'static Feature>, String> {
+    let all: Vec<&'static Feature> = table::FEATURES.iter().collect();
+    chosen(
+        &all,
+        parts,
+        |feature, part| feature.name.contains(part),
+        "feature",
+    )
+}
+
+/// Installs the clients, and with Qpid JMS also what the other Java suites need.
+fn install_clients(kinds: &[Kind], cache: &Path, sources: &Path) -> Result<(), String> {
+    install_all(kinds, cache, sources)?;
+
+    if kinds.contains(&Kind::QpidJms) {
+        install::openwire(cache, sources).map_err(|missing| describe(Kind::QpidJms, missing))?;
+        install::artemis(cache)?;
+    }
+    Ok(())
+}
+
+/// Runs the OpenWire checks or the comparison of selectors. Unless `strict`, a missing tool skips them.
+fn run_java_suite(
+    arguments: &Arguments,
+    cache: &Path,
+    sources: &Path,
+    strict: bool,
+) -> Result<bool, String> {
+    let java = if arguments.openwire {
+        install::openwire(cache, sources)
+    } else {
+        install::prepare(Kind::QpidJms, cache, sources)
+    };
+
+    match java {
+        Ok(java) if arguments.openwire => run_openwire(arguments, java, cache),
+        Ok(java) => selectors::compare(&java).map_err(|error| error.to_string()),
+        Err(Missing::Tool(tool)) if !strict => {
+            println!("SKIPPED: there is no {tool} on this machine\n0 passed, 0 failed, 1 skipped");
+            Ok(true)
+        }
+        Err(missing) => Err(describe(Kind::QpidJms, missing)),
+    }
 }
 
 fn run_openwire(arguments: &Arguments, java: Recipe, cache: &Path) -> Result<bool, String> {

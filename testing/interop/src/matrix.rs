@@ -113,38 +113,16 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 fn column(shared: &Shared<'_>, kind: Kind) {
     let plan = shared.plan;
     let begin = Instant::now();
-    let all = |verdict: Verdict| {
-        let mut report = lock(&shared.report);
-        for feature in plan.rows(kind) {
-            report.cells.insert((kind, feature.name), verdict.clone());
-        }
-    };
 
     let recipe = match install::prepare(kind, plan.cache, plan.sources) {
         Ok(recipe) => recipe,
-        Err(Missing::Tool(tool)) if !plan.strict => {
-            println!(
-                "{}: skipped, there is no {tool} on this machine",
-                kind.name()
-            );
-            return all(Verdict::Skipped(format!("no {tool} on this machine")));
-        }
-        // A toolchain can be incomplete or too old, such as Python without venv. Rust is a requirement.
-        Err(Missing::Broken(reason)) if !plan.strict && kind != Kind::Fe2o3 => {
-            println!("{}: {reason}", kind.name());
-            let hint = format!(
-                "installation failed; `packhorse-interop --prepare {}` shows why",
-                kind.name()
-            );
-            return all(Verdict::Skipped(hint));
-        }
-        Err(Missing::Tool(tool)) => {
-            return all(Verdict::Failed(format!(
-                "no {tool} on this machine, and CI=true"
-            )));
-        }
-        Err(Missing::Broken(reason)) => {
-            return all(Verdict::Failed(format!("not prepared: {reason}")));
+        Err(missing) => {
+            let verdict = verdict_without_client(kind, missing, plan.strict);
+            let mut report = lock(&shared.report);
+            for feature in plan.rows(kind) {
+                report.cells.insert((kind, feature.name), verdict.clone());
+            }
+            return;
         }
     };
 
@@ -174,14 +152,30 @@ fn column(shared: &Shared<'_>, kind: Kind) {
         report.cells.insert((kind, feature.name), verdict);
     }
 
-    let mut report = lock(&shared.report);
-    report.seconds.insert(
-        kind,
-        (
-            prepared.as_secs_f64(),
-            (begin.elapsed() - prepared).as_secs_f64(),
-        ),
-    );
+    let running = begin.elapsed() - prepared;
+    let seconds = (prepared.as_secs_f64(), running.as_secs_f64());
+    lock(&shared.report).seconds.insert(kind, seconds);
+}
+
+/// Returns the verdict for all cells of a client that could not be installed. Prints the reason for a skip.
+fn verdict_without_client(kind: Kind, missing: Missing, strict: bool) -> Verdict {
+    let name = kind.name();
+
+    match missing {
+        Missing::Tool(tool) if !strict => {
+            println!("{name}: skipped, there is no {tool} on this machine");
+            Verdict::Skipped(format!("no {tool} on this machine"))
+        }
+        // A toolchain can be incomplete or too old, such as Python without venv. Rust is a requirement.
+        Missing::Broken(reason) if !strict && kind != Kind::Fe2o3 => {
+            println!("{name}: {reason}");
+            Verdict::Skipped(format!(
+                "installation failed; `packhorse-interop --prepare {name}` shows why"
+            ))
+        }
+        Missing::Tool(tool) => Verdict::Failed(format!("no {tool} on this machine, and CI=true")),
+        Missing::Broken(reason) => Verdict::Failed(format!("not prepared: {reason}")),
+    }
 }
 
 fn cell(
@@ -258,61 +252,64 @@ impl Verdict {
 }
 
 impl Report {
-    /// Prints the table, the reasons, and last the plain line of counts; whether nothing failed.
+    /// Prints the table, the reasons and a last line with the counts. Returns whether nothing failed.
     pub(crate) fn print(&self, plan: &Plan<'_>, took: Duration) -> bool {
         println!();
-        let width = plan
-            .features
-            .iter()
-            .map(|feature| feature.name.len())
-            .max()
-            .unwrap_or(0);
-
-        let head: Vec<String> = plan
-            .kinds
-            .iter()
-            .map(|kind| format!("{:^9}", kind.name()))
-            .collect();
-        println!("{:width$} {}", "", head.join(" "));
-
-        for feature in &plan.features {
-            let signs: Vec<String> = plan
-                .kinds
-                .iter()
-                .map(|kind| {
-                    format!(
-                        "{:^9}",
-                        self.cells
-                            .get(&(*kind, feature.name))
-                            .map_or("-", Verdict::sign)
-                    )
-                })
-                .collect();
-            println!("{:width$} {}", feature.name, signs.join(" "));
-        }
-
-        for (name, which) in [("seconds", 1), ("to prepare", 0)] {
-            let times: Vec<String> = plan
-                .kinds
-                .iter()
-                .map(|kind| {
-                    self.seconds
-                        .get(kind)
-                        .map_or(String::new(), |(prepare, run)| {
-                            format!("{:.0}", [prepare, run][which])
-                        })
-                })
-                .map(|text| format!("{text:^9}"))
-                .collect();
-            println!("{name:width$} {}", times.join(" "));
-        }
-
+        self.print_table(plan);
         println!();
         self.print_reasons(plan);
-        let mut slowest = self.slowest.clone();
-        slowest.sort_by(|one, other| other.0.total_cmp(&one.0));
+        self.print_slowest(took);
 
-        let slowest: Vec<String> = slowest
+        let mut passed = 0;
+        let mut failed = 0;
+        let mut skipped = 0;
+        for verdict in self.cells.values() {
+            match verdict {
+                Verdict::Passed => passed += 1,
+                Verdict::Failed(_) => failed += 1,
+                Verdict::Skipped(_) => skipped += 1,
+                Verdict::NotApplicable(_) => {}
+            }
+        }
+        println!("{passed} passed, {failed} failed, {skipped} skipped");
+        failed == 0
+    }
+
+    /// Prints a row for each feature and a column for each client.
+    fn print_table(&self, plan: &Plan<'_>) {
+        let name_lengths = plan.features.iter().map(|feature| feature.name.len());
+        let width = name_lengths.max().unwrap_or(0);
+        let print_row = |name: &str, cell: &dyn Fn(Kind) -> String| {
+            print!("{name:width$}");
+            for &kind in &plan.kinds {
+                print!(" {:^9}", cell(kind));
+            }
+            println!();
+        };
+
+        print_row("", &|kind| kind.name().to_owned());
+        for feature in &plan.features {
+            print_row(feature.name, &|kind| {
+                let verdict = self.cells.get(&(kind, feature.name));
+                verdict.map_or("-", Verdict::sign).to_owned()
+            });
+        }
+
+        print_row("seconds", &|kind| match self.seconds.get(&kind) {
+            Some((_, running)) => format!("{running:.0}"),
+            None => String::new(),
+        });
+        print_row("to prepare", &|kind| match self.seconds.get(&kind) {
+            Some((preparing, _)) => format!("{preparing:.0}"),
+            None => String::new(),
+        });
+    }
+
+    fn print_slowest(&self, took: Duration) {
+        let mut cells = self.slowest.clone();
+        cells.sort_by(|(left, ..), (right, ..)| right.total_cmp(left));
+
+        let slowest: Vec<String> = cells
             .iter()
             .take(5)
             .map(|(seconds, kind, feature)| format!("{} {feature} {seconds:.1} s", kind.name()))
@@ -322,20 +319,6 @@ impl Report {
             slowest.join(", "),
             took.as_secs_f64()
         );
-
-        let count = |wanted: fn(&Verdict) -> bool| {
-            self.cells
-                .values()
-                .filter(|verdict| wanted(verdict))
-                .count()
-        };
-        let failed = count(|verdict| matches!(verdict, Verdict::Failed(_)));
-        println!(
-            "{} passed, {failed} failed, {} skipped",
-            count(|verdict| *verdict == Verdict::Passed),
-            count(|verdict| matches!(verdict, Verdict::Skipped(_)))
-        );
-        failed == 0
     }
 
     /// What became of each column, by the folder of its program: `run`, or why not.

@@ -67,112 +67,116 @@ fn spec(needs: &[&str], message: Json) -> Spec {
     }
 }
 
-/// Messages that between them have every section and every field of header and properties.
+/// Returns messages that together have every section, and every field of the header and the properties.
 pub(crate) fn sections() -> Vec<Spec> {
-    let mut out = Vec::new();
-    for durable in [true, false] {
-        out.push(spec(
-            &[],
-            json!({"header": {"durable": durable}, "body": text_body()}),
-        ));
-    }
+    let mut specs = header_specs();
+    specs.extend(annotation_specs());
+    specs.extend(property_specs());
+    specs.extend(body_specs());
+    specs.push(spec_with_every_section());
+    specs
+}
 
+/// Returns a message with one section besides a text body.
+fn with_section(needs: &[&str], section: &str, content: Json) -> Spec {
+    spec(needs, json!({section: content, "body": text_body()}))
+}
+
+fn with_body(need: &str, body: Json) -> Spec {
+    spec(&[need], json!({"body": body}))
+}
+
+fn header_specs() -> Vec<Spec> {
+    let mut headers = vec![json!({"durable": true}), json!({"durable": false})];
     for priority in [0, 3, 4, 9] {
-        out.push(spec(
-            &[],
-            json!({"header": {"durable": true, "priority": priority}, "body": text_body()}),
-        ));
+        headers.push(json!({"durable": true, "priority": priority}));
     }
+    headers.push(json!({"durable": true, "ttl": 3_600_000}));
 
-    out.push(spec(
-        &[],
-        json!({"header": {"durable": true, "ttl": 3_600_000}, "body": text_body()}),
-    ));
+    headers
+        .into_iter()
+        .map(|header| with_section(&[], "header", header))
+        .collect()
+}
 
+fn annotation_specs() -> Vec<Spec> {
     let delivery = json!({"x-opt-hop": {"string": "one hop only"}, "x-opt-number": {"ulong": "7"}});
-    out.push(spec(
-        &["delivery annotations"],
-        json!({"delivery_annotations": delivery, "body": text_body()}),
-    ));
+    let message = json!({
+        "x-opt-a": {"symbol": "kept"},
+        "x-opt-b": {"list": [{"int": "1"}, {"string": "two"}]},
+        "x-other": {"boolean": "true"},
+    });
 
-    let annotations = json!({"x-opt-a": {"symbol": "kept"}, "x-opt-b": {"list": [{"int": "1"}, {"string": "two"}]}, "x-other": {"boolean": "true"}});
-    out.push(spec(
-        &["message annotations"],
-        json!({"message_annotations": annotations, "body": text_body()}),
-    ));
+    vec![
+        with_section(&["delivery annotations"], "delivery_annotations", delivery),
+        with_section(&["message annotations"], "message_annotations", message),
+    ]
+}
 
-    for (name, value) in [
-        ("message_id", typed("string", "id-1")),
-        ("message_id", typed("ulong", "12345678901")),
-        (
-            "message_id",
-            typed("uuid", "7a9f3c1e-0b5d-4f6a-8c2e-112233445566"),
-        ),
-        ("message_id", typed("binary", "0102ff")),
-        ("user_id", typed("binary", "6775657374")),
-        ("to", typed("string", "some/where")),
-        ("subject", typed("string", "sübject")),
-        ("reply_to", typed("string", "back")),
-        ("correlation_id", typed("string", "an answer to")),
-        ("correlation_id", typed("ulong", "12345678902")),
-        (
-            "correlation_id",
-            typed("uuid", "7a9f3c1e-0b5d-4f6a-8c2e-665544332211"),
-        ),
-        ("correlation_id", typed("binary", "ff0201")),
-        ("content_type", typed("symbol", "text/x-test")),
-        ("content_encoding", typed("symbol", "gzip")),
-        ("absolute_expiry_time", typed("timestamp", "4102444800000")),
-        ("creation_time", typed("timestamp", "1700000000123")),
-        ("group_id", typed("string", "group")),
-        ("reply_to_group_id", typed("string", "reply group")),
-    ] {
-        let kind = value
-            .as_object()
-            .and_then(|object| object.keys().next())
-            .cloned()
-            .unwrap_or_default();
+fn property_specs() -> Vec<Spec> {
+    let property = |name: &str, kind: &str, value: &str| {
         let need = format!("property {name} {kind}");
-        out.push(spec(
-            &[&need],
-            json!({"properties": {name: value}, "body": text_body()}),
-        ));
-    }
-
+        with_section(&[&need], "properties", json!({name: typed(kind, value)}))
+    };
     let group = json!({"group_id": {"string": "group"}, "group_sequence": {"uint": "7"}});
-    out.push(spec(
-        &["property group_id string"],
-        json!({"properties": group, "body": text_body()}),
-    ));
-
     let application =
         json!({"text": {"string": "text"}, "number": {"long": "-5"}, "flag": {"boolean": "true"}});
-    out.push(spec(
-        &[],
-        json!({"application_properties": application, "body": text_body()}),
-    ));
-    out.push(spec(&["body data"], json!({"body": {"data": ["00ff10"]}})));
-    out.push(spec(&["body data"], json!({"body": {"data": [""]}})));
-    out.push(spec(
-        &["several body sections"],
-        json!({"body": {"data": ["00", "0102", "ff"]}}),
-    ));
 
+    vec![
+        property("message_id", "string", "id-1"),
+        property("message_id", "ulong", "12345678901"),
+        property("message_id", "uuid", "7a9f3c1e-0b5d-4f6a-8c2e-112233445566"),
+        property("message_id", "binary", "0102ff"),
+        property("user_id", "binary", "6775657374"),
+        property("to", "string", "some/where"),
+        property("subject", "string", "sübject"),
+        property("reply_to", "string", "back"),
+        property("correlation_id", "string", "an answer to"),
+        property("correlation_id", "ulong", "12345678902"),
+        property(
+            "correlation_id",
+            "uuid",
+            "7a9f3c1e-0b5d-4f6a-8c2e-665544332211",
+        ),
+        property("correlation_id", "binary", "ff0201"),
+        property("content_type", "symbol", "text/x-test"),
+        property("content_encoding", "symbol", "gzip"),
+        property("absolute_expiry_time", "timestamp", "4102444800000"),
+        property("creation_time", "timestamp", "1700000000123"),
+        property("group_id", "string", "group"),
+        property("reply_to_group_id", "string", "reply group"),
+        with_section(&["property group_id string"], "properties", group),
+        with_section(&[], "application_properties", application),
+    ]
+}
+
+fn body_specs() -> Vec<Spec> {
     let list = json!([{"string": "s"}, {"int": "-5"}, {"boolean": "true"}, {"double": "3fe0000000000000"}]);
-    out.push(spec(
-        &["body sequence"],
-        json!({"body": {"sequence": [list]}}),
-    ));
-    out.push(spec(
-        &["several body sections"],
-        json!({"body": {"sequence": [[{"string": "a"}], [{"string": "b"}]]}}),
-    ));
-    out.push(spec(
-        &["footer"],
-        json!({"body": {"data": ["0011"]}, "footer": {"x-opt-sum": {"binary": "cafe"}}}),
-    ));
+    let two_sequences = json!({"sequence": [[{"string": "a"}], [{"string": "b"}]]});
+    let with_footer =
+        json!({"body": {"data": ["0011"]}, "footer": {"x-opt-sum": {"binary": "cafe"}}});
 
-    let all = json!({
+    vec![
+        with_body("body data", json!({"data": ["00ff10"]})),
+        with_body("body data", json!({"data": [""]})),
+        with_body(
+            "several body sections",
+            json!({"data": ["00", "0102", "ff"]}),
+        ),
+        with_body("body sequence", json!({"sequence": [list]})),
+        with_body("several body sections", two_sequences),
+        spec(&["footer"], with_footer),
+    ]
+}
+
+fn spec_with_every_section() -> Spec {
+    let needs = [
+        "delivery annotations",
+        "message annotations",
+        "property message_id string",
+        "footer",
+    ];
+    let message = json!({
         "header": {"durable": true, "priority": 4},
         "delivery_annotations": {"x-opt-hop": {"string": "gone"}},
         "message_annotations": {"x-opt-a": {"string": "kept"}},
@@ -181,77 +185,68 @@ pub(crate) fn sections() -> Vec<Spec> {
         "body": {"data": [LONG_HEX]},
         "footer": {"x-opt-sum": {"binary": "cafe"}},
     });
-    out.push(spec(
-        &[
-            "delivery annotations",
-            "message annotations",
-            "property message_id string",
-            "footer",
-        ],
-        all,
-    ));
-    out
+    spec(&needs, message)
 }
 
-/// Messages that between them have every type in body, application properties and message annotations.
+/// Returns messages that together have every type in the body, the application properties and the message annotations.
 pub(crate) fn types() -> Vec<Spec> {
-    let mut out = vec![spec(
-        &["body null"],
-        json!({"body": {"value": {"null": ""}}}),
-    )];
-
+    let mut specs = vec![with_body("body null", json!({"value": {"null": ""}}))];
     for (kind, samples) in SIMPLE {
-        for sample in *samples {
-            out.push(spec(
-                &[&format!("body {kind}")],
-                json!({"body": {"value": typed(kind, sample)}}),
-            ));
-        }
+        specs.extend(simple_type_specs(kind, samples));
+    }
+    specs.extend(compound_type_specs());
+    specs
+}
 
-        let keyed = |prefix: &str| -> Map<String, Json> {
-            samples
-                .iter()
-                .enumerate()
-                .map(|(at, sample)| (format!("{prefix}{at}"), typed(kind, sample)))
-                .collect()
-        };
-
-        let need = format!("application property {kind}");
-        out.push(spec(
-            &[&need],
-            json!({"application_properties": keyed("k"), "body": text_body()}),
-        ));
-
-        let need = format!("annotation {kind}");
-        out.push(spec(
-            &["message annotations", &need],
-            json!({"message_annotations": keyed("x-opt-k"), "body": text_body()}),
-        ));
+fn simple_type_specs(kind: &str, samples: &[&str]) -> Vec<Spec> {
+    let mut specs = Vec::new();
+    let mut properties = Map::new();
+    let mut annotations = Map::new();
+    for (index, sample) in samples.iter().enumerate() {
+        let value = typed(kind, sample);
+        specs.push(with_body(&format!("body {kind}"), json!({"value": value})));
+        properties.insert(format!("k{index}"), value.clone());
+        annotations.insert(format!("x-opt-k{index}"), value);
     }
 
-    let nested = json!([{"string": "s"}, {"int": "-5"}, {"boolean": "true"}, {"list": [{"ulong": "7"}]}, {"map": [[{"string": "k"}, {"double": "3fe0000000000000"}]]}]);
-    let pairs: Vec<Json> = nested
-        .as_array()
-        .into_iter()
-        .flatten()
-        .enumerate()
-        .map(|(at, value)| json!([{"string": format!("k{at}")}, value]))
-        .collect();
-    out.push(spec(
-        &["body list"],
-        json!({"body": {"value": {"list": []}}}),
-    ));
-    out.push(spec(
-        &["body list"],
-        json!({"body": {"value": {"list": nested}}}),
-    ));
-    out.push(spec(&["body map"], json!({"body": {"value": {"map": []}}})));
-    out.push(spec(
-        &["body map"],
-        json!({"body": {"value": {"map": pairs}}}),
+    let need = format!("application property {kind}");
+    specs.push(with_section(
+        &[&need],
+        "application_properties",
+        properties.into(),
     ));
 
-    for (of, items) in [
+    let need = format!("annotation {kind}");
+    specs.push(with_section(
+        &["message annotations", &need],
+        "message_annotations",
+        annotations.into(),
+    ));
+    specs
+}
+
+fn compound_type_specs() -> Vec<Spec> {
+    let nested = [
+        json!({"string": "s"}),
+        json!({"int": "-5"}),
+        json!({"boolean": "true"}),
+        json!({"list": [{"ulong": "7"}]}),
+        json!({"map": [[{"string": "k"}, {"double": "3fe0000000000000"}]]}),
+    ];
+    let pairs: Vec<Json> = nested
+        .iter()
+        .enumerate()
+        .map(|(index, value)| json!([{"string": format!("k{index}")}, value]))
+        .collect();
+
+    let mut specs = vec![
+        with_body("body list", json!({"value": {"list": []}})),
+        with_body("body list", json!({"value": {"list": nested}})),
+        with_body("body map", json!({"value": {"map": []}})),
+        with_body("body map", json!({"value": {"map": pairs}})),
+    ];
+
+    for (kind, items) in [
         ("boolean", ["true", "false"]),
         ("int", ["-1", "2147483647"]),
         ("long", ["-1", "9007199254740991"]),
@@ -259,15 +254,13 @@ pub(crate) fn types() -> Vec<Spec> {
         ("string", ["a", "ü"]),
         ("symbol", ["a", "bc"]),
     ] {
-        out.push(spec(
-            &[&format!("body array of {of}")],
-            json!({"body": {"value": {"array": [of, items]}}}),
-        ));
+        let need = format!("body array of {kind}");
+        specs.push(with_body(&need, json!({"value": {"array": [kind, items]}})));
     }
-    out
+    specs
 }
 
-/// What a client's interface cannot say (or its own decoder cannot read back), by the beginning of a need, with the reason.
+/// Returns the needs that a client cannot express or read back. Each is the prefix of a need, with the reason.
 pub(crate) fn cannot(kind: Kind) -> &'static [(&'static str, &'static str)] {
     match kind {
         Kind::Proton => &[
@@ -354,66 +347,66 @@ pub(crate) fn expressible(kind: Kind, spec: &Spec) -> bool {
     !spec.needs.iter().any(barred)
 }
 
-/// Compares what a client saw with what was sent, in all sections the client tells of.
+/// Compares what a client saw with what was sent, in all sections that the client reports.
 pub(crate) fn same_view(sent: &Json, seen: &Json) -> Result<(), String> {
     let Some(sections) = seen.as_object() else {
         return Err(format!("not a message: {seen}"));
     };
 
     for (section, seen) in sections {
+        let sent = &sent[section.as_str()];
         match section.as_str() {
-            "header" => {
-                let sent = |field: &str, default: Json| {
-                    sent["header"].get(field).cloned().unwrap_or(default)
-                };
-                if let Some(durable) = sent("durable", Json::Null).as_bool()
-                    && seen["durable"] != json!(durable)
-                {
-                    return Err(format!("durable {} came as {}", durable, seen["durable"]));
-                }
-
-                if seen["priority"] != sent("priority", json!(4)) {
-                    return Err(format!(
-                        "priority {} came as {}",
-                        sent("priority", json!(4)),
-                        seen["priority"]
-                    ));
-                }
-
-                if let (Some(sent), Some(seen)) =
-                    (sent("ttl", json!(0)).as_u64(), seen["ttl"].as_u64())
-                    && (seen > sent || (sent > 0 && seen == 0))
-                {
-                    return Err(format!("ttl {sent} came as {seen}"));
-                }
-
-                if seen["delivery_count"] != json!(0) {
-                    return Err(format!(
-                        "delivery-count is {} at first",
-                        seen["delivery_count"]
-                    ));
-                }
-            }
-            // One hop: whether they are gone is seen in the bytes.
+            "header" => same_header(sent, seen)?,
+            // These are for one hop only. Their removal is checked in the recorded bytes.
             "delivery_annotations" => {}
-            "body" => {
-                if !same_body(&sent["body"], seen) {
-                    return Err(format!("body {} came as {seen}", sent["body"]));
-                }
-            }
-            _ => {
-                let empty = Map::new();
-                let sent = sent[section.as_str()].as_object().unwrap_or(&empty);
-                let seen = seen.as_object().unwrap_or(&empty);
-                let equal = sent.len() == seen.len()
-                    && sent.iter().all(|(key, value)| {
-                        seen.get(key).is_some_and(|other| same_value(value, other))
-                    });
-                if !equal {
-                    return Err(format!("{section} {} came as {}", json!(sent), json!(seen)));
-                }
-            }
+            "body" if same_body(sent, seen) => {}
+            "body" => return Err(format!("body {sent} came as {seen}")),
+            _ => same_entries(section, sent, seen)?,
         }
+    }
+    Ok(())
+}
+
+fn same_header(sent: &Json, seen: &Json) -> Result<(), String> {
+    if let Some(durable) = sent["durable"].as_bool()
+        && seen["durable"] != durable
+    {
+        return Err(format!("durable {durable} came as {}", seen["durable"]));
+    }
+
+    let priority = sent.get("priority").cloned().unwrap_or(json!(4));
+    if seen["priority"] != priority {
+        return Err(format!("priority {priority} came as {}", seen["priority"]));
+    }
+
+    // The time to live may shrink on the way, but must not vanish.
+    if let Some(sent) = sent.get("ttl").map_or(Some(0), Json::as_u64)
+        && let Some(seen) = seen["ttl"].as_u64()
+        && (seen > sent || (sent > 0 && seen == 0))
+    {
+        return Err(format!("ttl {sent} came as {seen}"));
+    }
+
+    if seen["delivery_count"] != json!(0) {
+        return Err(format!(
+            "delivery-count is {} at first",
+            seen["delivery_count"]
+        ));
+    }
+    Ok(())
+}
+
+/// Compares a section that maps names to typed values. A missing section equals an empty one.
+fn same_entries(section: &str, sent: &Json, seen: &Json) -> Result<(), String> {
+    let empty = Map::new();
+    let sent = sent.as_object().unwrap_or(&empty);
+    let seen = seen.as_object().unwrap_or(&empty);
+
+    let has_all = sent
+        .iter()
+        .all(|(key, value)| seen.get(key).is_some_and(|other| same_value(value, other)));
+    if !has_all || sent.len() != seen.len() {
+        return Err(format!("{section} {} came as {}", json!(sent), json!(seen)));
     }
     Ok(())
 }
@@ -436,53 +429,49 @@ fn same_body(sent: &Json, seen: &Json) -> bool {
     }
 }
 
-/// Equal typed values; `?` on the right is a value whose type the client does not show.
+/// Returns whether two typed values are equal. The type `?` in `seen` means that the client does not show the type.
 fn same_value(sent: &Json, seen: &Json) -> bool {
     let (Some((kind, sent)), Some((seen_kind, seen))) = (first(sent), first(seen)) else {
         return false;
     };
 
-    if seen_kind == "?" {
-        return seen
-            .as_str()
-            .is_some_and(|text| untyped(kind, sent.as_str().unwrap_or(""), text));
-    }
-
-    let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     match (kind, seen_kind) {
-        ("list", "list") => {
-            let sent = list(sent);
-            let seen = list(seen);
-            sent.len() == seen.len()
-                && sent
-                    .iter()
-                    .zip(&seen)
-                    .all(|(sent, seen)| same_value(sent, seen))
-        }
-        ("map", "map") => {
-            let sent = list(sent);
-            let seen = list(seen);
-            sent.len() == seen.len()
-                && sent.iter().all(|pair| {
-                    seen.iter().any(|other| {
-                        same_value(&pair[0], &other[0]) && same_value(&pair[1], &other[1])
-                    })
-                })
-        }
+        (_, "?") => seen
+            .as_str()
+            .is_some_and(|text| untyped(kind, sent.as_str().unwrap_or(""), text)),
+        ("list", "list") => same_list(items_of(sent), items_of(seen)),
+        ("map", "map") => same_map(items_of(sent), items_of(seen)),
+        // An array is its element type followed by its items.
         ("array", "array") if seen[0] == "?" => sent[1] == seen[1],
+        // rhea shows an array as a list.
         ("array", "list") => {
-            // rhea shows an array as a list.
-            let of = sent[0].as_str().unwrap_or("?");
-            let items = list(&sent[1]);
-            let seen = list(seen);
-            items.len() == seen.len()
-                && items
-                    .iter()
-                    .zip(&seen)
-                    .all(|(item, seen)| same_value(&json!({ of: item }), seen))
+            let element_kind = sent[0].as_str().unwrap_or("?");
+            let items: Vec<Json> = items_of(&sent[1])
+                .iter()
+                .map(|item| json!({ element_kind: item }))
+                .collect();
+            same_list(&items, items_of(seen))
         }
         _ => kind == seen_kind && sent == seen,
     }
+}
+
+fn items_of(list: &Json) -> &[Json] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn same_list(sent: &[Json], seen: &[Json]) -> bool {
+    let mut pairs = sent.iter().zip(seen);
+    sent.len() == seen.len() && pairs.all(|(sent, seen)| same_value(sent, seen))
+}
+
+/// Compares two lists of keys and values, in any order.
+fn same_map(sent: &[Json], seen: &[Json]) -> bool {
+    let was_seen = |entry: &Json| {
+        seen.iter()
+            .any(|other| same_value(&entry[0], &other[0]) && same_value(&entry[1], &other[1]))
+    };
+    sent.len() == seen.len() && sent.iter().all(was_seen)
 }
 
 fn first(typed: &Json) -> Option<(&str, &Json)> {
@@ -493,22 +482,13 @@ fn first(typed: &Json) -> Option<(&str, &Json)> {
         .map(|(kind, value)| (kind.as_str(), value))
 }
 
-/// Whether the plain text a client without types shows is that value.
+/// Returns whether `seen`, the plain text that a client without types shows, is the value `sent`.
 fn untyped(kind: &str, sent: &str, seen: &str) -> bool {
-    let bits = |width: usize| {
-        u64::from_str_radix(sent, 16)
-            .ok()
-            .filter(|_| sent.len() == width)
-    };
     match kind {
-        "float" => bits(8)
-            .zip(seen.parse::<f64>().ok())
-            .is_some_and(|(bits, value)| {
-                f64::from(f32::from_bits(bits as u32)).to_bits() == value.to_bits()
-            }),
-        "double" => bits(16)
-            .zip(seen.parse::<f64>().ok())
-            .is_some_and(|(bits, value)| bits == value.to_bits()),
+        "float" | "double" => match (float_from_hex(kind, sent), seen.parse::<f64>()) {
+            (Some(sent), Ok(seen)) => sent.to_bits() == seen.to_bits(),
+            _ => false,
+        },
         "uuid" => seen == sent.replace('-', ""),
         // Past 2^53 the eight bytes are shown.
         "ulong" => {
@@ -523,8 +503,21 @@ fn untyped(kind: &str, sent: &str, seen: &str) -> bool {
                     .parse::<i64>()
                     .is_ok_and(|number| seen == format!("{number:016x}"))
         }
-        "boolean" => seen == sent || seen == if sent == "true" { "1" } else { "0" },
+        "boolean" => {
+            let digit = if sent == "true" { "1" } else { "0" };
+            seen == sent || seen == digit
+        }
         _ => seen == sent,
+    }
+}
+
+/// Reads a float or a double from the hexadecimal digits of its bits.
+fn float_from_hex(kind: &str, digits: &str) -> Option<f64> {
+    let bits = u64::from_str_radix(digits, 16).ok()?;
+    match (kind, digits.len()) {
+        ("float", 8) => Some(f32::from_bits(bits as u32).into()),
+        ("double", 16) => Some(f64::from_bits(bits)),
+        _ => None,
     }
 }
 

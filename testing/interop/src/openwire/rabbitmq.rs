@@ -9,32 +9,21 @@ pub(super) fn run(rig: &Rig<'_>, client: &str) -> Outcome {
         return Ok(None);
     }
     let broker = rig.broker(&[])?;
-    let mut command = Command::new("timeout");
-    command.arg(TIMEOUT.as_secs().to_string()).args([
-        concat!(env!("CARGO_MANIFEST_DIR"), "/clients/rabbitmq/run"),
-        client,
-    ]);
-    command.env("AMQP", broker.amqp().to_string());
-    command.env(
-        "HTTP",
-        broker
-            .nodes()
-            .first()
-            .unwrap_or(&broker)
-            .listener("http")?
-            .to_string(),
-    );
-    command.env(
-        "SPARE_PORT",
-        TcpListener::bind("127.0.0.1:0")?
-            .local_addr()?
-            .port()
-            .to_string(),
-    );
+    let first_node = broker.nodes().first().unwrap_or(&broker);
+    let spare_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
 
-    let output = command.arg(rig.cache.join("rabbitmq")).output()?;
-    let [out, errors] =
-        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let output = Command::new("timeout")
+        .arg(TIMEOUT.as_secs().to_string())
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/rabbitmq/run"))
+        .arg(client)
+        .arg(rig.cache.join("rabbitmq"))
+        .env("AMQP", broker.amqp().to_string())
+        .env("HTTP", first_node.listener("http")?.to_string())
+        .env("SPARE_PORT", spare_port.to_string())
+        .output()?;
+
+    let out = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         return Err(format!("{}\n{out}{errors}{}", output.status, broker.log_tail()).into());
     }

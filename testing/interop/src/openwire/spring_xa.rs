@@ -28,95 +28,114 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
 
     let ports = [ReservedPort::any(), ReservedPort::any()];
     let log = tempfile::tempdir()?;
-    let store = (mode == Mode::CoreWithStandby).then(|| database.create_database("broker"));
+    let has_standby = mode == Mode::CoreWithStandby;
+    let store = has_standby.then(|| database.create_database("broker"));
     let start = |port: &ReservedPort| {
         let mut settings = vec![("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())];
-        settings.extend(store.clone().map(|url| ("PACKHORSE_STORE__URL", url)));
+        if let Some(url) = &store {
+            settings.push(("PACKHORSE_STORE__URL", url.clone()));
+        }
         rig.broker(&settings).map_err(|error| error.to_string())
     };
 
     let mut broker = start(&ports[0])?;
-    let mut takeovers = 0;
     broker.operate(&["queue", "create", "orders", "--max-deliveries", "0"])?;
 
-    // Many kills in a row must not turn an order into a dead letter.
-    let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
-    let mut example = install::xa_example(rig.cache)?;
-    example.arguments.extend([
-        format!(
-            "--spring.activemq.broker-url=tcp://{}?{options}",
-            broker.listener("openwire")?
-        ),
-        format!(
-            "--spring.datasource.url=jdbc:postgresql://127.0.0.1:{}/packhorse",
-            database.port()
-        ),
-        "--spring.datasource.username=packhorse".into(),
-        format!("--spring.datasource.password={PASSWORD}"),
-        format!("--narayana.log-dir={}", log.path().display()),
-    ]);
-
+    let mut example = configured_example(rig, &broker, &database, log.path())?;
     if mode != Mode::OpenWire {
-        // The checks' own class path has the Artemis starter.
-        let at = example
-            .arguments
-            .iter()
-            .position(|it| it == "-cp")
-            .ok_or("the example has no class path")?
-            + 1;
-        example.arguments[at].extend([":", &rig.java.arguments[at]]);
-
-        let standby = store
-            .as_ref()
-            .map(|_| format!(",tcp://{}", ports[1].address()))
-            .unwrap_or_default();
-        example.arguments.extend([
-            format!("--spring.autoconfigure.exclude={CLASSIC_STARTER}"),
-            format!(
-                "--spring.artemis.broker-url=(tcp://{}{standby})",
-                broker.listener("openwire")?
-            ),
-        ]);
+        switch_to_core(&mut example, rig, &broker, has_standby.then_some(&ports[1]))?;
     }
 
+    let mut takeovers = 0;
     let strike = |broker: &mut Broker| {
-        if store.is_none() {
+        if !has_standby {
             return broker.kill_and_restart();
         }
+
         takeovers += 1;
-
         let port = &ports[takeovers % 2];
-        std::thread::scope(|scope| {
-            let standby = scope.spawn(|| start(port));
-            packhorse_test_support::pause(std::time::Duration::from_secs(2));
-            broker.kill()?;
-            standby
-                .join()
-                .expect("a start does not panic")
-                .map(|standby| *broker = standby)
-        })
+        take_over(broker, || start(port))
     };
-
     let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills, strike)?;
-    let exports = broker
-        .nodes()
-        .iter()
-        .map(|node| export(node, "shipments"))
-        .collect::<Result<Vec<_>>>()?;
-    let shipments = exports
-        .iter()
-        .flatten()
-        .map(|message| message["body"].as_str().map(String::from));
+
     check_each_once("rows", database.query("SELECT item FROM orders"), orders)?;
-    check_each_once(
-        "shipments",
-        shipments.map(Option::unwrap_or_default).collect(),
-        orders,
-    )?;
+    check_each_once("shipments", shipments(&broker)?, orders)?;
     Ok(Some(format!(
         "{} kills, {takeovers} take-overs, {in_doubt} with branches in doubt: {orders} orders, rows and messages agree",
         rig.kills
     )))
+}
+
+/// Returns the example application, set up to use the broker over OpenWire.
+fn configured_example(
+    rig: &Rig<'_>,
+    broker: &Broker,
+    database: &Postgres,
+    log: &std::path::Path,
+) -> Result<Recipe> {
+    let mut example = install::xa_example(rig.cache)?;
+    let address = broker.listener("openwire")?;
+    let port = database.port();
+
+    // Many kills in a row must not turn an order into a dead letter.
+    let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
+    example.arguments.extend([
+        format!("--spring.activemq.broker-url=tcp://{address}?{options}"),
+        format!("--spring.datasource.url=jdbc:postgresql://127.0.0.1:{port}/packhorse"),
+        "--spring.datasource.username=packhorse".into(),
+        format!("--spring.datasource.password={PASSWORD}"),
+        format!("--narayana.log-dir={}", log.display()),
+    ]);
+    Ok(example)
+}
+
+/// Makes the example use the Core protocol, with `standby` as its second address.
+fn switch_to_core(
+    example: &mut Recipe,
+    rig: &Rig<'_>,
+    broker: &Broker,
+    standby: Option<&ReservedPort>,
+) -> Result<()> {
+    // The checks' own class path has the Artemis starter.
+    let flag = example.arguments.iter().position(|word| word == "-cp");
+    let class_path = flag.ok_or("the example has no class path")? + 1;
+    example.arguments[class_path].extend([":", &rig.java.arguments[class_path]]);
+
+    let mut urls = format!("tcp://{}", broker.listener("openwire")?);
+    if let Some(port) = standby {
+        urls += &format!(",tcp://{}", port.address());
+    }
+    example.arguments.extend([
+        format!("--spring.autoconfigure.exclude={CLASSIC_STARTER}"),
+        format!("--spring.artemis.broker-url=({urls})"),
+    ]);
+    Ok(())
+}
+
+/// Starts a standby, kills the broker, and replaces it with the standby once that is ready.
+fn take_over(
+    broker: &mut Broker,
+    start_standby: impl FnOnce() -> std::result::Result<Broker, String> + Send,
+) -> std::result::Result<(), String> {
+    std::thread::scope(|scope| {
+        let standby = scope.spawn(start_standby);
+        packhorse_test_support::pause(std::time::Duration::from_secs(2));
+
+        broker.kill()?;
+        *broker = standby.join().expect("a start does not panic")?;
+        Ok(())
+    })
+}
+
+/// Returns the bodies of the shipments on all nodes.
+fn shipments(broker: &Broker) -> Result<Vec<String>> {
+    let mut bodies = Vec::new();
+    for node in broker.nodes() {
+        for message in export(node, "shipments")? {
+            bodies.push(message["body"].as_str().unwrap_or_default().to_owned());
+        }
+    }
+    Ok(bodies)
 }
 
 /// Kills the application, the broker and both in turn, and then lets the application finish. Returns the number of

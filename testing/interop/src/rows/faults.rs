@@ -94,7 +94,7 @@ pub(crate) fn kill_duplicate_id(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("depth", 0), ("duplicates_total", 2 * MANY + 10)])
 }
 
-/// Killed in the middle of sends: every confirmed message is there, in order and once; of the unconfirmed, any may be.
+/// Kills the broker during sends. Every confirmed message must survive, once and in order. Unconfirmed ones may.
 pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
     const COUNT: u64 = 100_000;
     cell.open()?;
@@ -134,7 +134,11 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
     cell.client.reset()?;
     cell.open()?;
     cell.receiver("in", "", 1000)?;
+    receive_confirmed(cell, &confirmed)
+}
 
+/// Empties the queue, and checks that its messages are in order and include all the `confirmed` ones.
+fn receive_confirmed(cell: &mut Cell<'_>, confirmed: &BTreeSet<i64>) -> Check {
     let path = format!("/api/v1/queues/{}", cell.queue);
     let mut left = cell
         .broker
@@ -144,7 +148,7 @@ pub(crate) fn kill_sending(cell: &mut Cell<'_>) -> Check {
     let mut missing = confirmed.clone();
 
     while left != Some(0) {
-        // Somebody else's broker does not tell how many there are: then silence is the end.
+        // Another vendor's broker does not report its depth, so a timeout marks the end there.
         let messages =
             cell.receive_within("in", left.unwrap_or(MANY).min(MANY), "accept", PATIENCE_MS)?;
         if messages.is_empty() {

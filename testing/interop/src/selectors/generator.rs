@@ -93,28 +93,21 @@ impl Generator<'_> {
     }
 
     fn message(&mut self) -> Message {
+        const LONGS: &[&str] = &["0", "1", "2", "7", "-3", "16", "5000000000"];
+        const FLOATS: &[&str] = &["0", "0.5", "2", "-1.5", "7"];
+        const DOUBLES: &[&str] = &["0", "0.5", "2", "0.1", "1e10"];
+
         let mut properties = vec![
             ("b", "boolean", self.random.bool().to_string()),
             ("i", "int", self.random.i32(-3..9).to_string()),
-            (
-                "l",
-                "long",
-                self.pick(&["0", "1", "2", "7", "-3", "16", "5000000000"])
-                    .into(),
-            ),
-            (
-                "f",
-                "float",
-                self.pick(&["0", "0.5", "2", "-1.5", "7"]).into(),
-            ),
-            (
-                "d",
-                "double",
-                self.pick(&["0", "0.5", "2", "0.1", "1e10"]).into(),
-            ),
+            ("l", "long", self.pick(LONGS).into()),
+            ("f", "float", self.pick(FLOATS).into()),
+            ("d", "double", self.pick(DOUBLES).into()),
             ("s", "string", self.pick(STRINGS).into()),
             ("t", "string", self.pick(STRINGS).into()),
         ];
+
+        // One property in seven is missing.
         properties.retain(|_| self.random.u8(..7) > 0);
         Message(properties)
     }

@@ -98,7 +98,10 @@ impl Restart<'_> {
         if !target.is_quorum() && self.history.has_transient_messages() {
             return Some(Cause::TransientLetters);
         }
-        (source.has_limit() && self.may_be_held(source)).then_some(Cause::LateLetters)
+        if source.has_limit() && self.may_be_held(source) {
+            return Some(Cause::LateLetters);
+        }
+        None
     }
 
     fn may_be_held(&self, queue: &Queue) -> bool {
@@ -116,7 +119,10 @@ impl Restart<'_> {
 
         let limit = queue.argument("x-max-length").as_i64();
         let is_trimmed = limit.is_none_or(|limit| ready(&self.difference.peer, queue) == limit);
-        (queue.rejects_when_full() && is_trimmed).then_some(Cause::Excess)
+        if queue.rejects_when_full() && is_trimmed {
+            return Some(Cause::Excess);
+        }
+        None
     }
 }
 

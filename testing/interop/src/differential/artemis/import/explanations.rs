@@ -153,11 +153,10 @@ impl<'a> Report<'a> {
         }
 
         let is_target = |step: &Json| step["to"] == address && self.says(step, "does not define");
-        self.model
-            .steps
-            .iter()
-            .any(is_target)
-            .then_some("a divert to an undefined queue or topic")
+        if self.model.steps.iter().any(is_target) {
+            return Some("a divert to an undefined queue or topic");
+        }
+        None
     }
 
     pub(super) fn explain(&self, deviation: &Deviation<'a>) -> Option<&'static str> {
