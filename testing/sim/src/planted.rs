@@ -150,25 +150,25 @@ impl fmt::Display for Row {
         } else {
             named.join(" ")
         };
-        let evidence = match (
-            &self.failed,
-            self.first_expected.as_str(),
-            self.first.as_str(),
-        ) {
-            (Some(why), ..) => why.as_str(),
-            (None, "", "") => "0 violations",
-            (None, "", first) => first,
-            (None, first_expected, _) => first_expected,
+        let evidence = if let Some(why) = &self.failed {
+            why
+        } else if !self.first_expected.is_empty() {
+            &self.first_expected
+        } else if !self.first.is_empty() {
+            &self.first
+        } else {
+            "0 violations"
         };
 
         let wanted = self.expected.join("/");
-        let bad = match self.passed() {
-            true => String::new(),
-            false => format!(
+        let bad = if self.passed() {
+            String::new()
+        } else {
+            format!(
                 "NOT AS IT MUST BE (`packhorse-sim --seed {} --planted {}`): ",
                 seed_offset(&self.fault) + self.seeds,
                 self.fault
-            ),
+            )
         };
 
         let took = self.took.as_secs_f64();
@@ -186,20 +186,45 @@ impl fmt::Display for Row {
 /// # Errors
 /// A name in `only` is not a planted fault.
 pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
-    only.iter().try_for_each(|name| plant(name))?;
-    let faults = Planted::VARIANTS.iter().copied();
-    let simulated = faults.filter(|fault| !expected(*fault).is_empty());
-    let all = std::iter::once(NONE).chain(simulated.map(Planted::name));
-    let queue: VecDeque<&str> = all
-        .filter(|name| only.is_empty() || only.iter().any(|one| one == name))
-        .collect();
-    let order = queue.clone();
-    let queue = Mutex::new(queue);
+    for name in only {
+        plant(name)?;
+    }
+
+    let mut names = vec![NONE];
+    for &fault in Planted::VARIANTS {
+        if !expected(fault).is_empty() {
+            names.push(fault.name());
+        }
+    }
+    if !only.is_empty() {
+        names.retain(|name| only.iter().any(|wanted| wanted == name));
+    }
+
+    let rows = run_in_processes(&names, seeds)?;
+    println!(
+        "{:<25}{:<10}{:<34}{:>5}{:>9}  first breach",
+        "planted fault", "expected", "named", "seeds", "took"
+    );
+    for row in &rows {
+        println!("{row}");
+    }
+
+    let passed = rows.iter().filter(|row| row.passed()).count();
+    let failed = names.len() - passed;
+    println!("{passed} passed, {failed} failed, 0 skipped");
+    Ok(failed == 0)
+}
+
+/// Runs each fault in a process of its own, several at a time. Returns the rows in the order of `names`.
+fn run_in_processes(names: &[&str], seeds: Option<u64>) -> Result<Vec<Row>, String> {
+    let queue = Mutex::new(VecDeque::from_iter(names));
+    let next_name = || queue.lock().ok()?.pop_front();
+
     let rows = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..JOBS {
             scope.spawn(|| {
-                while let Some(name) = queue.lock().ok().and_then(|mut queue| queue.pop_front()) {
+                while let Some(name) = next_name() {
                     let row = in_a_process(name, seeds);
                     if let Ok(mut rows) = rows.lock() {
                         rows.push(row);
@@ -212,21 +237,8 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     let mut rows = rows
         .into_inner()
         .map_err(|_| "a process was not waited for".to_owned())?;
-    rows.sort_by_key(|row| order.iter().position(|name| *name == row.fault));
-    println!(
-        "{:<25}{:<10}{:<34}{:>5}{:>9}  first breach",
-        "planted fault", "expected", "named", "seeds", "took"
-    );
-    for row in rows.iter() {
-        println!("{row}");
-    }
-
-    let passed = rows.iter().filter(|row| row.passed()).count();
-    println!(
-        "{passed} passed, {} failed, 0 skipped",
-        order.len() - passed
-    );
-    Ok(passed == order.len())
+    rows.sort_by_key(|row| names.iter().position(|name| *name == row.fault));
+    Ok(rows)
 }
 
 fn in_a_process(name: &str, seeds: Option<u64>) -> Row {

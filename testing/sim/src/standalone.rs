@@ -199,9 +199,10 @@ impl Standalone {
                 Effect::StoreFailed { what } => panic!("the store failed: {what}"),
                 _ => continue,
             };
-            self.connections
-                .entry(connection.0)
-                .and_modify(|entry| entry.1 = interest);
+
+            if let Some((_, current)) = self.connections.get_mut(&connection.0) {
+                *current = interest;
+            }
         }
 
         if self.host.seam.take_termination().is_some() {

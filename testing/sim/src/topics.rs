@@ -23,7 +23,10 @@ const MESSAGES: u64 = 150;
 /// Returns the id of a stored message, if it was published to the topic. Every stored form ends with the body.
 pub(crate) fn identify_published(message: &[u8]) -> Option<MessageId> {
     let number = u64::from_be_bytes(*message.last_chunk()?);
-    (number < 2 * MESSAGES && message.ends_with(&FanOut::body(number))).then(|| published(number))
+    if number >= 2 * MESSAGES || !message.ends_with(&FanOut::body(number)) {
+        return None;
+    }
+    Some(published(number))
 }
 
 /// Adds the workload to some of the worlds in which no message can become a dead letter through a crash.
@@ -36,75 +39,53 @@ pub(crate) fn draw(
 ) -> Topics {
     let mut draw = Draw::new(seed, 64);
     let mut topics = Topics::default();
-    let last = hosts.len() - 1;
-    if hosts[0].kills_are_crashes || !draw.chance(70) && seed <= TOPIC_SEEDS {
+    let is_for_topics = seed > TOPIC_SEEDS;
+    if hosts[0].kills_are_crashes || (!draw.chance(70) && !is_for_topics) {
         return topics;
     }
 
-    let mut unlimited = PolicyPatch::default();
-    unlimited
-        .set("max_deliveries", "0")
-        .expect("the setting exists");
-
-    let rule = AddressRule::new("net.topics.#".parse().expect("a valid pattern"), unlimited);
-    for setup in hosts.iter_mut() {
-        setup.node.addresses.push(rule.clone());
-    }
-
+    lift_delivery_limit(hosts);
     if matches!(topology, Some(Topology::Static | Topology::Dynamic)) {
         topics.oracle.allow_any_order();
     }
-    let is_two_way = matches!(topology, Some(Topology::Dynamic | Topology::Cluster));
 
     // A node that joins late gets no grace period: its clients publish as soon as the other nodes have acknowledged the
     // subscriptions.
+    let last = hosts.len() - 1;
     let newcomer = (hosts[last].joins_at_us > 0).then_some(last);
-    let kinds = [(TOPIC, false), (TOPIC, true), (WILDCARD, false)];
 
-    for (address, is_selective) in
-        kinds
-            .into_iter()
-            .cycle()
-            .take(if seed > TOPIC_SEEDS { 8 } else { 3 })
-    {
+    let is_two_way = matches!(topology, Some(Topology::Dynamic | Topology::Cluster));
+    let subscribers = if is_for_topics { 8 } else { 3 };
+    for number in 0..subscribers {
         let host = if is_two_way {
             draw.below(newcomer.unwrap_or(hosts.len()))
         } else {
             last
         };
-        let reached_from = newcomer.into_iter().collect();
-        let index = topics.add(Listener {
-            host,
-            address,
-            is_durable: true,
-            is_selective,
-            reached_from,
-            ..Listener::default()
-        });
+        let index = topics.add(listener(number, host, newcomer));
+        let credit = [1, 10, 200][draw.below(3)];
 
-        let role = Role::Subscribe(Subscriber::new(index, [1, 10, 200][draw.below(3)]));
         clients.push(PlannedClient {
             host,
-            role,
+            role: Role::Subscribe(Subscriber::new(index, credit)),
             connects_at: draw.range(0, 10_000),
         });
     }
 
     for stream in [65, 66] {
-        let host = if topology.is_some() {
+        let mut host = if topology.is_some() {
             draw.below(hosts.len())
         } else {
             last
         };
-        let host = newcomer.filter(|_| stream == 65).unwrap_or(host);
-        let publisher = Publisher::new(
-            host,
-            Draw::new(seed, stream),
-            MESSAGES,
-            40,
-            4 * work_us / MESSAGES,
-        );
+        if stream == 65
+            && let Some(newcomer) = newcomer
+        {
+            host = newcomer;
+        }
 
+        let beat_us = 4 * work_us / MESSAGES;
+        let publisher = Publisher::new(host, Draw::new(seed, stream), MESSAGES, 40, beat_us);
         clients.push(PlannedClient {
             host,
             role: Role::Publish(Box::new(publisher)),
@@ -112,4 +93,29 @@ pub(crate) fn draw(
         });
     }
     topics
+}
+
+/// Lets subscriptions redeliver without a limit, so that they never dead-letter a message.
+fn lift_delivery_limit(hosts: &mut [Setup]) {
+    let mut unlimited = PolicyPatch::default();
+    unlimited
+        .set("max_deliveries", "0")
+        .expect("the setting exists");
+
+    let rule = AddressRule::new("net.topics.#".parse().expect("a valid pattern"), unlimited);
+    for setup in hosts {
+        setup.node.addresses.push(rule.clone());
+    }
+}
+
+/// Returns a durable subscription. In turn, these are plain, have a selector, or use a wildcard.
+fn listener(number: usize, host: usize, newcomer: Option<usize>) -> Listener {
+    Listener {
+        host,
+        address: if number % 3 == 2 { WILDCARD } else { TOPIC },
+        is_durable: true,
+        is_selective: number % 3 == 1,
+        reached_from: newcomer.into_iter().collect(),
+        ..Listener::default()
+    }
 }

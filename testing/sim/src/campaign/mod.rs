@@ -262,7 +262,10 @@ impl Shared<'_> {
         }
         let seed = run.next;
         run.next += 1;
-        (seed < until && run.broken.is_none()).then_some(seed)
+        if seed >= until || run.broken.is_some() {
+            return None;
+        }
+        Some(seed)
     }
 
     fn seed(&self, worker: &mut Worker, seed: u64) -> io::Result<()> {

@@ -83,11 +83,15 @@ impl State {
 
     /// Formats the finished seeds, for example `1–300, 500`.
     pub(crate) fn ranges(&self) -> String {
-        let one = |(first, last): (&u64, &u64)| match first == last {
-            true => first.to_string(),
-            false => format!("{first}–{last}"),
-        };
-        self.done.iter().map(one).collect::<Vec<_>>().join(", ")
+        let mut ranges = Vec::new();
+        for (first, last) in &self.done {
+            if first == last {
+                ranges.push(first.to_string());
+            } else {
+                ranges.push(format!("{first}–{last}"));
+            }
+        }
+        ranges.join(", ")
     }
 
     pub(crate) fn failed(&self) -> u64 {

@@ -36,7 +36,7 @@ pub(super) fn draw(settings: &Settings) -> Plan {
         .collect();
     if count > 2 && draw.chance(50) {
         hosts[count - 1].joins_at_us = draw.range(300_000, FAULTS_US);
-        for cluster in hosts[count - 1].node.network.cluster.iter_mut() {
+        if let Some(cluster) = &mut hosts[count - 1].node.network.cluster {
             cluster.seeds = vec![address_of(1)];
         }
     }

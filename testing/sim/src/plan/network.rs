@@ -51,13 +51,16 @@ pub fn cluster_member(host: usize) -> Cluster {
 impl Topology {
     pub(crate) fn of(seed: u64) -> Option<Topology> {
         use Topology::{Cluster, Dynamic, Pipeline, Static};
+        const WEIGHTED: [Topology; 8] = [
+            Pipeline, Pipeline, Static, Dynamic, Dynamic, Cluster, Cluster, Cluster,
+        ];
+
         let is_linked = (NETWORK_SEEDS + 1..=TOPIC_SEEDS).contains(&seed)
             || (seed > UNLINKED_SEEDS && seed.is_multiple_of(5));
-        is_linked.then(|| {
-            [
-                Pipeline, Pipeline, Static, Dynamic, Dynamic, Cluster, Cluster, Cluster,
-            ][Draw::new(seed, 60).below(8)]
-        })
+        if !is_linked {
+            return None;
+        }
+        Some(WEIGHTED[Draw::new(seed, 60).below(WEIGHTED.len())])
     }
 
     /// Gives all brokers the same queues, and links them.

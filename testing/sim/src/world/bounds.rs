@@ -1,7 +1,6 @@
 //! Bounds that the history does not show: the limits of queues, and the broker's internal tables.
 
 use super::World;
-use crate::host::Host;
 use crate::matching::Matching;
 use crate::plan::Topology;
 use crate::verdict::Breach;
@@ -125,17 +124,25 @@ impl World {
 
     /// Returns whether the check of idle tables must wait for a timer of a lane, or for a request to the log to time out.
     pub(super) fn awaits_lane_timers(&self) -> bool {
+        if self.now_us >= self.phase_since + LANE_TIMERS_US {
+            return false;
+        }
         let may_await_log =
             self.books.cluster.exists && self.now_us < self.phase_since + LOG_TIMERS_US;
-        let has_timer = |host: &Host| {
-            let shards = host.process.iter().flat_map(|process| {
-                (0..host.setup.shards).map(|shard| process.node.shard(ShardId(shard)))
-            });
-            shards
-                .flat_map(|shard| shard.table_sizes())
-                .any(|(name, size)| size > 0 && (name == "lane visit schedule" || may_await_log))
-        };
-        self.now_us < self.phase_since + LANE_TIMERS_US && self.hosts.iter().any(has_timer)
+
+        for host in &self.hosts {
+            let Some(process) = &host.process else {
+                continue;
+            };
+            for shard in 0..host.setup.shards {
+                for (name, size) in process.node.shard(ShardId(shard)).table_sizes() {
+                    if size > 0 && (name == "lane visit schedule" || may_await_log) {
+                        return true;
+                    }
+                }
+            }
+        }
+        false
     }
 
     /// Checks that a broker without clients and messages has emptied its tables.

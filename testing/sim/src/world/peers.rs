@@ -104,7 +104,7 @@ impl World {
         let listener = (peer, peer_shard, self.hosts[peer].starts);
         for stream in self.net.open_between(token, dialer, listener) {
             let host = self.net.get(stream).host;
-            for process in self.hosts[host].process.iter_mut() {
+            if let Some(process) = &mut self.hosts[host].process {
                 process.ready.push(stream);
             }
             self.want_turn(host, 100);

@@ -329,27 +329,25 @@ impl World {
 
     /// Returns whether all clients are gone and no broker has work in progress.
     fn is_quiet(&mut self) -> bool {
-        if self.people.iter().any(|person| person.stage != Stage::Gone) {
-            return false;
-        }
-        (0..self.hosts.len()).all(|host| {
-            let reports = self.reports(host);
-            let quiet = self.hosts[host]
-                .process
-                .as_ref()
-                .is_some_and(|process| process.sim.quiet());
-            let is_idle = |report: &ShardReport| {
-                let totals = &report.totals;
-                // A message that waits for space in the dead-letter queue would be invisible to the survey.
-                let in_progress = totals.staged
-                    + totals.scheduled
-                    + totals.acquired
-                    + totals.moving
-                    + totals.removing;
-                report.connections == 0 && in_progress == 0
-            };
-            quiet && reports.iter().all(is_idle)
-        })
+        let are_clients_gone = self.people.iter().all(|person| person.stage == Stage::Gone);
+        are_clients_gone && (0..self.hosts.len()).all(|host| self.is_broker_idle(host))
+    }
+
+    fn is_broker_idle(&mut self, host: usize) -> bool {
+        let is_idle = |report: &ShardReport| {
+            let totals = &report.totals;
+            // A message that waits for space in the dead-letter queue would be invisible to the survey.
+            let in_progress = totals.staged
+                + totals.scheduled
+                + totals.acquired
+                + totals.moving
+                + totals.removing;
+            report.connections == 0 && in_progress == 0
+        };
+
+        let reports = self.reports(host);
+        let process = self.hosts[host].process.as_ref();
+        process.is_some_and(|process| process.sim.quiet()) && reports.iter().all(is_idle)
     }
 
     fn is_drained(&mut self) -> bool {

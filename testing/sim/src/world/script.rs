@@ -202,39 +202,47 @@ impl Script {
 
     /// Returns the number of staged messages if the world appears idle, and `None` otherwise.
     fn staged_if_idle(&mut self) -> Option<u64> {
-        let World {
-            hosts, people, net, ..
-        } = &self.world;
-        let processes = hosts
-            .iter()
-            .map(|host| host.process.as_ref())
-            .collect::<Option<Vec<_>>>()?;
-        let idle = |stream: usize| {
-            let one = net.get(stream);
-            let ways = [(Way::ToBroker, one.forgotten), (Way::ToClient, one.left)];
-            ways.into_iter()
-                .all(|(way, gone)| gone || net.is_idle(stream, way))
-        };
+        if !self.are_clients_answered() || !self.is_network_idle() {
+            return None;
+        }
 
-        let answered = people
+        let mut staged = 0;
+        for host in &self.world.hosts {
+            let process = host.process.as_ref()?;
+            if process.paused || !process.ready.is_empty() || !process.sim.quiet() {
+                return None;
+            }
+
+            for shard in 0..self.shards {
+                staged += process.node.shard(ShardId(shard)).totals().staged;
+            }
+        }
+        Some(staged)
+    }
+
+    /// Returns whether every client is gone, or has sent all its requests and got their answers.
+    fn are_clients_answered(&self) -> bool {
+        self.world
+            .people
             .iter()
             .all(|person| match (&person.role, person.stage) {
                 (_, Stage::Gone) => true,
                 (Role::Script(scripted), _) => {
-                    let flushed = person.is_connected() && !person.has_output();
-                    flushed && scripted.is_answered()
+                    person.is_connected() && !person.has_output() && scripted.is_answered()
                 }
                 _ => false,
-            });
+            })
+    }
 
-        let quiet = processes
-            .iter()
-            .all(|process| !process.paused && process.ready.is_empty() && process.sim.quiet());
-        let shards = processes
-            .iter()
-            .flat_map(|process| (0..self.shards).map(|shard| process.node.shard(ShardId(shard))));
-        (quiet && answered && (0..net.count()).all(idle))
-            .then(|| shards.map(|shard| shard.totals().staged).sum())
+    /// Returns whether no bytes are on their way to an end that still reads.
+    fn is_network_idle(&self) -> bool {
+        let net = &self.world.net;
+        (0..net.count()).all(|stream| {
+            let socket = net.get(stream);
+            let is_broker_served = socket.forgotten || net.is_idle(stream, Way::ToBroker);
+            let is_client_served = socket.left || net.is_idle(stream, Way::ToClient);
+            is_broker_served && is_client_served
+        })
     }
 
     fn fail(&mut self, what: &str) -> ! {

@@ -68,8 +68,9 @@ impl Operator {
             },
             Change::Subscribe(name) => {
                 let mut definition = SubscriptionDefinition::default();
-                (definition.name, definition.topic, definition.shared) =
-                    (Some(name.clone()), name, true);
+                definition.name = Some(name.clone());
+                definition.topic = name;
+                definition.shared = true;
                 Command::Topics(TopicCommand::SubscriptionPut(definition))
             }
             Change::Unsubscribe(name) => {

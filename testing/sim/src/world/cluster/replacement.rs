@@ -115,7 +115,7 @@ fn retire(world: &mut World, host: usize) {
         .filter(|other| *other != host)
         .map(address_of)
         .collect();
-    for cluster in machine.setup.node.network.cluster.iter_mut() {
+    if let Some(cluster) = &mut machine.setup.node.network.cluster {
         cluster.seeds.clone_from(&seeds);
     }
 }

@@ -41,19 +41,17 @@ impl Log {
     }
 
     fn record_request(&mut self, name: &Name, verb: Verb) {
+        let known = self.0.get(name);
+        let is_undecided = matches!(
+            known,
+            Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_))
+        );
+
         let heard = match verb {
-            Verb::Prepare if self.0.get(name).is_none_or(|heard| *heard == Heard::Gone) => {
-                Heard::Asked
-            }
-            Verb::Commit { one_phase: false } | Verb::Rollback
-                if matches!(
-                    self.0.get(name),
-                    Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_))
-                ) =>
-            {
-                Heard::Deciding(verb != Verb::Rollback)
-            }
-            Verb::Forget if self.0.get(name) == Some(&Heard::Heuristic) => Heard::Forgetting,
+            Verb::Prepare if matches!(known, None | Some(Heard::Gone)) => Heard::Asked,
+            Verb::Commit { one_phase: false } if is_undecided => Heard::Deciding(true),
+            Verb::Rollback if is_undecided => Heard::Deciding(false),
+            Verb::Forget if known == Some(&Heard::Heuristic) => Heard::Forgetting,
             _ => return,
         };
         self.0.insert(name.clone(), heard);
@@ -81,28 +79,22 @@ impl Log {
 
     /// Compares the log with the branches that a broker lists, and returns one line per difference.
     fn judge(&self, listed: &[Name]) -> Vec<String> {
-        let must_be_listed = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
-        let missing = self
-            .0
-            .iter()
-            .filter(|(name, heard)| must_be_listed(heard) && !listed.contains(name));
-        let mut wrong: Vec<String> = missing
-            .map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name()))
-            .collect();
+        let mut differences = Vec::new();
 
-        for name in listed {
-            match self.0.get(name) {
-                Some(Heard::Decided(_) | Heard::Gone) | None => {
-                    wrong.push(format!(
-                        "{} is listed, and is {:?}",
-                        name.name(),
-                        self.0.get(name)
-                    ));
-                }
-                Some(_) => {}
+        for (name, heard) in &self.0 {
+            let must_be_listed = matches!(heard, Heard::Prepared | Heard::Heuristic);
+            if must_be_listed && !listed.contains(name) {
+                differences.push(format!("{} is {heard:?}, and is not listed", name.name()));
             }
         }
-        wrong
+
+        for name in listed {
+            let heard = self.0.get(name);
+            if matches!(heard, Some(Heard::Decided(_) | Heard::Gone) | None) {
+                differences.push(format!("{} is listed, and is {heard:?}", name.name()));
+            }
+        }
+        differences
     }
 }
 

@@ -136,9 +136,11 @@ impl Script {
         let net = &mut self.world.net;
         let now_us = self.world.now_us;
         let sent = net.send(now_us, stream, Way::ToBroker, bytes.to_vec());
-        let ended = then_close
-            .then(|| net.end(now_us, stream, Way::ToBroker))
-            .flatten();
+        let ended = if then_close {
+            net.end(now_us, stream, Way::ToBroker)
+        } else {
+            None
+        };
         net.vanish(stream, Way::ToClient, false);
         self.world.arm_net(sent.or(ended), stream, Way::ToBroker);
     }
