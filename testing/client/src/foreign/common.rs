@@ -253,64 +253,42 @@ pub(super) async fn restart(target: Target) -> Result<()> {
     connection.close().await
 }
 
-/// What RabbitMQ lacks gives an error, and neither harms the connection nor consumes a message.
+/// Checks that features which RabbitMQ lacks return an error, without harming the connection or consuming a message.
 pub(super) async fn refusals(target: Target) -> Result<()> {
     target.fill(0..1).await?;
     let connection = target.options.connect().await?;
-    let options = ConsumerOptions::new;
     let session = async || connection.session().await;
-    let delayed = Message::new("1").with_delay(Duration::from_secs(1));
-    let refusals = [
-        connection.session_with(AckMode::Transacted).await.err(),
-        connection.xa_session().await.err(),
-        session()
-            .await?
-            .consumer_with(&target.queue, options().selector("size > 2"))
-            .await
-            .err(),
-        session()
-            .await?
-            .consumer_with(
-                &target.queue,
-                options().subscription(Subscription::shared("s")),
-            )
-            .await
-            .err(),
-        session().await?.producer("topic://news").await.err(),
-        session().await?.browser(&target.queue).await.err(),
-        session()
-            .await?
-            .producer(&target.queue)
-            .await?
-            .send(delayed)
-            .await
-            .err(),
-    ];
+    let queue = &target.queue;
 
-    assert!(
-        refusals.iter().all(|error| error
-            .as_ref()
-            .is_some_and(|e| e.kind() == ErrorKind::Unsupported)),
-        "{refusals:#?}"
-    );
+    let transacted = connection.session_with(AckMode::Transacted).await;
+    assert_eq!(kind(transacted), ErrorKind::Unsupported);
+    assert_eq!(kind(connection.xa_session().await), ErrorKind::Unsupported);
+
+    let selective = ConsumerOptions::new().selector("size > 2");
+    let shared = ConsumerOptions::new().subscription(Subscription::shared("s"));
+    for options in [selective, shared] {
+        let consumer = session().await?.consumer_with(queue, options).await;
+        assert_eq!(kind(consumer), ErrorKind::Unsupported);
+    }
+
+    let publisher = session().await?.producer("topic://news").await;
+    assert_eq!(kind(publisher), ErrorKind::Unsupported);
+    let browser = session().await?.browser(queue).await;
+    assert_eq!(kind(browser), ErrorKind::Unsupported);
+
+    let delayed = Message::new("1").with_delay(Duration::from_secs(1));
+    let sent = session().await?.producer(queue).await?.send(delayed).await;
+    assert_eq!(kind(sent), ErrorKind::Unsupported);
+
+    let absent = session().await?.consumer("/queues/absent").await;
+    assert_eq!(kind(absent), ErrorKind::NotFound);
+    let wrong_password = target.options.clone().credentials("guest", "wrong");
     assert_eq!(
-        kind(session().await?.consumer("/queues/absent").await),
-        ErrorKind::NotFound
-    );
-    assert_eq!(
-        kind(
-            target
-                .options
-                .clone()
-                .credentials("guest", "wrong")
-                .connect()
-                .await
-        ),
+        kind(wrong_password.connect().await),
         ErrorKind::Unauthorized
     );
-    assert_eq!(
-        take(&session().await?.consumer(&target.queue).await?, 1).await?,
-        [(0, 1)]
-    );
+
+    let consumer = session().await?.consumer(queue).await?;
+    assert_eq!(take(&consumer, 1).await?, [(0, 1)]);
     Ok(())
 }

@@ -178,8 +178,10 @@ fn sends_end_although_each_reconnect_succeeds_and_then_stalls() {
         let plain = connection.session().await?.producer(QUEUE).await?;
         let mut is_silent = false;
         world.network.intercept(ToClient, move |frame| {
-            is_silent = frame.name() == "disposition" || is_silent && !frame.0.starts_with(b"AMQP");
-            Vec::from_iter((!is_silent).then_some(frame))
+            // Drop everything from the first disposition until the next connection begins.
+            is_silent =
+                frame.name() == "disposition" || (is_silent && !frame.0.starts_with(b"AMQP"));
+            if is_silent { vec![] } else { vec![frame] }
         });
         assert_eq!(kind(plain.send("1").await), ErrorKind::InDoubt);
         connection.abort();
@@ -195,7 +197,11 @@ fn sends_end_although_each_reconnect_succeeds_and_then_stalls() {
         let producer = session.producer(QUEUE).await?;
         producer.send("2").await?;
         world.network.intercept(ToClient, |frame| {
-            Vec::from_iter((frame.name() != "disposition").then_some(frame))
+            if frame.name() == "disposition" {
+                vec![]
+            } else {
+                vec![frame]
+            }
         });
         assert_eq!(
             (kind(session.commit().await), kind(producer.send("3").await)),

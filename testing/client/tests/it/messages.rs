@@ -24,14 +24,13 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             .with_id(9)
             .with_correlation_id("c")
             .with_reply_to("back")
-            .with_priority(9);
-        message = message
+            .with_priority(9)
             .with_ttl(Duration::from_secs(900))
             .with_annotation("x-opt-a", 1)
             .with_property("p0", "replaced");
-        message = values.iter().enumerate().fold(message, |m, (n, value)| {
-            m.with_property(&format!("p{n}"), value.clone())
-        });
+        for (index, value) in values.iter().enumerate() {
+            message = message.with_property(&format!("p{index}"), value.clone());
+        }
 
         let session = world.session(AckMode::Auto).await?;
         let producer = session.producer(QUEUE).await?;

@@ -71,27 +71,15 @@ async fn passwords_and_certificates_log_in_and_wrong_ones_do_not() -> Result<()>
     round_trip(trusting().cert_file(&client.cert).key_file(&client.key)).await?;
 
     assert_eq!(kind(trusting().connect().await), ErrorKind::Unauthorized);
+    let wrong_password = trusting().credentials("admin", "wrong");
     assert_eq!(
-        kind(trusting().credentials("admin", "wrong").connect().await),
+        kind(wrong_password.connect().await),
         ErrorKind::Unauthorized
     );
-    assert_eq!(
-        kind(
-            trusting()
-                .ca_file(Authority::new(other.path()).cert)
-                .connect()
-                .await
-        ),
-        ErrorKind::Tls
-    );
-    assert_eq!(
-        kind(
-            trusting()
-                .ca_file(other.path().join("absent"))
-                .connect()
-                .await
-        ),
-        ErrorKind::Tls
-    );
+
+    let wrong_authority = trusting().ca_file(Authority::new(other.path()).cert);
+    assert_eq!(kind(wrong_authority.connect().await), ErrorKind::Tls);
+    let missing_authority = trusting().ca_file(other.path().join("absent"));
+    assert_eq!(kind(missing_authority.connect().await), ErrorKind::Tls);
     Ok(())
 }

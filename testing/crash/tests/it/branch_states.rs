@@ -88,109 +88,122 @@ fn failed_work_cannot_be_prepared() {
     assert_eq!(bench.manager().browse(QUEUE).unwrap(), [0]);
 }
 
+/// The verbs that are sent to a branch in each state.
+const VERBS: [Verb; 11] = [
+    START,
+    Verb::Start {
+        flags: flags::JOIN,
+        timeout_ms: 0,
+    },
+    RESUME,
+    END,
+    SUSPEND,
+    FAIL,
+    Verb::Prepare,
+    COMMIT,
+    Verb::Commit { one_phase: true },
+    Verb::Rollback,
+    Verb::Forget,
+];
+
+/// A state of a branch, and how the broker answers in it.
+struct BranchState {
+    /// The verbs that the owner sends after its work.
+    steps: &'static [Verb],
+    operator_actions: &'static [&'static str],
+    /// The expected XA return code for each of `VERBS`.
+    codes: [i32; 11],
+}
+
+const STATES: [BranchState; 9] = [
+    BranchState {
+        steps: &[],
+        operator_actions: &[],
+        codes: [-8, 0, -6, -6, -6, -6, -6, -6, -6, -6, -6],
+    },
+    BranchState {
+        steps: &[SUSPEND],
+        operator_actions: &[],
+        codes: [-8, -6, 0, 0, -6, 0, -6, -6, -6, -6, -6],
+    },
+    BranchState {
+        steps: &[END],
+        operator_actions: &[],
+        codes: [-8, 0, -6, -6, -6, -6, 0, -6, 0, 0, -6],
+    },
+    BranchState {
+        steps: &[FAIL],
+        operator_actions: &[],
+        codes: [-8, 100, 100, 100, 100, 100, 100, -6, 100, 0, -6],
+    },
+    BranchState {
+        steps: &[END, Verb::Prepare],
+        operator_actions: &[],
+        codes: [-8, -6, -6, -6, -6, -6, 0, 0, -6, 0, -6],
+    },
+    BranchState {
+        steps: &[END, Verb::Prepare, COMMIT],
+        operator_actions: &[],
+        codes: [0, -4, -4, -4, -4, -4, -4, 0, 0, -4, -4],
+    },
+    BranchState {
+        steps: &[END, Verb::Prepare],
+        operator_actions: &["commit"],
+        codes: [-8, -6, -6, -6, -6, -6, -6, 7, -6, 7, 0],
+    },
+    BranchState {
+        steps: &[END, Verb::Prepare],
+        operator_actions: &["rollback"],
+        codes: [-8, -6, -6, -6, -6, -6, -6, 6, -6, 6, 0],
+    },
+    BranchState {
+        steps: &[END, Verb::Prepare],
+        operator_actions: &["commit", "forget"],
+        codes: [0, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4],
+    },
+];
+
 /// Fault scenario FS-39.
 #[test]
 fn each_verb_in_each_state_has_its_code() {
-    let join = Verb::Start {
-        flags: flags::JOIN,
-        timeout_ms: 0,
-    };
-    let one_phase = Verb::Commit { one_phase: true };
-    let verbs = [
-        START,
-        join,
-        RESUME,
-        END,
-        SUSPEND,
-        FAIL,
-        Verb::Prepare,
-        COMMIT,
-        one_phase,
-        Verb::Rollback,
-        Verb::Forget,
-    ];
-
-    // Each row has the verbs sent after the work, the operator's actions, and the expected code for each of `verbs`.
-    // Prepared branches are queried after a restart.
-    let states: [(&[Verb], &[&str], [i32; 11]); 9] = [
-        (&[], &[], [-8, 0, -6, -6, -6, -6, -6, -6, -6, -6, -6]),
-        (&[SUSPEND], &[], [-8, -6, 0, 0, -6, 0, -6, -6, -6, -6, -6]),
-        (&[END], &[], [-8, 0, -6, -6, -6, -6, 0, -6, 0, 0, -6]),
-        (
-            &[FAIL],
-            &[],
-            [-8, 100, 100, 100, 100, 100, 100, -6, 100, 0, -6],
-        ),
-        (
-            &[END, Verb::Prepare],
-            &[],
-            [-8, -6, -6, -6, -6, -6, 0, 0, -6, 0, -6],
-        ),
-        (
-            &[END, Verb::Prepare, COMMIT],
-            &[],
-            [0, -4, -4, -4, -4, -4, -4, 0, 0, -4, -4],
-        ),
-        (
-            &[END, Verb::Prepare],
-            &["commit"],
-            [-8, -6, -6, -6, -6, -6, -6, 7, -6, 7, 0],
-        ),
-        (
-            &[END, Verb::Prepare],
-            &["rollback"],
-            [-8, -6, -6, -6, -6, -6, -6, 6, -6, 6, 0],
-        ),
-        (
-            &[END, Verb::Prepare],
-            &["commit", "forget"],
-            [0, -4, -4, -4, -4, -4, -4, -4, -4, -4, -4],
-        ),
-    ];
-
     let (_dir, mut bench) = bench(&[]);
-    let check = |bench: &Bench, (branch, verb, expected): (String, Verb, i32)| {
-        assert_eq!(
-            codes(&mut bench.client("stranger"), &branch, [verb]),
-            [expected],
-            "cell {branch}"
-        );
+    let check = |bench: &Bench, branch: &str, verb: Verb, expected: i32| {
+        let code = codes(&mut bench.client("stranger"), branch, [verb]);
+        assert_eq!(code, [expected], "cell {branch}");
     };
 
-    let mut durable = Vec::new();
-    for (row, (steps, acts, expected)) in states.into_iter().enumerate() {
-        for (column, verb) in verbs.into_iter().enumerate() {
+    let mut after_restart = Vec::new();
+    for (row, state) in STATES.iter().enumerate() {
+        for (column, verb) in VERBS.into_iter().enumerate() {
             let branch = format!("{row}-{column}");
             let (mut owner, _) = working(&bench, &branch);
-            for step in steps.iter() {
+            for step in state.steps {
                 assert_eq!(codes(&mut owner, &branch, [*step]), [0]);
             }
 
-            for act in acts {
-                let path = format!("/api/v1/transactions/{}/{act}", xid_in_history(&branch));
-                assert_eq!(
-                    bench
-                        .broker()
-                        .request("POST", &path, r#"{"reason": "test"}"#)
-                        .0,
-                    200
-                );
+            for action in state.operator_actions {
+                let path = format!("/api/v1/transactions/{}/{action}", xid_in_history(&branch));
+                let (status, _) = bench
+                    .broker()
+                    .request("POST", &path, r#"{"reason": "test"}"#);
+                assert_eq!(status, 200);
             }
 
-            let cell = (branch, verb, expected[column]);
-            if steps.len() > 1 {
-                durable.push(cell)
+            // A branch that was prepared must keep its state through a restart.
+            if state.steps.len() > 1 {
+                after_restart.push((branch, verb, state.codes[column]));
             } else {
-                check(&bench, cell)
+                check(&bench, &branch, verb, state.codes[column]);
             }
         }
     }
 
     bench.kill();
-    for cell in durable {
-        check(&bench, cell);
+    for (branch, verb, expected) in after_restart {
+        check(&bench, &branch, verb, expected);
     }
 
+    // The XID of a prepared branch, the same with another format, and one that is too long.
     for (format_id, global_id, expected) in
         [(1, &b"4-0"[..], 0), (2, b"4-0", -4), (1, &[0; 65], -5)]
     {

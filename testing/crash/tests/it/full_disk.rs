@@ -98,12 +98,50 @@ fn a_full_disk_allows_drain_purge_delete_decisions_and_restarts_for_ten_cycles()
     }
 }
 
+/// Leaves a message to purge, a queue to delete and a prepared branch to decide once the disk is full.
+fn prepare_work(bench: &mut Bench, branch: &str) {
+    let mut manager = bench.manager();
+    for queue in ["purged", "deleted"] {
+        assert_eq!(manager.send(None, queue, 0).unwrap(), Answer::Accepted);
+    }
+
+    let txn = manager.begin(branch).unwrap();
+    let answer = manager.send(Some(&txn), "decided", 7).unwrap();
+    assert_eq!(answer, Answer::Staged);
+    assert_eq!(manager.end(branch, flags::SUCCESS).unwrap(), 0);
+    assert_eq!(bench.prepare(&mut manager, branch), 0);
+}
+
+/// Restarts the broker on a full disk, first after a graceful shutdown and then after a kill.
+fn restart_while_full(bench: &mut Bench, filler: &std::path::Path) {
+    for graceful in [true, false] {
+        fill_to_the_last_byte(filler);
+        if graceful {
+            bench.shut_down();
+        } else {
+            bench.stop();
+        }
+
+        fill_to_the_last_byte(filler);
+        bench.start();
+        bench
+            .broker()
+            .until("the alarm is raised after a start", |broker| {
+                has_alarm_or_refill(broker, Some(filler))
+            });
+    }
+}
+
 fn fill_and_empty(flush_path: &str) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let given = std::env::var_os("PACKHORSE_SMALL_DISK")
-        .map(|disk| std::os::unix::fs::symlink(disk, &data).unwrap());
-    let _tmpfs = given.is_none().then(|| SmallDisk::new(&data, 32));
+    let _tmpfs = match std::env::var_os("PACKHORSE_SMALL_DISK") {
+        Some(disk) => {
+            std::os::unix::fs::symlink(disk, &data).unwrap();
+            None
+        }
+        None => Some(SmallDisk::new(&data, 32)),
+    };
     let filler = data.join("filler");
     let mut bench = Bench::new(dir.path(), &["--set", flush_path]);
 
@@ -112,37 +150,10 @@ fn fill_and_empty(flush_path: &str) {
         let size = [100_000, 5_000, 1_100_000][cycle % 3];
         let branch = format!("branch-{cycle}");
         let commit = cycle % 4 < 2;
-        let mut manager = bench.manager();
-        for queue in ["purged", "deleted"] {
-            assert_eq!(manager.send(None, queue, 0).unwrap(), Answer::Accepted);
-        }
-
-        let txn = manager.begin(&branch).unwrap();
-        assert_eq!(
-            manager.send(Some(&txn), "decided", 7).unwrap(),
-            Answer::Staged
-        );
-        assert_eq!(manager.end(&branch, flags::SUCCESS).unwrap(), 0);
-        assert_eq!(bench.prepare(&mut manager, &branch), 0);
-        drop(manager);
+        prepare_work(&mut bench, &branch);
 
         let producer = send_until_full(bench.broker(), size, by_another.then_some(&filler));
-        for graceful in [true, false] {
-            fill_to_the_last_byte(&filler);
-            if graceful {
-                bench.shut_down();
-            } else {
-                bench.stop();
-            }
-
-            fill_to_the_last_byte(&filler);
-            bench.start();
-            bench
-                .broker()
-                .until("the alarm is raised after a start", |broker| {
-                    has_alarm_or_refill(broker, Some(&filler))
-                });
-        }
+        restart_while_full(&mut bench, &filler);
 
         fill_to_the_last_byte(&filler);
         let mut manager = bench.manager();

@@ -193,69 +193,74 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
     }
 }
 
+/// Accepts messages one by one until message `number` arrives. Returns how many it has accepted, and the delivery
+/// count of that message.
+fn consume_until(script: &mut Script, number: u64, credit: u32) -> (u64, u32) {
+    let who = script.client();
+    let receiver = script.consumer(who, Q, credit);
+
+    let mut accepted = 0;
+    loop {
+        let got = script.receive(receiver, accepted, 1).remove(0);
+        if got.number == number {
+            return (accepted as u64, got.deliveries);
+        }
+
+        script.decide(receiver, got.delivery, Verdict::Accept);
+        script.until("it is accepted for sure", |script| {
+            script.got(receiver)[accepted].answered
+        });
+        accepted += 1;
+        if credit == 1 {
+            script.grant(receiver, 1);
+        }
+    }
+}
+
 /// Fault scenario FS-58.
 #[test]
 fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
     const POISON: u64 = 9;
     for (number, death) in Death::ALL.into_iter().enumerate() {
         for credit in [1, 100] {
-            worlds(
-                5_800 + 20 * number as u64 + u64::from(credit % 2),
-                1,
-                |script| {
-                    script.count_kills_as_crashes();
-                    filled(script, Q, 24);
-                    let mut taken = 0;
-                    for start in 0..4 {
-                        let who = script.client();
-                        let receiver = script.consumer(who, Q, credit);
-                        let mut seen = 0;
-                        loop {
-                            let got = script.receive(receiver, seen, 1).remove(0);
-                            seen += 1;
-                            if got.number == POISON {
-                                assert_eq!(
-                                    got.deliveries,
-                                    u32::from(start > 0),
-                                    "{death:?}, credit {credit}"
-                                );
-                                break;
-                            }
+            let seed = 5_800 + 20 * number as u64 + u64::from(credit % 2);
+            worlds(seed, 1, |script| {
+                script.count_kills_as_crashes();
+                filled(script, Q, 24);
 
-                            script.decide(receiver, got.delivery, Verdict::Accept);
-                            script.until("it is accepted for sure", |s| {
-                                s.got(receiver)[seen - 1].answered
-                            });
-                            taken += 1;
-                            if credit == 1 {
-                                script.grant(receiver, 1);
-                            }
-                        }
-
-                        script.kill(death);
-                        restarted(script);
-                    }
-
-                    assert_eq!(taken, POISON, "each that came before it was taken once");
-                    script.until("it is a dead letter", |s| {
-                        s.queue("DLQ").is_some_and(|q| q.counters.ready == 1)
-                    });
-
-                    let rest = script.drain(Q);
+                let mut taken = 0;
+                for start in 0..4 {
+                    let (accepted, poison_deliveries) = consume_until(script, POISON, credit);
                     assert_eq!(
-                        numbers(&rest),
-                        (POISON + 1..24).collect::<Vec<_>>(),
-                        "the others flow, in order"
+                        poison_deliveries,
+                        u32::from(start > 0),
+                        "{death:?}, credit {credit}"
                     );
+                    taken += accepted;
 
-                    let dead = script.drain("DLQ");
-                    assert_eq!(
-                        (numbers(&dead), dead[0].reason.as_deref()),
-                        (vec![POISON], Some("broker-crash"))
-                    );
-                    assert_eq!((dead[0].deliveries, dead[0].whole), (0, true));
-                },
-            );
+                    script.kill(death);
+                    restarted(script);
+                }
+                assert_eq!(taken, POISON, "each that came before it was taken once");
+
+                script.until("it is a dead letter", |script| {
+                    script
+                        .queue("DLQ")
+                        .is_some_and(|queue| queue.counters.ready == 1)
+                });
+                let rest = script.drain(Q);
+                assert_eq!(
+                    numbers(&rest),
+                    (POISON + 1..24).collect::<Vec<_>>(),
+                    "the others flow, in order"
+                );
+
+                let dead = script.drain("DLQ");
+                assert_eq!(numbers(&dead), [POISON]);
+                assert_eq!(dead[0].reason.as_deref(), Some("broker-crash"));
+                assert_eq!(dead[0].deliveries, 0);
+                assert!(dead[0].whole);
+            });
         }
     }
 }
@@ -357,46 +362,45 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     }
 
     let died = was_armed && !script.machine().is_armed();
-    if died {
-        script.until("the broker runs again", |s| s.machine().is_running());
-        script.until("clients notice", |s| !s.is_there(who) && !s.is_there(other));
-        let answered: Vec<u64> = script
-            .got(receiver)
-            .iter()
-            .filter(|got| got.answered)
-            .map(|got| got.number)
-            .collect();
-
-        let confirmed = script.confirmed(sender);
-        assert!(confirmed.len() >= 20, "there was no load");
-        let there = numbers(&script.drain(Q));
-        assert!(there.is_sorted() && there.iter().all(|number| !answered.contains(number)));
-
-        let asked: Vec<u64> = script
-            .got(receiver)
-            .iter()
-            .map(|got| got.number)
-            .filter(|n| n % load.kept_each != 0)
-            .collect();
-        let missing = confirmed
-            .iter()
-            .find(|number| !there.contains(number) && !asked.contains(number));
-        assert_eq!(missing, None, "seed {seed}, operation {n}, {when:?}");
-
-        let waited = numbers(&script.drain("waiting"));
-        assert!(
-            waited.is_sorted()
-                && script
-                    .confirmed(waiting)
-                    .iter()
-                    .all(|number| waited.contains(number))
-        );
-    } else {
+    if !died {
         script.machine().disarm();
+        script.finish();
+        return false;
+    }
+
+    script.until("the broker runs again", |script| {
+        script.machine().is_running()
+    });
+    script.until("clients notice", |script| {
+        !script.is_there(who) && !script.is_there(other)
+    });
+    let received = script.got(receiver).to_vec();
+    let confirmed = script.confirmed(sender);
+    assert!(confirmed.len() >= 20, "there was no load");
+
+    // A message whose acknowledgement was confirmed is gone.
+    let left = numbers(&script.drain(Q));
+    assert!(left.is_sorted());
+    for got in received.iter().filter(|got| got.answered) {
+        assert!(!left.contains(&got.number));
+    }
+
+    // Any other confirmed message is left, unless its acknowledgement was sent.
+    let mut acknowledged = numbers(&received);
+    acknowledged.retain(|number| number % load.kept_each != 0);
+    let missing = confirmed
+        .iter()
+        .find(|number| !left.contains(number) && !acknowledged.contains(number));
+    assert_eq!(missing, None, "seed {seed}, operation {n}, {when:?}");
+
+    let waited = numbers(&script.drain("waiting"));
+    assert!(waited.is_sorted());
+    for number in script.confirmed(waiting) {
+        assert!(waited.contains(&number));
     }
 
     script.finish();
-    died
+    true
 }
 
 /// Fault scenario FS-62.

@@ -382,6 +382,17 @@ fn is_block_write(op: &DiskOp) -> bool {
     )
 }
 
+fn send_one_to_each(script: &mut Script, queues: &[String]) {
+    let writer = script.client();
+    for queue in queues {
+        let sender = script.producer(writer, queue);
+        script.send(sender, 1);
+    }
+
+    script.rest();
+    script.close(writer);
+}
+
 /// Runs a branch over all fifty queues through its commit, with a crash armed at the `n`-th block write. Some bodies
 /// are so large that they are written ahead of the branch's record. Returns false if the broker died.
 fn commit_over_fifty_queues(
@@ -407,7 +418,9 @@ fn commit_over_fifty_queues(
         .map(|r| script.receive(*r, 0, 1)[0].delivery)
         .collect();
     script.rest();
-    script.machine().arm_disk(is_block_write, n, end.0, end.1);
+
+    let (when, death) = end;
+    script.machine().arm_disk(is_block_write, n, when, death);
     if script.coordinator(control).start(x, flags::NONE) != Some(0) {
         return false;
     }
@@ -415,15 +428,14 @@ fn commit_over_fifty_queues(
     let tx = script.coordinator(control).tx();
     for (nth, receiver) in receivers.iter().enumerate() {
         script.accept_in(&tx, *receiver, deliveries[nth]);
-        for size in if nth == 0 { &[400_000; 3][..] } else { &[200] } {
-            script.send_shaped_in(
-                &tx,
-                senders[nth],
-                Shape {
-                    size: *size,
-                    ..Shape::default()
-                },
-            );
+
+        let sizes: &[usize] = if nth == 0 { &[400_000; 3] } else { &[200] };
+        for &size in sizes {
+            let shape = Shape {
+                size,
+                ..Shape::default()
+            };
+            script.send_shaped_in(&tx, senders[nth], shape);
         }
     }
 
@@ -461,20 +473,14 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         let mut script = Script::new(seed, 1 + (seed % 2) as u16, &all);
         // Crash at each write in turn, until the branch commits without reaching the crash point.
         for n in 1.. {
-            let writer = script.client();
-            for queue in &outs {
-                let sender = script.producer(writer, queue);
-                script.send(sender, 1);
-            }
-
-            script.rest();
-            script.close(writer);
+            send_one_to_each(&mut script, &outs);
             let x = script.branch();
             let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end)
                 && script.machine().is_armed();
             if over {
                 script.machine().disarm();
-                script.kill(end.1);
+                let (_, death) = end;
+                script.kill(death);
             }
 
             await_running(&mut script);

@@ -145,6 +145,122 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
     });
 }
 
+/// How a consumer's connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disconnect {
+    Kill,
+    Close,
+    /// The bytes in transit are lost.
+    Cut,
+    /// Like `Cut`, while bytes travel one at a time, so it may fall in the middle of a frame.
+    CutInFrame,
+}
+
+/// What a consumer did with its deliveries just before it disconnected.
+struct Race {
+    how: Disconnect,
+    accepted: Vec<Got>,
+    unsettled: Vec<Got>,
+    /// The messages whose acknowledgement the broker has confirmed.
+    confirmed: Vec<u64>,
+}
+
+impl Race {
+    /// Checks the messages that the broker has returned to the queue.
+    fn check(&self, returned: &[Got], round: u32) {
+        let how = self.how;
+        let back: BTreeSet<u64> = numbers(returned).into_iter().collect();
+        assert_eq!(
+            back.len(),
+            returned.len(),
+            "round {round}: each comes back once"
+        );
+
+        for number in &self.confirmed {
+            assert!(
+                !back.contains(number),
+                "round {round}: what was answered is gone"
+            );
+        }
+        for got in &self.unsettled {
+            assert!(
+                back.contains(&got.number),
+                "round {round}: the others are there"
+            );
+        }
+
+        // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest counts
+        // as an attempt.
+        let deliveries = if how == Disconnect::Close { 0 } else { 1 };
+        for got in returned {
+            assert_eq!(
+                got.deliveries, deliveries,
+                "round {round}, {how:?}: {returned:?}"
+            );
+        }
+
+        if matches!(how, Disconnect::Kill | Disconnect::Close) {
+            for got in &self.accepted {
+                assert!(!back.contains(&got.number), "round {round}: it was in time");
+            }
+        }
+    }
+}
+
+/// Lets a new consumer receive a few messages, accept some of them and disconnect. `rescuer` gets what returns.
+fn accept_some_and_disconnect(script: &mut Script, sender: Sender, rescuer: Receiver) -> Race {
+    use Disconnect::{Close, Cut, CutInFrame, Kill};
+
+    let count = script.draw(1, 6) as usize;
+    let who = script.client();
+    let receiver = script.consumer(who, Q, 10);
+    let shape = Shape {
+        persistent: script.draw(0, 1) == 0,
+        ..Shape::default()
+    };
+    for _ in 0..count {
+        script.send_shaped(sender, shape);
+    }
+
+    let mut accepted = script.receive(receiver, 0, count);
+    script.rest();
+    script.grant(rescuer, 100);
+    if script.draw(0, 1) == 0 {
+        script.freeze();
+    }
+
+    script.shuffle(&mut accepted);
+    let unsettled = accepted.split_off(script.draw(0, count as u64) as usize);
+    let how = [Kill, Close, Cut, CutInFrame][script.draw(0, 3) as usize];
+    if how == CutInFrame {
+        script.single(who, 10_000);
+    }
+    decide(script, receiver, &accepted, Verdict::Accept);
+
+    let delay_us = match how {
+        Kill | Close => 2,
+        Cut | CutInFrame => script.draw(2, 600),
+    };
+    script.wait(delay_us);
+    match how {
+        Kill => script.kill_client(who),
+        Close => script.close(who),
+        Cut | CutInFrame => script.cut(who),
+    }
+
+    script.thaw();
+    script.until("the client leaves", |script| !script.is_there(who));
+    script.rest();
+
+    let answered = script.got(receiver).iter().filter(|got| got.answered);
+    Race {
+        how,
+        accepted,
+        unsettled,
+        confirmed: answered.map(|got| got.number).collect(),
+    }
+}
+
 /// Fault scenario FS-52.
 #[test]
 fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
@@ -157,94 +273,12 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
         let mut rescued = 0;
 
         for round in 0..30 {
-            let count = script.draw(1, 6) as usize;
-            let who = script.client();
-            let receiver = script.consumer(who, Q, 10);
-            let persistent = script.draw(0, 1) == 0;
+            let race = accept_some_and_disconnect(script, sender, rescuer);
 
-            for _ in 0..count {
-                script.send_shaped(
-                    sender,
-                    Shape {
-                        persistent,
-                        ..Shape::default()
-                    },
-                );
-            }
-
-            let mut held = script.receive(receiver, 0, count);
-            script.rest();
-            script.grant(rescuer, 100);
-            if script.draw(0, 1) == 0 {
-                script.freeze();
-            }
-
-            script.shuffle(&mut held);
-            let accepted_count = script.draw(0, count as u64) as usize;
-            let how = script.draw(0, 3);
-            if how == 3 {
-                script.single(who, 10_000);
-            }
-
-            decide(script, receiver, &held[..accepted_count], Verdict::Accept);
-            let us = if how < 2 { 2 } else { script.draw(2, 600) };
-            script.wait(us);
-            match how {
-                0 => script.kill_client(who),
-                1 => script.close(who),
-                // The bytes in transit are lost, possibly in the middle of a frame.
-                _ => script.cut(who),
-            }
-
-            script.thaw();
-            script.until("the client leaves", |s| !s.is_there(who));
-            script.rest();
-            let back: Vec<Got> = script.got(rescuer)[rescued..].to_vec();
-            rescued += back.len();
-            decide(script, rescuer, &back, Verdict::Accept);
-
-            let back_numbers: BTreeSet<u64> = numbers(&back).into_iter().collect();
-            assert_eq!(
-                back_numbers.len(),
-                back.len(),
-                "round {round}: each comes back once"
-            );
-
-            let answered: Vec<u64> = script
-                .got(receiver)
-                .iter()
-                .filter(|got| got.answered)
-                .map(|got| got.number)
-                .collect();
-            assert!(
-                answered.iter().all(|n| !back_numbers.contains(n)),
-                "round {round}: what was answered is gone"
-            );
-
-            let unsettled = &held[accepted_count..];
-            assert!(
-                unsettled
-                    .iter()
-                    .all(|got| back_numbers.contains(&got.number)),
-                "round {round}: the others are there"
-            );
-
-            // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest
-            // counts as an attempt.
-            assert!(
-                back.iter().all(|got| got.deliveries == u32::from(how != 1)),
-                "round {round}, {how}: {back:?}"
-            );
-
-            if how < 2 {
-                let accepted = &held[..accepted_count];
-                assert!(
-                    accepted
-                        .iter()
-                        .all(|got| !back_numbers.contains(&got.number)),
-                    "round {round}: it was in time"
-                );
-            }
+            let returned: Vec<Got> = script.got(rescuer)[rescued..].to_vec();
+            rescued += returned.len();
+            decide(script, rescuer, &returned, Verdict::Accept);
+            race.check(&returned, round);
 
             script.rest();
             let counters = script.queue(Q).expect("it is there").counters;

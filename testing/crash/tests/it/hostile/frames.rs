@@ -232,8 +232,27 @@ pub(crate) fn foreign_protocols(run: &Run) {
 }
 
 pub(crate) fn bad_logins(run: &Run) {
+    send_wrong_credentials(run);
+    break_sasl_exchange(run);
+    run.broker
+        .logged(&["a PLAIN response must have exactly 2 NUL bytes"]);
+}
+
+fn sasl_init(mechanism: &str, initial_response: Option<&[u8]>) -> Vec<u8> {
+    let init = SaslInit {
+        mechanism,
+        initial_response,
+        hostname: None,
+    };
+    let mut frame = Vec::new();
+    FrameHeader::encode(&mut frame, FrameKind::Sasl, 0, |out| init.encode(out));
+    frame
+}
+
+/// Checks that unknown mechanisms and malformed PLAIN responses fail the login.
+fn send_wrong_credentials(run: &Run) {
     let huge = vec![b'x'; 15 << 10];
-    let plain: &[(&str, &[u8])] = &[
+    let logins: &[(&str, &[u8])] = &[
         ("GSSAPI", b""),
         ("", b""),
         // A peer must not be able to start a new line in the log.
@@ -250,16 +269,10 @@ pub(crate) fn bad_logins(run: &Run) {
         ("PLAIN", &huge),
     ];
 
-    for (mechanism, response) in plain {
+    for (mechanism, response) in logins {
         let mut peer = Peer::connect(run.to);
-        peer.say(&SASL_PROTOCOL_HEADER).sasl(|out| {
-            SaslInit {
-                mechanism,
-                initial_response: Some(response),
-                hostname: None,
-            }
-            .encode(out);
-        });
+        peer.say(&SASL_PROTOCOL_HEADER);
+        peer.say(&sasl_init(mechanism, Some(response)));
 
         let name = format!(
             "{} {}",
@@ -267,59 +280,30 @@ pub(crate) fn bad_logins(run: &Run) {
             response[..response.len().min(20)].escape_ascii()
         );
         let all = peer.rest();
-        assert_eq!(
-            all.last().map(|heard| (heard.what, &*heard.state)),
-            Some(("sasl-outcome", "Auth")),
-            "{name}: {all:?}"
-        );
+        let last = all.last().map(|heard| (heard.what, &*heard.state));
+        assert_eq!(last, Some(("sasl-outcome", "Auth")), "{name}: {all:?}");
     }
+}
 
-    // An oversized SASL frame, responses without a challenge, repeated inits and headers, and AMQP before the login.
-    let mut over = SASL_PROTOCOL_HEADER.to_vec();
-    FrameHeader::encode(&mut over, FrameKind::Sasl, 0, |out| {
-        SaslInit {
-            mechanism: "PLAIN",
-            initial_response: Some(&[b'x'; 17 << 10]),
-            hostname: None,
-        }
-        .encode(out);
+/// Checks that no connection opens after an oversized frame, or after frames that are out of order.
+fn break_sasl_exchange(run: &Run) {
+    let mut response = Vec::new();
+    FrameHeader::encode(&mut response, FrameKind::Sasl, 0, |out| {
+        SaslResponse { response: b"x" }.encode(out)
     });
 
-    let mut responses = SASL_PROTOCOL_HEADER.to_vec();
-    for _ in 0..100 {
-        FrameHeader::encode(&mut responses, FrameKind::Sasl, 0, |out| {
-            SaslResponse { response: b"x" }.encode(out)
-        });
-    }
-
-    let mut inits = SASL_PROTOCOL_HEADER.to_vec();
-    for _ in 0..100 {
-        FrameHeader::encode(&mut inits, FrameKind::Sasl, 0, |out| {
-            SaslInit {
-                mechanism: "ANONYMOUS",
-                initial_response: None,
-                hostname: None,
-            }
-            .encode(out);
-        });
-    }
-
-    let headers = SASL_PROTOCOL_HEADER.repeat(100);
-    let amqp = [SASL_PROTOCOL_HEADER, PROTOCOL_HEADER].concat();
-    for (name, bytes) in [
-        ("over", over),
-        ("responses", responses),
-        ("inits", inits),
-        ("headers", headers),
-        ("no login", amqp),
+    for (name, after_header) in [
+        ("over", sasl_init("PLAIN", Some(&[b'x'; 17 << 10]))),
+        ("responses", response.repeat(100)),
+        ("inits", sasl_init("ANONYMOUS", None).repeat(100)),
+        ("headers", SASL_PROTOCOL_HEADER.repeat(99)),
+        ("no login", PROTOCOL_HEADER.to_vec()),
     ] {
+        let bytes = [&SASL_PROTOCOL_HEADER[..], &after_header].concat();
         let all = Peer::connect(run.to).say(&bytes).rest();
         assert!(
             all.iter().all(|heard| heard.what != "open"),
             "{name}: {all:?}"
         );
     }
-
-    run.broker
-        .logged(&["a PLAIN response must have exactly 2 NUL bytes"]);
 }

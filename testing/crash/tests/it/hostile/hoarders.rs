@@ -181,93 +181,79 @@ pub(crate) fn aborted_floods(run: &Run) {
     let mut peer = Peer::begun(run.to);
     peer.sender(0, "aborted").until_credit();
     let mut id = 0u32;
+
     for _ in 0..100 {
-        let mut bytes = Vec::new();
         // Use less than half of the credit, because at least half is always available.
+        let mut bytes = Vec::new();
         for _ in 0..200 {
-            let tag = id.to_be_bytes();
-            let first = Transfer {
-                handle: 0,
-                delivery_id: Some(id),
-                delivery_tag: Some(&tag),
-                more: true,
-                ..Transfer::default()
-            };
-            FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
-                first.encode(out);
-                out.extend_from_slice(&text());
-            });
-            FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
-                Transfer {
-                    handle: 0,
-                    aborted: true,
-                    ..Transfer::default()
-                }
-                .encode(out);
-            });
+            bytes.extend(partial_transfer(Some(id), &text()));
+            bytes.extend(aborting_transfer());
             id += 1;
         }
-
         peer.say(&bytes);
+
         // Aborted transfers use up credit, which the broker must renew.
-        peer.transfer(0, id, &text());
-        let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!(
-            (reply.what, reply.delivery),
-            ("disposition", Some(id)),
-            "{reply:?}"
-        );
+        send_and_await_outcome(&mut peer, id);
         id += 1;
     }
-
     assert_eq!(run.broker.queue("aborted")["ready"], 100);
+
     // Abort large messages, which are already being written to files.
+    let data_header = [0x00, 0x53, 0x75, 0xb0, 0x7f, 0xff, 0xff, 0xff];
+    let data = vec![7; 1_000_000];
     for _ in 0..20 {
-        let tag = id.to_be_bytes();
-        for part in 0..2 {
-            peer.frame(0, |out| {
-                let (delivery_id, delivery_tag) = if part == 0 {
-                    (Some(id), Some(&tag[..]))
-                } else {
-                    (None, None)
-                };
-                Transfer {
-                    handle: 0,
-                    delivery_id,
-                    delivery_tag,
-                    more: true,
-                    ..Transfer::default()
-                }
-                .encode(out);
-                let head = [0x00, 0x53, 0x75, 0xb0, 0x7f, 0xff, 0xff, 0xff];
-                out.extend_from_slice(if part == 0 { &head } else { &[] });
-                out.extend_from_slice(&[7; 1_000_000]);
-            });
-        }
+        peer.say(&partial_transfer(
+            Some(id),
+            &[&data_header[..], &data].concat(),
+        ));
+        peer.say(&partial_transfer(None, &data));
+        peer.say(&aborting_transfer());
 
-        peer.frame(0, |out| {
-            Transfer {
-                handle: 0,
-                aborted: true,
-                ..Transfer::default()
-            }
-            .encode(out)
-        });
-        id += 1;
-        peer.transfer(0, id, &text());
-
-        let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!(
-            (reply.what, reply.delivery),
-            ("disposition", Some(id)),
-            "{reply:?}"
-        );
-        id += 1;
+        send_and_await_outcome(&mut peer, id + 1);
+        id += 2;
     }
-
     assert_eq!(run.broker.queue("aborted")["ready"], 120);
+
     run.broker
         .until("files of what was taken back are gone", |broker| {
             broker.large_files() == 0
         });
+}
+
+/// Encodes a transfer that more will follow. Only the first of a delivery has an id.
+fn partial_transfer(delivery_id: Option<u32>, payload: &[u8]) -> Vec<u8> {
+    let tag = delivery_id.map(u32::to_be_bytes);
+    let transfer = Transfer {
+        handle: 0,
+        delivery_id,
+        delivery_tag: tag.as_ref().map(|tag| &tag[..]),
+        more: true,
+        ..Transfer::default()
+    };
+
+    let mut frame = Vec::new();
+    FrameHeader::encode(&mut frame, FrameKind::Amqp, 0, |out| {
+        transfer.encode(out);
+        out.extend_from_slice(payload);
+    });
+    frame
+}
+
+fn aborting_transfer() -> Vec<u8> {
+    let transfer = Transfer {
+        handle: 0,
+        aborted: true,
+        ..Transfer::default()
+    };
+
+    let mut frame = Vec::new();
+    FrameHeader::encode(&mut frame, FrameKind::Amqp, 0, |out| transfer.encode(out));
+    frame
+}
+
+fn send_and_await_outcome(peer: &mut Peer, id: u32) {
+    peer.transfer(0, id, &text());
+    let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
+    assert_eq!(reply.what, "disposition", "{reply:?}");
+    assert_eq!(reply.delivery, Some(id), "{reply:?}");
 }

@@ -73,26 +73,7 @@ const ATTACKS: &[Attack] = &[
 #[test]
 fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     let dir = tempfile::tempdir().unwrap();
-    let settings = [
-        format!("limits.first_byte_timeout_ms={FIRST_BYTE_MS}"),
-        format!("limits.sasl_timeout_ms={SASL_MS}"),
-        format!("limits.open_timeout_ms={OPEN_MS}"),
-        format!("limits.memory_bytes={BODIES}"),
-        format!("limits.max_message_bytes={MAX_MESSAGE}"),
-        format!("limits.link_credit_max={CREDIT}"),
-        "broker.shards=2".into(),
-    ];
-
-    let flags: Vec<&str> = settings
-        .iter()
-        .flat_map(|setting| ["--set", setting])
-        .collect();
-    let mut command = serve(dir.path(), &flags);
-
-    // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on
-    // timing.
-    command.envs([("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
-    let broker = Broker::from_command(dir.path(), command).unwrap();
+    let broker = start_with_limits(dir.path());
     let to = broker.amqp();
     let pair = Pair::start(to);
     pair.goes_on().unwrap();
@@ -105,37 +86,11 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     };
     let baseline_descriptors = run.broker.descriptors();
     let slow = Slow::start(to);
-    let only = std::env::var("PACKHORSE_CRASH_ONLY").ok();
-
-    for (name, attack) in ATTACKS
-        .iter()
-        .filter(|(name, _)| only.as_deref().is_none_or(|only| only == *name))
-    {
-        let begin = Instant::now();
-        attack(&run);
-        run.pair
-            .goes_on()
-            .unwrap_or_else(|why| panic!("after {name}: {why}\n{}", run.broker.log_tail()));
-        assert!(
-            run.broker.alive(),
-            "the broker is dead after {name}:\n{}",
-            run.broker.log_tail()
-        );
-
-        let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
-        println!(
-            "{name:<32} {:>6.2} s  {grown:>7} KiB more",
-            begin.elapsed().as_secs_f64()
-        );
-        assert!(
-            grown <= MAX_GROWTH_KIB,
-            "{name}: {grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
-        );
-    }
+    run_attacks(&mut run);
     slow.check();
 
-    assert_eq!(run.broker.get("/healthz").0, 200);
     // Only the pair's connections and descriptors may remain.
+    assert_eq!(run.broker.get("/healthz").0, 200);
     run.broker
         .until("connections go back to the pair's two", |broker| {
             broker.status()["connections"] == 2
@@ -144,40 +99,93 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
         broker.descriptors() <= baseline_descriptors + 8
     });
 
-    let books = run
-        .pair
+    check_pair(run.pair, &run.broker);
+    check_log(&run.broker.log());
+
+    run.broker.signal(rustix::process::Signal::TERM);
+    assert_eq!(run.broker.end().code, Some(0));
+}
+
+fn start_with_limits(dir: &std::path::Path) -> Broker {
+    let settings = [
+        format!("limits.first_byte_timeout_ms={FIRST_BYTE_MS}"),
+        format!("limits.sasl_timeout_ms={SASL_MS}"),
+        format!("limits.open_timeout_ms={OPEN_MS}"),
+        format!("limits.memory_bytes={BODIES}"),
+        format!("limits.max_message_bytes={MAX_MESSAGE}"),
+        format!("limits.link_credit_max={CREDIT}"),
+        "broker.shards=2".into(),
+    ];
+    let mut command = serve(dir, &[]);
+    for setting in &settings {
+        command.args(["--set", setting]);
+    }
+
+    // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on
+    // timing.
+    command.envs([("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
+    Broker::from_command(dir, command).unwrap()
+}
+
+/// Runs every attack, or the one that `PACKHORSE_CRASH_ONLY` names. After each, the broker must still serve the pair
+/// within its memory bound.
+fn run_attacks(run: &mut Run) {
+    let only = std::env::var("PACKHORSE_CRASH_ONLY").ok();
+
+    for (name, attack) in ATTACKS {
+        if only.as_ref().is_some_and(|only| only != name) {
+            continue;
+        }
+
+        let begin = Instant::now();
+        attack(run);
+        if let Err(why) = run.pair.goes_on() {
+            panic!("after {name}: {why}\n{}", run.broker.log_tail());
+        }
+        assert!(
+            run.broker.alive(),
+            "the broker is dead after {name}:\n{}",
+            run.broker.log_tail()
+        );
+
+        let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
+        let seconds = begin.elapsed().as_secs_f64();
+        println!("{name:<32} {seconds:>6.2} s  {grown:>7} KiB more");
+        assert!(
+            grown <= MAX_GROWTH_KIB,
+            "{name}: {grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
+        );
+    }
+}
+
+/// Stops the well-behaved pair, and checks that it received each of its messages exactly once.
+fn check_pair(pair: Pair, broker: &Broker) {
+    let books = pair
         .finish()
-        .unwrap_or_else(|why| panic!("{why}\n{}", run.broker.log_tail()));
+        .unwrap_or_else(|why| panic!("{why}\n{}", broker.log_tail()));
+    let confirmed = books.confirmed();
+
     assert_eq!(books.judge(), Vec::<String>::new());
     assert_eq!(
-        books.confirmed(),
+        confirmed,
         books.received.len(),
         "nothing twice, nothing missing"
     );
-    assert!(
-        books
-            .received
-            .iter()
-            .all(|receipt| receipt.deliveries == 0 && receipt.acknowledged)
-    );
+    for receipt in &books.received {
+        assert!(receipt.deliveries == 0 && receipt.acknowledged);
+    }
+    println!("the pair sent and received {confirmed} messages meanwhile");
+}
 
-    println!(
-        "the pair sent and received {} messages meanwhile",
-        books.confirmed()
-    );
-
-    let log = run.broker.log();
+fn check_log(log: &str) {
     // Every line must begin with a time and a level, so that text from a peer can appear only after them.
-    let bad = |line: &&str| {
+    let is_bad = |line: &&str| {
         line.contains("panicked")
             || line.split_whitespace().nth(1) == Some("ERROR")
             || !line.starts_with("20")
     };
-    let bad: Vec<&str> = log.lines().filter(bad).collect();
+    let bad: Vec<&str> = log.lines().filter(is_bad).collect();
     assert!(bad.is_empty(), "lines that must not be in the log: {bad:?}");
-
-    run.broker.signal(rustix::process::Signal::TERM);
-    assert_eq!(run.broker.end().code, Some(0));
 }
 
 #[test]

@@ -48,45 +48,19 @@ impl Slow {
             ),
         ];
 
-        let mut all: Vec<_> = silent
-            .into_iter()
-            .map(|(name, bytes)| {
-                let wait = move || {
-                    let begin = Instant::now();
-                    let mut peer = Peer::connect(to);
-                    if peer.say(&bytes).ends() {
-                        Ok(begin.elapsed())
-                    } else {
-                        Err("it was not ended".to_string())
-                    }
-                };
-                (name, std::thread::spawn(wait))
-            })
-            .collect();
+        let mut all = Vec::new();
+        for (name, bytes) in silent {
+            all.push((
+                name,
+                std::thread::spawn(move || send_slowly(to, &bytes, &[])),
+            ));
+        }
 
-        // Send one byte at a time. Each arrives well within the timeout, but the handshake never completes.
-        for (name, bytes, from) in [
+        for (name, bytes, slow_from) in [
             ("slow loris in the login", login, 9),
             ("slow loris in open", half_open, 50),
         ] {
-            let drip = move || {
-                let begin = Instant::now();
-                let mut peer = Peer::connect(to);
-                peer.say(&bytes[..from]);
-                for byte in &bytes[from..] {
-                    drip_pause();
-                    if peer.is_ended() {
-                        return Ok(begin.elapsed());
-                    }
-                    peer.say(&[*byte]);
-                }
-
-                if peer.ends() {
-                    Ok(begin.elapsed())
-                } else {
-                    Err("it was not ended".to_string())
-                }
-            };
+            let drip = move || send_slowly(to, &bytes[..slow_from], &bytes[slow_from..]);
             all.push((name, std::thread::spawn(drip)));
         }
         Slow(all)
@@ -106,4 +80,30 @@ impl Slow {
 #[expect(clippy::disallowed_methods, reason = "a slow peer is slow")]
 pub(crate) fn drip_pause() {
     std::thread::sleep(Duration::from_millis(250));
+}
+
+/// Sends `at_once`, and then `slowly` one byte at a time. Each byte arrives well within the timeout, but the handshake
+/// never completes. Returns how long the broker took to end the connection.
+fn send_slowly(
+    to: SocketAddr,
+    at_once: &[u8],
+    slowly: &[u8],
+) -> Result<std::time::Duration, String> {
+    let begin = Instant::now();
+    let mut peer = Peer::connect(to);
+    peer.say(at_once);
+
+    for byte in slowly {
+        drip_pause();
+        if peer.is_ended() {
+            return Ok(begin.elapsed());
+        }
+        peer.say(&[*byte]);
+    }
+
+    if peer.ends() {
+        Ok(begin.elapsed())
+    } else {
+        Err("it was not ended".to_string())
+    }
 }

@@ -82,7 +82,7 @@ fn a_node_that_dies_with_moving_messages_is_adopted_and_handed_back_on_postgres(
     received.extend(receive(&mut a.client(), 10));
     received.sort_unstable();
     assert_eq!(received, Vec::from_iter(0..40));
-    for load in load {
+    if let Some(load) = load {
         verify(load, &b);
     }
     site.server.until("SELECT count(*) = 0 FROM packhorse.ref");
@@ -117,13 +117,10 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     a.kill();
     site.shorten_lease("a");
     let in_doubt = || {
-        Vec::from_iter(
-            c.client()
-                .recover()
-                .unwrap()
-                .into_iter()
-                .filter(|branch| branch.len() == 1),
-        )
+        // The branches of the load have longer names.
+        let mut branches = c.client().recover().unwrap();
+        branches.retain(|branch| branch.len() == 1);
+        Vec::from_iter(branches)
     };
 
     assert_eq!(in_doubt(), [X, "Y", "Z"]);
@@ -166,7 +163,7 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     assert_eq!(in_doubt(), ["Z"]);
     assert_eq!(receive(&mut c.client(), 5), [2, 3, 10, 11, 30]);
 
-    for load in load {
+    if let Some(load) = load {
         verify(load, &c);
     }
 }

@@ -21,59 +21,42 @@ fn refused(mut process: Process, code: i32, sentence: &str) {
 #[ignore = "needs PostgreSQL"]
 fn each_mistake_gets_a_sentence_and_its_exit_code_without_the_password() {
     let site = Site::new();
-    let (url, at, closed) = (
-        &site.url,
-        |url: String| site.process_at(&url, "a"),
-        ReservedPort::any(),
-    );
-    refused(
-        at(url.replace("postgres:", "mysql:")),
-        64,
-        "must look like postgres://",
-    );
-    refused(
-        at(format!("{url}?ssl_mode=disable")),
-        64,
-        "\"ssl_mode\" is unknown",
-    );
-    refused(
-        at(url.replace('@', "x@")),
-        64,
-        "password authentication failed",
-    );
-    refused(at(format!("{url}x")), 64, "\"packhorsex\" does not exist");
-    refused(
-        at(format!("{url}?sslmode=require")),
-        64,
-        "does not support TLS",
-    );
-    refused(
-        at(format!("{url}?dbname=postgres")),
-        64,
-        "GRANT CREATE ON DATABASE postgres TO packhorse",
-    );
-    refused(
-        at(url_at(&[closed.address().port()])).set("store.start_timeout_ms=0"),
-        70,
-        "cannot connect to postgres://",
-    );
-    refused(
-        site.process("a").set("amqp.listen=0.0.0.0:0"),
-        64,
-        "user add admin --role admin --store URL",
-    );
+    let url = &site.url;
+    let with_url = |url: String| site.process_at(&url, "a");
+
+    for (wrong_url, sentence) in [
+        (
+            url.replace("postgres:", "mysql:"),
+            "must look like postgres://",
+        ),
+        (format!("{url}?ssl_mode=disable"), "\"ssl_mode\" is unknown"),
+        (url.replace('@', "x@"), "password authentication failed"),
+        (format!("{url}x"), "\"packhorsex\" does not exist"),
+        (format!("{url}?sslmode=require"), "does not support TLS"),
+        (
+            format!("{url}?dbname=postgres"),
+            "GRANT CREATE ON DATABASE postgres TO packhorse",
+        ),
+    ] {
+        refused(with_url(wrong_url), 64, sentence);
+    }
+
+    let closed = ReservedPort::any();
+    let unreachable = with_url(url_at(&[closed.address().port()])).set("store.start_timeout_ms=0");
+    refused(unreachable, 70, "cannot connect to postgres://");
+
+    let public = site.process("a").set("amqp.listen=0.0.0.0:0");
+    refused(public, 64, "user add admin --role admin --store URL");
+
     site.server
         .query("UPDATE packhorse.meta SET version = 999, min_version = 999");
     refused(site.process("a"), 65, "newer schema");
+
     site.server.set("fsync", "off");
     refused(site.process("a"), 64, "fsync=off");
-    assert!(
-        !site
-            .process("a")
-            .cli(&format!("config show --store {url}"))
-            .unwrap()
-            .contains(PASSWORD)
-    );
+
+    let shown = site.process("a").cli(&format!("config show --store {url}"));
+    assert!(!shown.unwrap().contains(PASSWORD));
 }
 
 #[test]
