@@ -612,10 +612,9 @@ mod tests {
     fn a_summary_must_fit_the_exit_code() {
         let outcome =
             summary(finished(true, "cell a\n12 passed, 0 failed, 3 skipped\n")).expect("it fits");
-        assert_eq!(
-            (outcome.passed, outcome.failed, outcome.skipped),
-            (12, 0, 3)
-        );
+        assert_eq!(outcome.passed, 12);
+        assert_eq!(outcome.failed, 0);
+        assert_eq!(outcome.skipped, 3);
         assert_eq!(
             summary(finished(false, "11 passed, 1 failed"))
                 .expect("it fits")
@@ -643,10 +642,9 @@ mod tests {
             Ok(part(30, 0, "the second")),
         ])
         .expect("both are judged");
-        assert_eq!(
-            (sum.passed, sum.failed, sum.text.as_str()),
-            (31, 2, "the first\nthe second")
-        );
+        assert_eq!(sum.passed, 31);
+        assert_eq!(sum.failed, 2);
+        assert_eq!(sum.text.as_str(), "the first\nthe second");
 
         let text = joined(vec![
             Err("it does not start".to_owned()),

@@ -205,7 +205,8 @@ mod tests {
             results: vec![("a", vec![]), ("b", vec![finding])],
             notes: String::new(),
         };
-        assert_eq!((report.rules(), report.failed()), (2, 1));
+        assert_eq!(report.rules(), 2);
+        assert_eq!(report.failed(), 1);
         assert_eq!(
             report.text(),
             "ok   a\nFAIL b\n  core/x: is wrong\n      Mend it.\n"

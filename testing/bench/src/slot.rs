@@ -473,10 +473,8 @@ mod tests {
             &ended("producer", false),
             &ended("consumer", true),
         );
-        assert_eq!(
-            (row.get("lost"), row.get("per_second")),
-            (Some(1.0), Some(10.0))
-        );
+        assert_eq!(row.get("lost"), Some(1.0));
+        assert_eq!(row.get("per_second"), Some(10.0));
         assert!(row.void.unwrap().contains("0/3"));
     }
 

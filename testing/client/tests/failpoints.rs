@@ -44,7 +44,8 @@ fn d_a_commit_that_was_not_synced_resolves_to_rolled_back() {
     everywhere(async |world| {
         let (result, next) =
             interrupted_commit(world, "tx.commit.before_sync", Point::BeforeSync).await?;
-        assert_eq!((kind(result), next), (ErrorKind::TransactionRolledBack, 0));
+        assert_eq!(kind(result), ErrorKind::TransactionRolledBack);
+        assert_eq!(next, 0);
         assert!(world.ready("out").await?.is_empty());
         Ok(())
     });

@@ -372,10 +372,8 @@ mod tests {
             ],
         );
         assert!(found.passed());
-        assert_eq!(
-            (found.seeds, found.first_expected.as_str()),
-            (2, "seed 2: later first")
-        );
+        assert_eq!(found.seeds, 2);
+        assert_eq!(found.first_expected.as_str(), "seed 2: later first");
         assert!(
             !row(
                 "swap-messages",

@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn a_run_of_today_knows_its_commit() {
         let run = Run::of("kills");
-        assert_eq!((run.kind.as_str(), run.date.len()), ("kills", 10));
+        assert_eq!(run.kind.as_str(), "kills");
+        assert_eq!(run.date.len(), 10);
         assert!(!run.commit.is_empty());
     }
 }

@@ -55,7 +55,8 @@ pub(super) async fn content(target: Target) -> Result<()> {
             got.value()? == sent.value()? && got.properties().eq(sent.properties()),
             "{got:?}"
         );
-        assert_eq!((got.id(), got.subject()), (sent.id(), sent.subject()));
+        assert_eq!(got.id(), sent.id());
+        assert_eq!(got.subject(), sent.subject());
     }
     Ok(())
 }

@@ -142,10 +142,8 @@ fn a_waiting_receive_and_send_notice_a_silent_broker() {
 
         world.network.swallow(ToClient);
         let start = Instant::now();
-        assert_eq!(
-            (kind(producer.send("0").await), start.elapsed().as_secs()),
-            (ErrorKind::InDoubt, 60)
-        );
+        assert_eq!(kind(producer.send("0").await), ErrorKind::InDoubt);
+        assert_eq!(start.elapsed().as_secs(), 60);
 
         world.network.intercept(ToClient, |_| Vec::new());
         assert_eq!(kind(consumer.receive().await), ErrorKind::Timeout);
@@ -162,10 +160,8 @@ fn a_malformed_message_is_rejected_and_the_consumer_goes_on() {
             vec![frame.replace(b"\xb1\0\0\0\x010", b"\xb1\0\0\0\x090")]
         });
         let consumer = world.session(AckMode::Auto).await?.consumer(QUEUE).await?;
-        assert_eq!(
-            (kind(consumer.receive().await), take(&consumer, 1).await?),
-            (ErrorKind::Decode, vec![(1, 1)])
-        );
+        assert_eq!(kind(consumer.receive().await), ErrorKind::Decode);
+        assert_eq!(take(&consumer, 1).await?, vec![(1, 1)]);
         assert_eq!(world.await_ready(DEAD_LETTERS, 1).await?, [0]);
         Ok(())
     });
@@ -203,10 +199,8 @@ fn sends_end_although_each_reconnect_succeeds_and_then_stalls() {
                 vec![frame]
             }
         });
-        assert_eq!(
-            (kind(session.commit().await), kind(producer.send("3").await)),
-            (ErrorKind::InDoubt, ErrorKind::Timeout)
-        );
+        assert_eq!(kind(session.commit().await), ErrorKind::InDoubt);
+        assert_eq!(kind(producer.send("3").await), ErrorKind::Timeout);
         Ok(())
     });
 }

@@ -80,10 +80,8 @@ fn a_full_send_buffer_makes_the_sender_wait() {
 
         world.network.cut();
         producer.close().await?;
-        assert_eq!(
-            (queued, world.browse("first", QUEUE).await?.len()),
-            (10, 10)
-        );
+        assert_eq!(queued, 10);
+        assert_eq!(world.browse("first", QUEUE).await?.len(), 10);
         Ok(())
     });
 }
@@ -111,10 +109,8 @@ fn bodies_are_streamed_in_both_directions() {
                 .await?;
 
             let mut delivery = consumer.receive().await?;
-            assert_eq!(
-                (delivery.subject(), delivery.is_streamed()),
-                (Some("file"), size > 0)
-            );
+            assert_eq!(delivery.subject(), Some("file"));
+            assert_eq!(delivery.is_streamed(), size > 0);
             assert!(read(&mut delivery).await.unwrap() == body);
         }
 

@@ -59,7 +59,8 @@ fn a_commit_with_work_done_is_rolled_back() {
         assert!(world.ready("out").await?.is_empty());
 
         let again = consumer.receive().await?;
-        assert_eq!((number(&again), again.is_redelivered()), (0, true));
+        assert_eq!(number(&again), 0);
+        assert!(again.is_redelivered());
         session.commit().await
     });
 }
@@ -96,13 +97,8 @@ fn a_commit_whose_reply_was_lost_is_resolved_as_committed() {
     everywhere(async |world| {
         let (_, session, consumer) = dirty(world, "first").await?;
         commit_without_reply(world, &session, async { world.network.cut_half_open() }).await?;
-        assert_eq!(
-            (
-                number(&*consumer.receive().await?),
-                world.ready("out").await?
-            ),
-            (1, vec![0])
-        );
+        assert_eq!(number(&*consumer.receive().await?), 1);
+        assert_eq!(world.ready("out").await?, vec![0]);
         Ok(())
     });
 }
@@ -131,13 +127,8 @@ fn a_commit_whose_request_was_lost_is_resolved_as_rolled_back() {
             kind(tokio::join!(session.commit(), cut).0),
             ErrorKind::TransactionRolledBack
         );
-        assert_eq!(
-            (
-                number(&*consumer.receive().await?),
-                world.ready("out").await?
-            ),
-            (0, vec![])
-        );
+        assert_eq!(number(&*consumer.receive().await?), 0);
+        assert!(world.ready("out").await?.is_empty());
         Ok(())
     });
 }
@@ -225,7 +216,8 @@ fn client_acknowledge_of_a_message_from_before_is_stale() {
         let old = consumer.receive().await?;
         world.restart(&connection).await?;
         let new = consumer.receive().await?;
-        assert_eq!((kind(old.ack()), counted(&new)), (ErrorKind::Stale, (0, 2)));
+        assert_eq!(kind(old.ack()), ErrorKind::Stale);
+        assert_eq!(counted(&new), (0, 2));
 
         new.settle_confirmed(Outcome::Accept)?.await?;
         world.restart(&connection).await?;
@@ -348,14 +340,10 @@ fn reconnecting_backs_off_and_gives_up() {
         world.kill();
 
         let start = Instant::now();
-        assert_eq!(
-            (kind(consumer.receive().await), start.elapsed().as_secs()),
-            (ErrorKind::ConnectionLost, 60)
-        );
-        assert_eq!(
-            (kind(options.connect().await), start.elapsed().as_secs()),
-            (ErrorKind::Unreachable, 60)
-        );
+        assert_eq!(kind(consumer.receive().await), ErrorKind::ConnectionLost);
+        assert_eq!(start.elapsed().as_secs(), 60);
+        assert_eq!(kind(options.connect().await), ErrorKind::Unreachable);
+        assert_eq!(start.elapsed().as_secs(), 60);
 
         let (log, attempts) = std::sync::mpsc::channel();
         let refused = options.retry_initial_connect(true).dialer(move |_, _| {
@@ -394,10 +382,8 @@ fn without_reconnect_a_loss_is_final_and_tells_what_may_have_arrived() {
         let confirm = producer.send_pipelined("1").await?;
         until(|| producer.status().in_flight == 1).await;
         world.network.cut();
-        assert_eq!(
-            (kind(confirm.await), kind(producer.send("2").await)),
-            (ErrorKind::InDoubt, ErrorKind::ConnectionLost)
-        );
+        assert_eq!(kind(confirm.await), ErrorKind::InDoubt);
+        assert_eq!(kind(producer.send("2").await), ErrorKind::ConnectionLost);
         Ok(())
     });
 }

@@ -135,10 +135,8 @@ fn a_consumer_without_prefetch_holds_only_what_it_asks_for() {
 
         consumer.set_credit(3)?;
         consumer.drain().await?;
-        assert_eq!(
-            (consumer.status().buffered, world.ready(QUEUE).await?),
-            (3, vec![3, 4])
-        );
+        assert_eq!(consumer.status().buffered, 3);
+        assert_eq!(world.ready(QUEUE).await?, vec![3, 4]);
         Ok(())
     });
 }
@@ -182,13 +180,8 @@ fn a_dropped_session_rolls_back() {
         let producer = session.producer("out").await?;
         producer.send(&consumer.receive().await?).await?;
         drop(session);
-        assert_eq!(
-            (
-                kind(consumer.receive().await),
-                kind(producer.send("1").await)
-            ),
-            (ErrorKind::Closed, ErrorKind::Closed)
-        );
+        assert_eq!(kind(consumer.receive().await), ErrorKind::Closed);
+        assert_eq!(kind(producer.send("1").await), ErrorKind::Closed);
 
         world.await_ready(QUEUE, 2).await?;
         assert_eq!(

@@ -80,10 +80,8 @@ fn close_and_stop_from_a_listener_return_or_fail_clearly() {
                 assert_eq!(counted(&message), (round, 1));
                 assert_eq!(kind(session.close().await), ErrorKind::IllegalState);
                 assert_eq!(kind(connection.close().await), ErrorKind::IllegalState);
-                assert_eq!(
-                    (connection.stop().await, consumer.close().await),
-                    (Ok(()), Ok(()))
-                );
+                assert_eq!(connection.stop().await, Ok(()));
+                assert_eq!(consumer.close().await, Ok(()));
 
                 match mode {
                     AckMode::Client => message.ack()?,

@@ -48,22 +48,18 @@ fn metadata_and_bodies_survive_sending_and_forwarding() {
             producer.send(&consumer.receive().await?).await?;
             let got = consumer.receive().await?;
             assert!(got.value()? == body.value()? && got.text() == body.text());
-            assert_eq!(
-                (got.id(), got.correlation_id(), got.reply_to()),
-                (Some(9.into()), Some("c".into()), Some("back"))
-            );
-            assert_eq!(
-                (got.priority(), got.is_durable(), got.ttl().is_some()),
-                (9, true, true)
-            );
+            assert_eq!(got.id(), Some(9.into()));
+            assert_eq!(got.correlation_id(), Some("c".into()));
+            assert_eq!(got.reply_to(), Some("back"));
+            assert_eq!(got.priority(), 9);
+            assert!(got.is_durable());
+            assert!(got.ttl().is_some());
             assert_eq!(
                 Vec::from_iter(got.properties().map(|(_, value)| value)),
                 values
             );
-            assert_eq!(
-                (got.annotation("x-opt-a"), got.property_as::<i32>("p1")?),
-                (Some(1.into()), Some(7))
-            );
+            assert_eq!(got.annotation("x-opt-a"), Some(1.into()));
+            assert_eq!(got.property_as::<i32>("p1")?, Some(7));
             assert_eq!(kind(got.property_as::<u32>("p2")), ErrorKind::Decode);
         }
 
@@ -146,7 +142,8 @@ fn replies_find_their_requests_in_any_order() {
             requester.request("2", Duration::MAX),
             serve
         )?;
-        assert_eq!((number(&one), number(&two)), (1, 2));
+        assert_eq!(number(&one), 1);
+        assert_eq!(number(&two), 2);
         Ok(())
     });
 }

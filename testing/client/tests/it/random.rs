@@ -76,10 +76,8 @@ fn a_transacted_pipeline_moves_each_message_once_and_in_order() {
             pipeline(world, Random::new(world.seed)),
             faults(world, Random::new(!world.seed))
         )?;
-        assert_eq!(
-            (world.ready("out").await?, world.ready(QUEUE).await?),
-            (Vec::from_iter(0..COUNT), vec![])
-        );
+        assert_eq!(world.ready("out").await?, Vec::from_iter(0..COUNT));
+        assert!(world.ready(QUEUE).await?.is_empty());
         Ok(())
     });
 }

@@ -273,10 +273,8 @@ async fn twelve_crashes(world: &World, crash: impl AsyncFn() -> Result<u32>) -> 
             .await?;
     }
 
-    assert_eq!(
-        (world.ready(DEAD_LETTERS).await?, world.ready(QUEUE).await?),
-        (vec![0], Vec::from_iter(1..100))
-    );
+    assert_eq!(world.ready(DEAD_LETTERS).await?, vec![0]);
+    assert_eq!(world.ready(QUEUE).await?, Vec::from_iter(1..100));
     Ok(())
 }
 

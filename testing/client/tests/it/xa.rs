@@ -29,10 +29,8 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         output.send(&input.receive().await?).await?;
         world.restart(&connection).await?;
         let error = session.end(&xid(1)).await.unwrap_err();
-        assert_eq!(
-            (error.kind(), error.xa_code()),
-            (ErrorKind::TransactionRolledBack, Some(101))
-        );
+        assert_eq!(error.kind(), ErrorKind::TransactionRolledBack);
+        assert_eq!(error.xa_code(), Some(101));
         assert_eq!(session.recover().await?, [xid(0)]);
 
         session.commit(&xid(0)).await?;
@@ -42,10 +40,8 @@ fn a_prepared_branch_is_recovered_and_committed_after_a_kill() {
         );
 
         session.close().await?;
-        assert_eq!(
-            (world.ready(QUEUE).await?, world.ready("out").await?),
-            (vec![1], vec![0])
-        );
+        assert_eq!(world.ready(QUEUE).await?, vec![1]);
+        assert_eq!(world.ready("out").await?, vec![0]);
         Ok(())
     });
 }

@@ -512,9 +512,10 @@ mod tests {
         );
 
         let too_rare = coverage_gaps(&verdict, 400);
+        assert_eq!(too_rare.len(), 10);
         assert_eq!(
-            (too_rare.len(), too_rare[0].as_str()),
-            (10, "blind: `blackhole to broker` hit 0 times, not 20")
+            too_rare[0].as_str(),
+            "blind: `blackhole to broker` hit 0 times, not 20"
         );
 
         verdict.pauses = 19;
@@ -532,16 +533,18 @@ mod tests {
             verdict.add(&met);
         }
 
-        assert_eq!((verdict.amid_decisions, verdict.amid_doubt), (2, 2));
+        assert_eq!(verdict.amid_decisions, 2);
+        assert_eq!(verdict.amid_doubt, 2);
         assert!(
             coverage_gaps(&verdict, 40).is_empty()
                 && coverage_gaps(&Verdict::default(), 9).is_empty()
         );
 
         let too_rare = coverage_gaps(&verdict, 60);
+        assert_eq!(too_rare.len(), 2);
         assert_eq!(
-            (too_rare.len(), too_rare[1].as_str()),
-            (2, "blind: `amid doubt` hit 2 times, not 3")
+            too_rare[1].as_str(),
+            "blind: `amid doubt` hit 2 times, not 3"
         );
     }
 
@@ -579,10 +582,9 @@ mod tests {
         };
         verdict.add(&outcome(&[500, 199, 200], 0));
         verdict.add(&outcome(&[500], 0));
-        assert_eq!(
-            (verdict.counted, verdict.made, verdict.redelivered),
-            (3, 4, 6)
-        );
+        assert_eq!(verdict.counted, 3);
+        assert_eq!(verdict.made, 4);
+        assert_eq!(verdict.redelivered, 6);
         assert!(verdict.is_clean());
 
         let text = verdict.to_string();

@@ -223,10 +223,9 @@ mod tests {
     fn a_seed_determines_the_plan_and_every_queue_has_clients() {
         for seed in 0..50 {
             let [one, two] = [(); 2].map(|()| Plan::new(seed, 5, "x".into(), Clients::Ours));
-            assert_eq!(
-                (one.run, &one.settings, &one.queues),
-                (two.run, &two.settings, &two.queues)
-            );
+            assert_eq!(one.run, two.run);
+            assert_eq!(&one.settings, &two.settings);
+            assert_eq!(&one.queues, &two.queues);
 
             let used: BTreeSet<String> =
                 (0..PRODUCERS).flat_map(|nth| one.queues_of(nth)).collect();

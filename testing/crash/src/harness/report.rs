@@ -81,10 +81,8 @@ mod tests {
             ..Verdict::default()
         }
         .report();
-        assert_eq!(
-            (clean["seeds"].as_str(), clean["violations"].as_u64()),
-            (Some("7–9"), Some(0))
-        );
+        assert_eq!(clean["seeds"].as_str(), Some("7–9"));
+        assert_eq!(clean["violations"].as_u64(), Some(0));
         assert_eq!(clean["counts"][0], json!(["kills counted", 5]));
         assert_eq!(clean["faults"], json!([["pause", 4]]));
         assert_eq!(clean["found"], json!([]));
@@ -105,10 +103,8 @@ mod tests {
             ..Verdict::default()
         }
         .report();
-        assert_eq!(
-            (broken["seeds"].as_str(), broken["violations"].as_u64()),
-            (Some("0"), Some(1))
-        );
+        assert_eq!(broken["seeds"].as_str(), Some("0"));
+        assert_eq!(broken["violations"].as_u64(), Some(1));
         assert_eq!(broken["found"], json!(["it ended"]));
     }
 }

@@ -569,10 +569,9 @@ mod tests {
                 (0, 0)
             ]
         );
-        assert_eq!(
-            (tally.confirmed_persistent, tally.committed, tally.decided),
-            (2, 1, 1)
-        );
+        assert_eq!(tally.confirmed_persistent, 2);
+        assert_eq!(tally.committed, 1);
+        assert_eq!(tally.decided, 1);
     }
 
     #[test]

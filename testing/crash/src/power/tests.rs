@@ -127,14 +127,9 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
 
         drop(file);
         let effects = layer.cut(&mut Random::new(seed));
-        assert_eq!(
-            (
-                effects.cuts,
-                effects.sectors_kept + effects.sectors_lost,
-                effects.names_kept + effects.names_undone
-            ),
-            (1, 16, 1)
-        );
+        assert_eq!(effects.cuts, 1);
+        assert_eq!(effects.sectors_kept + effects.sectors_lost, 16);
+        assert_eq!(effects.names_kept + effects.names_undone, 1);
 
         let content = fs::read(&path).unwrap();
         // Every sector is entirely old or entirely new, in the numbers that the cut reported.
@@ -146,11 +141,8 @@ fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
             .chunks(512)
             .filter(|sector| **sector == [1; 512])
             .count();
-        assert_eq!(
-            (old + new, new as u64),
-            (16, effects.sectors_kept),
-            "seed {seed}"
-        );
+        assert_eq!(old + new, 16, "seed {seed}");
+        assert_eq!(new as u64, effects.sectors_kept, "seed {seed}");
         assert_eq!(layer.path().join("new").exists(), effects.names_kept == 1);
 
         seen.insert(match new {
@@ -386,7 +378,8 @@ fn directory_syncs_and_directory_changes_may_fail() {
         );
     }
 
-    assert_eq!((layer.failures(), names(&folder)), (3, vec!["1".into()]));
+    assert_eq!(layer.failures(), 3);
+    assert_eq!(names(&folder), ["1"]);
     assert_eq!(layer.lose().names_undone, 1, "it was not synced");
     assert_eq!(names(&folder), Vec::<String>::new());
 }

@@ -419,10 +419,8 @@ mod tests {
         tree.sync(a);
         tree.add(a, b"3", file()).unwrap();
         assert_eq!(lose_all(&mut tree), (0, 2));
-        assert_eq!(
-            (names(&mut tree, a), names(&mut tree, b)),
-            (vec!["1".into()], vec![])
-        );
+        assert_eq!(names(&mut tree, a), ["1"]);
+        assert!(names(&mut tree, b).is_empty());
     }
 
     #[test]

@@ -236,11 +236,8 @@ fn a_message_resent_with_the_same_duplicate_id_is_stored_once() {
             end.expect("the broker lives");
             assert_eq!(again.sent, [true; 3], "{point}: all are confirmed");
             let queue = broker.queue(QUEUE);
-            assert_eq!(
-                (&queue["depth"], &queue["duplicates_total"]),
-                (&3.into(), &stored.into()),
-                "{point}, {round}"
-            );
+            assert_eq!(queue["depth"], 3, "{point}, {round}");
+            assert_eq!(queue["duplicates_total"], stored, "{point}, {round}");
             broker.kill();
         }
 
@@ -285,11 +282,8 @@ fn a_message_resent_with_the_same_number_is_stored_once() {
         assert_eq!(careful.sent, [true; 5], "{point}: all are confirmed");
 
         let queue = broker.queue(QUEUE);
-        assert_eq!(
-            (&queue["depth"], &queue["duplicates_total"]),
-            (&5.into(), &stored.into()),
-            "{point}"
-        );
+        assert_eq!(queue["depth"], 5, "{point}");
+        assert_eq!(queue["duplicates_total"], stored, "{point}");
 
         broker.kill();
         let books = finish(dir.path(), careful, Consumer::new(QUEUE, 10));

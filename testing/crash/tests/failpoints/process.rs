@@ -35,10 +35,8 @@ fn a_message_whose_delivery_panics_is_dead_lettered() {
 
     let broker = start(dir.path(), "", &SMALL);
     let dead = Reader::open(&broker, "DLQ", 1).unwrap().take(1).unwrap();
-    assert_eq!(
-        (dead[0].number, dead[0].reason.as_deref()),
-        (0, Some("broker-crash"))
-    );
+    assert_eq!(dead[0].number, 0);
+    assert_eq!(dead[0].reason.as_deref(), Some("broker-crash"));
 }
 
 /// Crashes the broker at each delivery from `QUEUE` until its message is dead-lettered, while a consumer of another

@@ -476,22 +476,16 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         let removes = sums(bench.broker(), "out");
         if manager.recover().unwrap().contains(&branch) {
             in_doubt += 1;
-            assert_eq!(
-                (adds, removes),
-                ([0, ALL, 0, 0], [0, 0, ALL, ALL]),
-                "{branch} is in doubt"
-            );
+            assert_eq!(adds, [0, ALL, 0, 0], "{branch} is in doubt");
+            assert_eq!(removes, [0, 0, ALL, ALL], "{branch} is in doubt");
             assert_eq!(bench.decide(&mut manager, &branch, true), 0, "{branch}");
         } else if matches!(
             bench.ledger.heard(&branch),
             Some(Heard::Deciding(_) | Heard::Decided(_))
         ) {
             committed += 1;
-            assert_eq!(
-                (adds, removes),
-                ([ALL, 0, 0, ALL], [0; 4]),
-                "{branch} is committed"
-            );
+            assert_eq!(adds, [ALL, 0, 0, ALL], "{branch} is committed");
+            assert_eq!(removes, [0; 4], "{branch} is committed");
             assert_eq!(
                 bench.decide(&mut manager, &branch, true),
                 0,
@@ -499,11 +493,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
             );
         } else {
             nothing += 1;
-            assert_eq!(
-                (adds, removes),
-                ([0; 4], [ALL, 0, 0, ALL]),
-                "{branch} never was"
-            );
+            assert_eq!(adds, [0; 4], "{branch} never was");
+            assert_eq!(removes, [ALL, 0, 0, ALL], "{branch} never was");
         }
 
         for nth in 0..HALF {

@@ -49,10 +49,8 @@ fn acknowledging_what_another_branch_holds_poisons_the_branch() {
     manager.accept_again(&txn, 0).unwrap();
     assert_eq!(codes(&mut manager, "Y", [END, Verb::Prepare]), [0, 103]);
     bench.kill();
-    assert_eq!(
-        (bench.counts(), bench.manager().commit(X, false).unwrap()),
-        ([2, 2, 2, 4], 0)
-    );
+    assert_eq!(bench.counts(), [2, 2, 2, 4]);
+    assert_eq!(bench.manager().commit(X, false).unwrap(), 0);
 }
 
 /// Fault scenario FS-35.

@@ -226,9 +226,11 @@ fn other_outcomes_of_a_prepared_branch_survive_starts_and_happen_with_its_commit
             .filter(|(number, _)| *number != 4)
             .collect();
         if commit {
-            assert_eq!((left, dead), (vec![(1, 1), (2, 0)], vec![0]));
+            assert_eq!(left, vec![(1, 1), (2, 0)]);
+            assert_eq!(dead, vec![0]);
         } else {
-            assert_eq!((left, dead), (vec![(0, 1), (1, 1), (2, 1), (3, 1)], vec![]));
+            assert_eq!(left, vec![(0, 1), (1, 1), (2, 1), (3, 1)]);
+            assert!(dead.is_empty(), "{dead:?}");
         }
         bench.nothing_in_doubt();
     }
@@ -397,7 +399,8 @@ fn a_branch_that_runs_into_its_timeout() {
     manager.turn(Duration::from_millis(1)).unwrap();
 
     let again = k.receive(theirs, 1).unwrap();
-    assert_eq!((again[0].number, again[0].deliveries), (0, 1));
+    assert_eq!(again[0].number, 0);
+    assert_eq!(again[0].deliveries, 1);
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 106, "XA_RBTIMEOUT");
     assert_eq!(manager.prepare(X).unwrap(), 106);
 
@@ -532,11 +535,8 @@ fn a_queue_with_prepared_entries_is_deleted() {
         };
 
         let (status, answer) = delete(&bench, "");
-        assert_eq!(
-            (status, &answer["code"]),
-            (409, &json!("queue-in-doubt")),
-            "{answer}"
-        );
+        assert_eq!(status, 409, "{answer}");
+        assert_eq!(&answer["code"], &json!("queue-in-doubt"), "{answer}");
         assert_eq!(delete(&bench, "force=true").0, 409, "a reason is needed");
         assert_eq!(bench.counts()[2], 1);
 

@@ -36,10 +36,8 @@ fn only_dead_letter(broker: &Broker, number: u64) {
     let dead = Reader::open(broker, "DLQ", 10)
         .and_then(|mut reader| reader.take(1))
         .expect("it is there");
-    assert_eq!(
-        (dead[0].number, dead[0].reason.as_deref()),
-        (number, Some("delivery-limit"))
-    );
+    assert_eq!(dead[0].number, number);
+    assert_eq!(dead[0].reason.as_deref(), Some("delivery-limit"));
 }
 
 /// Fault scenario FS-57.

@@ -54,11 +54,8 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
 
         reader.answered().expect("the broker answers");
         let queue = broker.queue(QUEUE);
-        assert_eq!(
-            (&queue["damaged"], &queue["depth"]),
-            (&1.into(), &1.into()),
-            "{queue}"
-        );
+        assert_eq!(queue["damaged"], 1, "{queue}");
+        assert_eq!(queue["depth"], 1, "{queue}");
 
         broker.signal(Signal::TERM);
         let ended = broker.end();

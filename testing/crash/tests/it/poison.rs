@@ -122,9 +122,10 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start(
         for start in 1..=4 {
             let seen = life(dir.path(), credit, crash);
             let poison = seen.last().expect("it comes");
+            assert_eq!(poison.number, POISON, "credit {credit} start {start}");
             assert_eq!(
-                (poison.number, poison.deliveries),
-                (POISON, u32::from(start > 1)),
+                poison.deliveries,
+                u32::from(start > 1),
                 "credit {credit} start {start}"
             );
             taken.extend(numbers(&seen));

@@ -244,12 +244,12 @@ mod tests {
         }
 
         assert_eq!(state.done, BTreeMap::from([(1, 2), (5, 7), (9, 9)]));
-        assert_eq!((state.seeds(), state.ranges().as_str()), (6, "1–2, 5–7, 9"));
+        assert_eq!(state.seeds(), 6);
+        assert_eq!(state.ranges().as_str(), "1–2, 5–7, 9");
         assert!(!state.is_done(3) && !state.is_done(8) && !state.is_done(10));
-        assert_eq!(
-            (state.totals.events, state.hits[1], state.cells[0][5]),
-            (60, 12, 18)
-        );
+        assert_eq!(state.totals.events, 60);
+        assert_eq!(state.hits[1], 12);
+        assert_eq!(state.cells[0][5], 18);
     }
 
     #[test]

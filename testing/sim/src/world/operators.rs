@@ -645,10 +645,8 @@ mod tests {
         assert!(operators.are_done());
         operators.ended(0);
         assert!(!operators.are_done(), "it may be there again");
-        assert_eq!(
-            (operators.to_lift(0).len(), operators.to_lift(1).len()),
-            (1, 0)
-        );
+        assert_eq!(operators.to_lift(0).len(), 1);
+        assert_eq!(operators.to_lift(1).len(), 0);
 
         let lift = operators.to_lift(0);
         operators.changed(&lift[0]);

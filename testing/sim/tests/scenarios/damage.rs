@@ -109,10 +109,9 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         );
 
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!(
-            (counters.damaged, counters.depth, counters.acquired),
-            (1, 40, 39)
-        );
+        assert_eq!(counters.damaged, 1);
+        assert_eq!(counters.depth, 40);
+        assert_eq!(counters.acquired, 39);
         assert!(
             script
                 .notes()

@@ -155,7 +155,8 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
 
             for attempt in 0..3 {
                 let came = script.receive(receiver, attempt, 1);
-                assert_eq!((came[0].number, came[0].deliveries as usize), (0, attempt));
+                assert_eq!(came[0].number, 0);
+                assert_eq!(came[0].deliveries as usize, attempt);
                 script.rest();
                 if let (2, Some((point, death))) = (attempt, end) {
                     script.machine().arm(BatchKind::Relocate, point, 1, death);
@@ -184,10 +185,9 @@ fn the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
             let expected = end.map_or(Some(true), |(point, death)| is_kept(point, death));
             assert_eq!(moved, expected.unwrap_or(moved), "{end:?}");
             for letter in &dead {
-                assert_eq!(
-                    (letter.whole, letter.deliveries, letter.reason.as_deref()),
-                    (true, 0, Some("delivery-limit"))
-                );
+                assert!(letter.whole);
+                assert_eq!(letter.deliveries, 0);
+                assert_eq!(letter.reason.as_deref(), Some("delivery-limit"));
             }
         });
     }

@@ -148,10 +148,8 @@ fn two_connections_join_one_branch() {
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&x]);
-        assert_eq!(
-            (script.counts(Q), script.counts("other")),
-            ([0, 0, 1, 1], [0, 1, 0, 0])
-        );
+        assert_eq!(script.counts(Q), [0, 0, 1, 1]);
+        assert_eq!(script.counts("other"), [0, 1, 0, 0]);
         assert_eq!(script.coordinator(manager).commit(&x), Some(0));
         assert_eq!(script.counts(Q), [0; 4]);
         assert_eq!(numbers(&script.drain("other")), [0]);
@@ -194,10 +192,8 @@ fn losing_either_joined_connection_rolls_back_the_work_of_both() {
 
             script.close(clients[1 - at]);
             script.rest();
-            assert_eq!(
-                (script.counts(Q), script.counts("other")),
-                ([1, 0, 0, 1], [0; 4])
-            );
+            assert_eq!(script.counts(Q), [1, 0, 0, 1]);
+            assert_eq!(script.counts("other"), [0; 4]);
         });
     }
 }
@@ -297,7 +293,8 @@ fn after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_noth
                 // The client retries the work. Commit number 2 is used up, so only number 3 succeeds.
                 let receiver = script.consumer(who, Q, 1);
                 let again = script.receive(receiver, 0, 1);
-                assert_eq!((again[0].number, again[0].deliveries), (1, 1));
+                assert_eq!(again[0].number, 1);
+                assert_eq!(again[0].deliveries, 1);
 
                 let sender = script.producer(who, "other");
                 for (counter, fine) in [(2, false), (3, true)] {
@@ -492,19 +489,17 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
 
             if listed.contains(&x) {
                 in_doubt += 1;
-                assert_eq!(
-                    (adds, removes),
-                    ([0, ALL + 2, 0, 0], [0, 0, ALL, ALL]),
-                    "{end:?} {n}: it is in doubt"
-                );
+                assert_eq!(adds, [0, ALL + 2, 0, 0], "{end:?} {n}: it is in doubt");
+                assert_eq!(removes, [0, 0, ALL, ALL], "{end:?} {n}: it is in doubt");
                 assert_eq!(script.coordinator(manager).commit(&x), Some(0));
             } else if matches!(heard, Some(Heard::Deciding(_) | Heard::Decided(_))) {
                 committed += 1;
                 assert_eq!(
-                    (adds, removes),
-                    ([ALL + 2, 0, 0, ALL + 2], [0; 4]),
+                    adds,
+                    [ALL + 2, 0, 0, ALL + 2],
                     "{end:?} {n}: it is committed"
                 );
+                assert_eq!(removes, [0; 4], "{end:?} {n}: it is committed");
                 assert_eq!(
                     script.coordinator(manager).commit(&x),
                     Some(0),
@@ -512,11 +507,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
                 );
             } else {
                 nothing += 1;
-                assert_eq!(
-                    (adds, removes),
-                    ([0; 4], [ALL, 0, 0, ALL]),
-                    "{end:?} {n}: it never was"
-                );
+                assert_eq!(adds, [0; 4], "{end:?} {n}: it never was");
+                assert_eq!(removes, [ALL, 0, 0, ALL], "{end:?} {n}: it never was");
             }
 
             script.close(manager.client());

@@ -34,7 +34,8 @@ fn messages_returned_in_random_order_regain_their_positions() {
         decide(script, receiver, gone, Verdict::Accept);
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!((counters.depth, counters.acquired), (1_600, 0));
+        assert_eq!(counters.depth, 1_600);
+        assert_eq!(counters.acquired, 0);
 
         let mut expected = numbers(back);
         expected.sort_unstable();
@@ -148,10 +149,8 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
 
         decide(script, receiver, &came, Verdict::Accept);
         let dead = script.drain("DLQ");
-        assert_eq!(
-            (numbers(&dead), dead[0].reason.as_deref()),
-            (vec![0], Some("delivery-limit"))
-        );
+        assert_eq!(numbers(&dead), vec![0]);
+        assert_eq!(dead[0].reason.as_deref(), Some("delivery-limit"));
         assert_eq!(script.queue(Q).expect("it is there").counters.depth, 0);
     });
 }
@@ -276,10 +275,8 @@ fn a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
         );
 
         let dead = script.drain("DLQ");
-        assert_eq!(
-            (numbers(&dead), dead[0].reason.as_deref()),
-            (vec![0], Some("delivery-limit"))
-        );
+        assert_eq!(numbers(&dead), vec![0]);
+        assert_eq!(dead[0].reason.as_deref(), Some("delivery-limit"));
     });
 }
 

@@ -73,14 +73,9 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
         assert_eq!(seen.len() as u64, sent, "each came once");
 
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!(
-            (
-                counters.depth,
-                counters.acquired,
-                counters.acknowledged_total
-            ),
-            (0, 0, sent)
-        );
+        assert_eq!(counters.depth, 0);
+        assert_eq!(counters.acquired, 0);
+        assert_eq!(counters.acknowledged_total, sent);
     });
 }
 
@@ -129,11 +124,9 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
             script.rest();
 
             let counters = script.queue(Q).expect("it is there").counters;
-            assert_eq!(
-                (counters.ready, counters.acquired, counters.depth),
-                (count, 0, count),
-                "round {round}"
-            );
+            assert_eq!(counters.ready, count, "round {round}");
+            assert_eq!(counters.acquired, 0, "round {round}");
+            assert_eq!(counters.depth, count, "round {round}");
         }
 
         let all = script.drain(Q);
@@ -282,7 +275,8 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
 
             script.rest();
             let counters = script.queue(Q).expect("it is there").counters;
-            assert_eq!((counters.depth, counters.acquired), (0, 0), "round {round}");
+            assert_eq!(counters.depth, 0, "round {round}");
+            assert_eq!(counters.acquired, 0, "round {round}");
 
             script.grant(rescuer, 0);
             script.rest();
@@ -303,9 +297,9 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
         script.decide(receiver, first.delivery, FAILED);
 
         let second = script.receive(receiver, 1, 1).remove(0);
+        assert_eq!(second.number, 0, "the same message, in another delivery");
         assert_eq!(
-            (second.number, second.deliveries),
-            (0, 1),
+            second.deliveries, 1,
             "the same message, in another delivery"
         );
 
@@ -321,11 +315,8 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
                 script.claim(who, delivery, accept);
                 script.rest();
                 let counters = script.queue(Q).expect("it is there").counters;
-                assert_eq!(
-                    (counters.depth, counters.acquired),
-                    (6, 1),
-                    "delivery {delivery}"
-                );
+                assert_eq!(counters.depth, 6, "delivery {delivery}");
+                assert_eq!(counters.acquired, 1, "delivery {delivery}");
             }
         }
 
@@ -351,14 +342,9 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
 
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
-        assert_eq!(
-            (
-                counters.ready,
-                counters.acquired,
-                counters.acknowledged_total
-            ),
-            (5, 0, 1)
-        );
+        assert_eq!(counters.ready, 5);
+        assert_eq!(counters.acquired, 0);
+        assert_eq!(counters.acknowledged_total, 1);
 
         // A restarted broker knows none of these delivery ids, and a new session has its own numbering.
         script.kill(packhorse_sim::Death::Kill);

@@ -108,10 +108,8 @@ fn a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
         script.wait(50_000);
         script.release(held);
         script.rest();
-        assert_eq!(
-            (script.confirmed(sender), script.rejected(sender)),
-            (vec![0], vec![1])
-        );
+        assert_eq!(script.confirmed(sender), vec![0]);
+        assert_eq!(script.rejected(sender), vec![1]);
 
         script.machine().set_volume(VOLUME_BYTES, 0);
         script.until("the disk has space", |script| !is_disk_full(script));
@@ -176,7 +174,8 @@ fn a_branch_that_runs_into_its_timeout() {
 
         script.wait(60_000);
         let again = script.got(theirs).to_vec();
-        assert_eq!((numbers(&again), again[0].deliveries), (vec![0], 1));
+        assert_eq!(numbers(&again), vec![0]);
+        assert_eq!(again[0].deliveries, 1);
         assert_eq!(
             script.coordinator(control).end(&x, flags::SUCCESS),
             Some(106),

@@ -325,11 +325,8 @@ fn a_branch_is_atomic_under_any_failure_at_any_step() {
 
                     let there = script.drain(Q);
                     let sent = script.drain(OUT);
-                    assert_eq!(
-                        (there.len(), sent.len()),
-                        (usize::from(!happened), usize::from(happened)),
-                        "{cell:?}"
-                    );
+                    assert_eq!(there.len(), usize::from(!happened), "{cell:?}");
+                    assert_eq!(sent.len(), usize::from(happened), "{cell:?}");
                     assert_eq!(numbers(&[there, sent].concat()), [0], "{cell:?}");
                     cells += 1;
                 }

@@ -884,7 +884,8 @@ mod tests {
         let mut input = In::new(Queue::new(0, "q0"), Use::Consume, settings);
         input.state = standing;
         input.on_ended(answered, &mut around);
-        assert_eq!((input.state, input.link), (LinkState::Detached, None));
+        assert_eq!(input.state, LinkState::Detached);
+        assert_eq!(input.link, None);
 
         let files = books.into_files();
         let (name, bytes) = &files[book];

@@ -130,7 +130,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("book");
         let mut book = Book::open(&path).unwrap();
-        assert_eq!((book.next, book.origins()), (1, 0));
+        assert_eq!(book.next, 1);
+        assert_eq!(book.origins(), 0);
 
         book.ask(None, 0).unwrap();
         book.learn(true).unwrap();
@@ -141,7 +142,9 @@ mod tests {
             tx: Some(7),
             origins: 50,
         };
-        assert_eq!((book.next, book.open, book.origins()), (3, Some(open), 0));
+        assert_eq!(book.next, 3);
+        assert_eq!(book.open, Some(open));
+        assert_eq!(book.origins(), 0);
 
         book.learn(false).unwrap();
         book.ask(Some(8), 50).unwrap();
@@ -149,7 +152,9 @@ mod tests {
         book.put("ask 4 9 9").unwrap();
 
         let book = Book::open(&path).unwrap();
-        assert_eq!((book.next, book.open, book.origins()), (4, None, 50));
+        assert_eq!(book.next, 4);
+        assert_eq!(book.open, None);
+        assert_eq!(book.origins(), 50);
         assert!(
             Book::open(&path).unwrap().open.is_none(),
             "the line in part is gone"

@@ -59,12 +59,8 @@ pub(crate) fn frames_after_login(run: &Run) {
         let all = peer.rest();
         if let Owed::Close(condition) = case.owed {
             // A second `begin` on channel 0 is an error too, but the broker sees that only if the frame can be decoded.
-            assert_eq!(
-                (all.last().unwrap().what, all.last().unwrap().condition()),
-                ("close", condition),
-                "{}",
-                case.name
-            );
+            assert_eq!(all.last().unwrap().what, "close", "{}", case.name);
+            assert_eq!(all.last().unwrap().condition(), condition, "{}", case.name);
         }
     }
 }

@@ -137,10 +137,8 @@ pub(crate) fn endless_message(run: &Run) {
     }
 
     let reply = peer.until_any(&["detach", "end", "close"]);
-    assert_eq!(
-        (reply.what, reply.condition()),
-        ("detach", "amqp:link:message-size-exceeded")
-    );
+    assert_eq!(reply.what, "detach");
+    assert_eq!(reply.condition(), "amqp:link:message-size-exceeded");
 
     let (_, sentence) = reply.error.unwrap();
     assert!(

@@ -139,10 +139,8 @@ fn a_full_queue_stalls_only_its_own_lane() {
     assert_eq!(judge([&free], b.take("free", 1000)), NONE);
     a.await_depth("full", 500);
     a.await_output("lane show full", "target-full");
-    assert_eq!(
-        (b.count("full", "depth"), &a.get("lanes/full")["backlog"]),
-        (500, &500.into())
-    );
+    assert_eq!(b.count("full", "depth"), 500);
+    assert_eq!(a.get("lanes/full")["backlog"], 500);
     assert_eq!(judge([&full], b.take("full", 1000)), NONE);
 }
 

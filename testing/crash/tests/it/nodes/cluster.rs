@@ -45,7 +45,8 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
     let sent = a.fill("q", 20);
     b.await_output("cluster status --json", "wrong-secret");
     b.await_output("status", "ALARM");
-    assert_eq!((&*b.cli("receive q"), a.count("q", "ready")), ("", 20));
+    assert_eq!(&*b.cli("receive q"), "");
+    assert_eq!(a.count("q", "ready"), 20);
 
     for node in [&a, &b] {
         let shown = format!(

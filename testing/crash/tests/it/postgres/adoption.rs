@@ -105,13 +105,8 @@ fn branches_are_decidable_at_any_survivor_after_their_node_and_its_adopter_die_o
     for (branch, number) in [("Y", 20), ("Z", 30)] {
         let txn = client.begin(branch).unwrap();
         client.send(Some(&txn), QUEUE, number).unwrap();
-        assert_eq!(
-            (
-                client.end(branch, flags::SUCCESS).unwrap(),
-                client.prepare(branch).unwrap()
-            ),
-            (0, 0)
-        );
+        assert_eq!(client.end(branch, flags::SUCCESS).unwrap(), 0);
+        assert_eq!(client.prepare(branch).unwrap(), 0);
     }
 
     a.kill();

@@ -222,13 +222,8 @@ fn the_branches_of_all_nodes_are_listed_in_pages_on_postgres() {
         let client = &mut clients[usize::from(number % 3 == 0)];
         let txn = client.begin(branch).unwrap();
         client.send(Some(&txn), "q", 0).unwrap();
-        assert_eq!(
-            (
-                client.end(branch, flags::SUCCESS).unwrap(),
-                client.prepare(branch).unwrap()
-            ),
-            (0, 0)
-        );
+        assert_eq!(client.end(branch, flags::SUCCESS).unwrap(), 0);
+        assert_eq!(client.prepare(branch).unwrap(), 0);
     }
 
     for node in &nodes {

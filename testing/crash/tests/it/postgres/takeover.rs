@@ -30,15 +30,13 @@ fn one_of_three_standbys_replaces_a_killed_holder_on_postgres() {
         assert!(figures.is_clean(), "{figures}");
     }
 
+    assert_eq!(site.claims(), 2);
     assert_eq!(
-        (
-            site.claims(),
-            standbys
-                .iter()
-                .filter(|process| process.is("standby"))
-                .count()
-        ),
-        (2, 2)
+        standbys
+            .iter()
+            .filter(|process| process.is("standby"))
+            .count(),
+        2
     );
 }
 
@@ -68,10 +66,8 @@ fn sigterm_hands_the_node_over_at_once_on_postgres() {
     let stopped = Instant::now();
     standby.await_state("ready");
     check_time(stopped, &standby, 1);
-    assert_eq!(
-        (holder.end().code, &standby.status()["broker_id"]),
-        (Some(0), &id)
-    );
+    assert_eq!(holder.end().code, Some(0));
+    assert_eq!(&standby.status()["broker_id"], &id);
     assert_eq!(
         standby.await_failover_list(1),
         [port],

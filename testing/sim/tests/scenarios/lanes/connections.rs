@@ -121,7 +121,8 @@ fn a_copied_data_directory_is_refused() {
             assert_eq!(bridge(script).stall.unwrap().code, "duplicate-broker");
             send(script, sender, 5);
             assert_fresh(&accept(script, receiver, 6), 0..6);
-            assert_eq!((counts(script, Q), traffic(script).sent_total), ((3, 0), 0));
+            assert_eq!(counts(script, Q), (3, 0));
+            assert_eq!(traffic(script).sent_total, 0);
             assert_eq!(bridge(script.at(A)).connects_total, 1);
         },
     );
@@ -231,10 +232,8 @@ fn a_stopped_bridge_waits_for_confirms_and_doubles_nothing() {
             script.wait(silence_us);
             script.release(held);
             script.wait(SECOND);
-            assert_eq!(
-                (counts(script, Q), bridge(script).state),
-                ((50, left_moving), LinkState::Disabled)
-            );
+            assert_eq!(counts(script, Q), (50, left_moving));
+            assert_eq!(bridge(script).state, LinkState::Disabled);
 
             enable(script, true);
             await_counts(script, Q, (0, 0));

@@ -43,10 +43,8 @@ fn a_source_that_dies_before_sending_holds_its_messages_until_the_reconcile() {
         backlog(script, 50);
         crash_at(script.at(A), BatchKind::Leave, Point::AfterSync, death);
         script.wait(5 * SECOND);
-        assert_eq!(
-            (counts(script.at(A), Q), counts(script.at(B), Q)),
-            ((30, 20), (0, 0))
-        );
+        assert_eq!(counts(script.at(A), Q), (30, 20));
+        assert_eq!(counts(script.at(B), Q), (0, 0));
         assert_all_arrive(script, 50);
     });
 }
@@ -87,10 +85,8 @@ fn messages_that_the_target_had_stored_are_not_sent_again() {
     each_death(60, &bridged(1), |script, death| {
         backlog(script, 10);
         crash_at(script.at(B), BatchKind::Arrive, Point::AfterSync, death);
-        assert_eq!(
-            (counts(script.at(A), Q), counts(script.at(B), Q)),
-            ((9, 1), (1, 0))
-        );
+        assert_eq!(counts(script.at(A), Q), (9, 1));
+        assert_eq!(counts(script.at(B), Q), (1, 0));
         assert_all_arrive(script, 10);
         assert_eq!(traffic(script.at(A)).sent_total, 10);
     });

@@ -97,10 +97,11 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
             "what the last stay has left resumes its position"
         );
         assert_eq!(
-            (sent, returned),
-            ((consumed[B] + PER_STAY) as u64, PER_STAY as u64),
+            sent,
+            (consumed[B] + PER_STAY) as u64,
             "nothing else moves twice"
         );
+        assert_eq!(returned, PER_STAY as u64, "nothing else moves twice");
 
         let turns = script.turns();
         script.wait(10 * SECOND);
@@ -146,10 +147,8 @@ fn demand_does_not_outlive_its_consumer() {
         script.wait(5 * SECOND);
         send(script.at(A), sender, 20);
         script.wait(5 * SECOND);
-        assert_eq!(
-            (counts(script, Q), traffic(script).sent_total),
-            ((20, 0), 1)
-        );
+        assert_eq!(counts(script, Q), (20, 0));
+        assert_eq!(traffic(script).sent_total, 1);
     });
 }
 
@@ -281,13 +280,8 @@ fn demand_converges_after_a_storm_of_consumers() {
         script.wait(SECOND);
         assert!(clients.iter().all(|who| script.is_there(*who)));
         assert_eq!(outgoing_lane(script.at(A), Q).unwrap().credit, 0);
-        assert_eq!(
-            (
-                tables(script),
-                script.at(B).machine().table_size("subscribers")
-            ),
-            (before, 0)
-        );
+        assert_eq!(tables(script), before);
+        assert_eq!(script.at(B).machine().table_size("subscribers"), 0);
 
         send(script, sender, 10);
         script.wait(SECOND);
@@ -311,10 +305,8 @@ fn lost_changes_of_demand_are_repaired_by_the_next_connection() {
         assert_fresh(&accept(script, receiver, 7), 0..7);
 
         script.wait(SECOND);
-        assert_eq!(
-            (counts(script, Q), counts(script, OTHER)),
-            ((10, 0), (3, 0))
-        );
+        assert_eq!(counts(script, Q), (10, 0));
+        assert_eq!(counts(script, OTHER), (3, 0));
     });
 }
 

@@ -258,10 +258,8 @@ fn a_full_target_leaves_the_rest_ready_at_the_source() {
             "a full queue does not flood the log"
         );
         assert_eq!(script.queue(Q).unwrap().counters.depth, 10);
-        assert_eq!(
-            (counts(script.at(A), Q), stall(script, Q)),
-            ((87, 0), Some("target-full"))
-        );
+        assert_eq!(counts(script.at(A), Q), (87, 0));
+        assert_eq!(stall(script, Q), Some("target-full"));
 
         (13..=100).for_each(|count| _ = accept(script, receiver, count));
         assert_fresh(script.got(receiver), 0..100);
@@ -303,10 +301,8 @@ fn data_flows_within_its_credit_while_control_frames_are_not_read() {
             wait_until(script, due_us);
             // A receives no heartbeats either, so it replaces the connection 10 s after the last frame that it read.
             if number <= 98 {
-                assert_eq!(
-                    (bridge(script).connects_total, counts(script, Q)),
-                    (1, (0, number as u64 - 1))
-                );
+                assert_eq!(bridge(script).connects_total, 1);
+                assert_eq!(counts(script, Q), (0, number as u64 - 1));
             }
             script.send(sender, 1);
             accept(script, receiver, number + 1);

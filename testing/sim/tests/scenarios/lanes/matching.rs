@@ -62,7 +62,8 @@ fn a_local_consumer_whose_selector_does_not_match_keeps_nothing() {
         }
         let remote = selecting(script.at(B), "red");
         assert_fresh(&accept(script, remote, 20), [0; 20]);
-        assert_eq!((script.got(local).len(), sent(script)), (0, [20, 0]));
+        assert_eq!(script.got(local).len(), 0);
+        assert_eq!(sent(script), [20, 0]);
     });
 }
 

@@ -54,10 +54,8 @@ fn a_message_that_the_target_never_takes_stays_and_delays_no_other() {
         assert_fresh(&accept(script, receiver, 299), (0..300).filter(|n| *n != 7));
         assert!(script.now_us() - began_us < 200 * MS);
         await_counts(script.at(A), Q, (1, 0));
-        assert_eq!(
-            (outgoing_lane(script, Q).unwrap().state, stall(script, Q)),
-            (LinkState::Up, Some("not-forwardable"))
-        );
+        assert_eq!(outgoing_lane(script, Q).unwrap().state, LinkState::Up);
+        assert_eq!(stall(script, Q), Some("not-forwardable"));
     });
 }
 
@@ -78,10 +76,8 @@ fn a_static_bridge_dead_letters_a_message_that_is_too_large() {
             .into_iter()
             .map(|got| (got.number, got.reason))
             .collect();
-        assert_eq!(
-            (letters, bridge(script).connects_total),
-            (vec![(5, Some("refused".into()))], 1)
-        );
+        assert_eq!(letters, vec![(5, Some("refused".into()))]);
+        assert_eq!(bridge(script).connects_total, 1);
     });
 }
 
@@ -99,10 +95,8 @@ fn a_refused_lane_keeps_its_messages_while_others_go_on() {
             .into_iter()
             .for_each(|queue| _ = fill(script.at(A), queue, 10));
         await_counts(script, OTHER, (0, 0));
-        assert_eq!(
-            (counts(script, Q), stall(script, Q)),
-            ((10, 0), Some("not-found"))
-        );
+        assert_eq!(counts(script, Q), (10, 0));
+        assert_eq!(stall(script, Q), Some("not-found"));
         assert_eq!(outgoing_lane(script, Q).unwrap().state, LinkState::Refused);
 
         script.at(B).create(Q, 0);

@@ -43,10 +43,8 @@ fn a_message_that_expires_while_it_moves_expires_exactly_once() {
             );
 
             let letter = &consume(script.at(expires_at), "DLQ", 1, 1)[0];
-            assert_eq!(
-                (letter.number, letter.reason.as_deref()),
-                (1, Some("expired"))
-            );
+            assert_eq!(letter.number, 1);
+            assert_eq!(letter.reason.as_deref(), Some("expired"));
         });
     }
 }
@@ -159,17 +157,11 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             restart(script, starts[1]);
 
             script.wait(due - MS - script.now_us());
-            assert_eq!(
-                (counts(script, Q).0, counts(script, "DLQ").0),
-                (1, 0),
-                "{starts:?}"
-            );
+            assert_eq!(counts(script, Q).0, 1, "{starts:?}");
+            assert_eq!(counts(script, "DLQ").0, 0, "{starts:?}");
             script.wait(150 * MS);
-            assert_eq!(
-                (counts(script, Q).0, counts(script, "DLQ").0),
-                (2, 1),
-                "{starts:?}"
-            );
+            assert_eq!(counts(script, Q).0, 2, "{starts:?}");
+            assert_eq!(counts(script, "DLQ").0, 1, "{starts:?}");
         });
     }
 }
