@@ -126,10 +126,8 @@ fn search_deep_queue(options: &Options) -> Result<(), String> {
         let times: Result<Vec<_>, _> = (0..options.rounds)
             .map(|_| fetch_ms(&broker, path))
             .collect();
-        report(
-            &format!("one queue of depth {}: {path}, ms", options.messages),
-            times?,
-        );
+        let label = format!("one queue of depth {}: {path}, ms", options.messages);
+        report(&label, times?);
     }
     Ok(())
 }

@@ -161,13 +161,11 @@ mod tests {
             "whole_us": { "p50": 900.0, "p90": 950.0 }, "violations": { "reordered": 2 }, "violations_told": ["an order"],
         });
         let mut row = Row::new(1, "B5-tx", "packhorse");
-        set_figures(
-            &mut row,
-            &Ended {
-                figures: json!({ "mover": mover }),
-                violated: true,
-            },
-        );
+        let ended = Ended {
+            figures: json!({ "mover": mover }),
+            violated: true,
+        };
+        set_figures(&mut row, &ended);
 
         let figures = [
             "per_second",

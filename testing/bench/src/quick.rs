@@ -135,10 +135,8 @@ fn compare(options: &Options, route: Route, feature: &str) -> Result<(), String>
             .iter()
             .zip(&plain)
             .map(|(changed, plain)| figure(changed, name) / figure(plain, name));
-        report(
-            &format!("ratio of {what}, with {feature} to without"),
-            ratios,
-        );
+        let label = format!("ratio of {what}, with {feature} to without");
+        report(&label, ratios);
     }
     Ok(())
 }

@@ -253,14 +253,11 @@ impl World {
             local: "here".into(),
             loopback: true,
         };
-        shard.handle(
-            Input::Accepted {
-                connection: CONNECTION,
-                endpoint,
-            },
-            START,
-            &mut out,
-        );
+        let input = Input::Accepted {
+            connection: CONNECTION,
+            endpoint,
+        };
+        shard.handle(input, START, &mut out);
 
         let client = Peer::new();
         let wire = Vec::with_capacity(256 << 10);
@@ -370,14 +367,11 @@ impl World {
         client.engine.flush(0);
         carry(wire, client.engine.output());
         client.engine.written(wire.len());
-        shard.handle(
-            Input::Received {
-                connection: CONNECTION,
-                bytes: wire,
-            },
-            *now,
-            out,
-        );
+        let input = Input::Received {
+            connection: CONNECTION,
+            bytes: wire,
+        };
+        shard.handle(input, *now, out);
         shard.end_turn(*now, out);
         carry(wire, shard.output(CONNECTION));
         shard.written(CONNECTION, wire.len());

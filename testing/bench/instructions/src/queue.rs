@@ -28,14 +28,11 @@ pub(crate) fn flow(messages: u64) {
     let mut ticket = 1;
     let mut given = 0;
     run(&mut queue, &mut ticket, |queue, turn| {
-        queue.handle(
-            Input::Subscribe {
-                consumer: CONSUMER,
-                pre_settled: false,
-            },
-            turn,
-            &mut out,
-        );
+        let input = Input::Subscribe {
+            consumer: CONSUMER,
+            pre_settled: false,
+        };
+        queue.handle(input, turn, &mut out);
     });
 
     for _ in 0..messages / ROUND {
@@ -77,14 +74,11 @@ pub(crate) fn flow(messages: u64) {
         let up_to = Ticket(ticket - 1);
         run(&mut queue, &mut ticket, |queue, turn| {
             queue.handle(Input::Durable { up_to }, turn, &mut out);
-            queue.handle(
-                Input::Credit {
-                    consumer: CONSUMER,
-                    limit: given + ROUND,
-                },
-                turn,
-                &mut out,
-            );
+            let input = Input::Credit {
+                consumer: CONSUMER,
+                limit: given + ROUND,
+            };
+            queue.handle(input, turn, &mut out);
             while queue.dispatch(turn, 64, &mut out) {}
         });
 

@@ -97,10 +97,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let (few_ms, _) = join(options, count / GROWTH)?;
     let (many_ms, nodes) = join(options, count)?;
     let ratio = many_ms / few_ms / GROWTH as f64;
-    print_target(
-        &format!("time per definition grows at most 1.5 times, measured {ratio:.2}"),
-        ratio <= 1.5,
-    );
+    let target = format!("time per definition grows at most 1.5 times, measured {ratio:.2}");
+    print_target(&target, ratio <= 1.5);
     reconnect(options, &nodes)?;
 
     let before = Snapshot::take()?;
@@ -109,10 +107,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let percent = nodes
         .each_ref()
         .map(|node| after.cpu_us(&before, node.broker.pid) / 1e4 / IDLE_SECONDS as f64);
-    report(
-        &format!("{count} definitions: idle CPU of a node, % of a core"),
-        percent,
-    );
+    let label = format!("{count} definitions: idle CPU of a node, % of a core");
+    report(&label, percent);
     print_target(
         "idle CPU below 1 % of a core on every node",
         percent.iter().all(|percent| *percent < 1.0),
@@ -170,10 +166,8 @@ fn reconnect(options: &Options, nodes: &[Node; 3]) -> Result<(), String> {
     }
 
     let bytes = traffic() - before;
-    report(
-        &format!("{count} definitions: a reconnect and {CHANGES} changes, KiB"),
-        [bytes as f64 / 1024.0],
-    );
+    let label = format!("{count} definitions: a reconnect and {CHANGES} changes, KiB");
+    report(&label, [bytes as f64 / 1024.0]);
     print_target(
         "a reconnect of all nodes takes at most 64 KiB",
         bytes <= 64 << 10,

@@ -132,10 +132,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         let rate = report_rate("Packhorse", &ours);
         if has_rabbitmq {
             let ratio = rate / report_rate("RabbitMQ", &theirs);
-            print_target(
-                &format!("twice RabbitMQ's rate, measured {ratio:.2}"),
-                ratio >= 2.0,
-            );
+            let target = format!("twice RabbitMQ's rate, measured {ratio:.2}");
+            print_target(&target, ratio >= 2.0);
         }
     }
 
@@ -168,9 +166,8 @@ fn memory_with_a_node_down(options: &Options) -> Result<(), String> {
 
     report("a node down: memory of the others, MiB", before);
     report(&format!("after {queues} short-lived queues, MiB"), after);
-    print_target(
-        &format!("at most {MAX_BYTES_PER_QUEUE} bytes per queue, measured {bytes_per_queue:.0}"),
-        bytes_per_queue <= MAX_BYTES_PER_QUEUE,
-    );
+    let target =
+        format!("at most {MAX_BYTES_PER_QUEUE} bytes per queue, measured {bytes_per_queue:.0}");
+    print_target(&target, bytes_per_queue <= MAX_BYTES_PER_QUEUE);
     Ok(())
 }

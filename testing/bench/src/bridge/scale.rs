@@ -22,10 +22,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         ("memory", many.memory_mib / few.memory_mib),
         ("reconnect time", many.reconnect_ms / few.reconnect_ms),
     ] {
-        print_target(
-            &format!("{name} grows at most 10 times, measured {growth:.1}"),
-            growth <= 10.0,
-        );
+        let target = format!("{name} grows at most 10 times, measured {growth:.1}");
+        print_target(&target, growth <= 10.0);
     }
 
     // The kernel counts CPU time in ticks of 10 ms.

@@ -41,10 +41,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         report(&label("RabbitMQ"), theirs.iter().copied());
         let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs);
         let ratio = report("Packhorse's time over RabbitMQ's", ratios);
-        print_target(
-            &format!("at most {MAX_RATIO} times RabbitMQ's time"),
-            ratio <= MAX_RATIO,
-        );
+        let target = format!("at most {MAX_RATIO} times RabbitMQ's time");
+        print_target(&target, ratio <= MAX_RATIO);
     }
     Ok(())
 }

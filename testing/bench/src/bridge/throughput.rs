@@ -53,14 +53,12 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 
     for pair in &pairs {
         let rate = pair.measure(QUEUES, 2 * options.seconds, 2)?;
-        report(
-            &format!(
-                "{}, 20 ms, cut every {} s, messages/s",
-                pair.system.name(),
-                options.seconds
-            ),
-            [rate],
+        let label = format!(
+            "{}, 20 ms, cut every {} s, messages/s",
+            pair.system.name(),
+            options.seconds
         );
+        report(&label, [rate]);
     }
 
     pairs.truncate(1);
@@ -79,10 +77,8 @@ fn compare(options: &Options, pairs: &[Pair<'_>], ms: u64) -> Result<(), String>
     }
 
     for (pair, rates) in pairs.iter().zip(&rates) {
-        report(
-            &format!("{}, {ms} ms, messages/s", pair.system.name()),
-            rates.iter().copied(),
-        );
+        let label = format!("{}, {ms} ms, messages/s", pair.system.name());
+        report(&label, rates.iter().copied());
     }
 
     for (Pair { system, .. }, theirs) in pairs.iter().zip(&rates).skip(1) {

@@ -40,10 +40,8 @@ async fn compare(
     }
 
     let growth = costs[1] / costs[0];
-    print_target(
-        &format!("grows at most {MAX_GROWTH} times, measured {growth:.2}"),
-        growth <= MAX_GROWTH,
-    );
+    let target = format!("grows at most {MAX_GROWTH} times, measured {growth:.2}");
+    print_target(&target, growth <= MAX_GROWTH);
     Ok(())
 }
 

@@ -28,10 +28,8 @@ pub(super) async fn run(options: &Options) -> Result<()> {
 
     let growth = costs[1] / costs[0];
     print_target(&format!("at most {MAX_CPU_US} µs"), costs[1] <= MAX_CPU_US);
-    print_target(
-        &format!("grows at most {MAX_GROWTH} times, measured {growth:.2}"),
-        growth <= MAX_GROWTH,
-    );
+    let target = format!("grows at most {MAX_GROWTH} times, measured {growth:.2}");
+    print_target(&target, growth <= MAX_GROWTH);
     Ok(())
 }
 

@@ -14,11 +14,8 @@ const QUEUE: &str = "backlog";
 
 pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
     let mut check = |count: u32, measure: &str, value: f64, limit: f64| {
-        results.add(
-            Part::Keys,
-            &format!("{} {measure}", rounded(count.into())),
-            value,
-        );
+        let measure = format!("{} {measure}", rounded(count.into()));
+        results.add(Part::Keys, &measure, value);
         print_target(&format!("at most {limit}"), value <= limit);
     };
 

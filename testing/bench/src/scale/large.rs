@@ -105,19 +105,14 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
                 .map_err(|error| format!("{}: {error}", case.name()))?;
 
             let peak_mib = broker.peak_rss_mib()?;
-            results.add(
-                Part::Large,
-                &format!("{}, --shards {shards}: peak RSS, MiB", case.name()),
-                peak_mib,
-            );
+            let measure = format!("{}, --shards {shards}: peak RSS, MiB", case.name());
+            results.add(Part::Large, &measure, peak_mib);
             worst_mib = worst_mib.max(peak_mib);
         }
     }
 
-    print_target(
-        &format!("peak RSS at most {MAX_MIB} MiB"),
-        worst_mib <= MAX_MIB,
-    );
+    let target = format!("peak RSS at most {MAX_MIB} MiB");
+    print_target(&target, worst_mib <= MAX_MIB);
     if worst_mib > MAX_MIB {
         return Err(format!("peak RSS must be at most {MAX_MIB} MiB, got {worst_mib:.0}").into());
     }

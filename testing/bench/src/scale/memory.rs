@@ -55,11 +55,8 @@ impl Cycle {
                 self.draining_mib,
             ),
         ] {
-            results.add(
-                part,
-                &format!("{} messages: {measure}", rounded(self.count.into())),
-                value,
-            );
+            let measure = format!("{} messages: {measure}", rounded(self.count.into()));
+            results.add(part, &measure, value);
         }
     }
 

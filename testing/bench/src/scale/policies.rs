@@ -67,10 +67,8 @@ async fn compare_costs(
     }
 
     let ratio = Range::of(ratios).ok_or("no sample")?.median;
-    print_target(
-        &format!("at most {MAX_COST_RATIO} times the cost, measured {ratio:.2}"),
-        ratio <= MAX_COST_RATIO,
-    );
+    let target = format!("at most {MAX_COST_RATIO} times the cost, measured {ratio:.2}");
+    print_target(&target, ratio <= MAX_COST_RATIO);
     Ok(())
 }
 
@@ -94,11 +92,8 @@ async fn measure_stalls(options: &Options, broker: &Broker, results: &mut Result
                 ("longest round trip", stall_ms),
                 ("longest round trip of the control", control_ms),
             ] {
-                results.add(
-                    Part::Policies,
-                    &format!("Policy {label}: {figure}, ms"),
-                    value,
-                );
+                let measure = format!("Policy {label}: {figure}, ms");
+                results.add(Part::Policies, &measure, value);
             }
         }
     }
@@ -106,12 +101,10 @@ async fn measure_stalls(options: &Options, broker: &Broker, results: &mut Result
     for ((label, _), samples) in CHANGES.into_iter().zip(stalls_ms) {
         let worst_ms = samples.iter().copied().fold(0.0, f64::max);
         let median_ms = Range::of(samples).ok_or("no sample")?.median;
-        print_target(
-            &format!(
-                "policy {label}: at most {MAX_STALL_MS} ms, measured {median_ms:.1} (worst {worst_ms:.1})"
-            ),
-            median_ms <= MAX_STALL_MS,
+        let target = format!(
+            "policy {label}: at most {MAX_STALL_MS} ms, measured {median_ms:.1} (worst {worst_ms:.1})"
         );
+        print_target(&target, median_ms <= MAX_STALL_MS);
     }
     Ok(())
 }

@@ -28,11 +28,8 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     let few = measure_costs(options, system, count / 10).await?;
     let many = measure_costs(options, system, count).await?;
     for ((name, few), (_, many)) in few.into_iter().zip(many) {
-        results.add(
-            Part::Retention,
-            &format!("{name}, {} retained", count / 10),
-            few,
-        );
+        let measure = format!("{name}, {} retained", count / 10);
+        results.add(Part::Retention, &measure, few);
         results.add(Part::Retention, &format!("{name}, {count} retained"), many);
         results.add(Part::Retention, &format!("{name}, ratio"), many / few);
     }

@@ -67,10 +67,8 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
         "Longest round trip during the returns, ms",
         stall_ms,
     );
-    print_target(
-        &format!("at most {MAX_STALL_MS} ms"),
-        stall_ms <= MAX_STALL_MS,
-    );
+    let target = format!("at most {MAX_STALL_MS} ms");
+    print_target(&target, stall_ms <= MAX_STALL_MS);
 
     let mut expected: Vec<u32> = returned
         .iter()

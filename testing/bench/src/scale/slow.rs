@@ -54,19 +54,14 @@ pub(super) async fn run(options: &Options, results: &mut Results) -> Result<()> 
             };
             let peak_mib = case.run().await?;
             let how = if compresses { ", compressed," } else { "" };
-            results.add(
-                Part::Slow,
-                &format!("{from:?}{how} to {to:?}: peak RSS, MiB"),
-                peak_mib,
-            );
+            let measure = format!("{from:?}{how} to {to:?}: peak RSS, MiB");
+            results.add(Part::Slow, &measure, peak_mib);
             worst_mib = worst_mib.max(peak_mib);
         }
     }
 
-    print_target(
-        &format!("peak RSS at most {MAX_MIB} MiB"),
-        worst_mib <= MAX_MIB,
-    );
+    let target = format!("peak RSS at most {MAX_MIB} MiB");
+    print_target(&target, worst_mib <= MAX_MIB);
     if worst_mib > MAX_MIB {
         return Err(format!("peak RSS must be at most {MAX_MIB} MiB, got {worst_mib:.0}").into());
     }

@@ -125,13 +125,11 @@ impl Drain<'_> {
                     .into_iter()
                     .all(|key| count(key).unwrap_or(0) == 0);
                 if is_idle && before == Some(counters) {
-                    self.writer.put(
-                        at,
-                        &Event::Counters {
-                            queue: name,
-                            counters,
-                        },
-                    )?;
+                    let event = Event::Counters {
+                        queue: name,
+                        counters,
+                    };
+                    self.writer.put(at, &event)?;
                     break;
                 }
 

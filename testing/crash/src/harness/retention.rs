@@ -188,13 +188,11 @@ impl Retention {
             take_all(connection, target, self.run).await
         });
         for message in copies.map_err(|broken| format!("{target}: {broken:?}"))? {
-            writer.put(
-                now_ns(),
-                &Event::Replayed {
-                    message,
-                    queue: target,
-                },
-            )?;
+            let event = Event::Replayed {
+                message,
+                queue: target,
+            };
+            writer.put(now_ns(), &event)?;
         }
 
         writer.record(&Event::Replay {

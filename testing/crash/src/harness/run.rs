@@ -387,12 +387,10 @@ impl Run<'_> {
         }
 
         self.canary.follow(vec![broker.pid()]);
-        self.writer.put(
-            broker.ready_ns,
-            &Event::Broker {
-                change: BrokerChange::Start,
-            },
-        )?;
+        let event = Event::Broker {
+            change: BrokerChange::Start,
+        };
+        self.writer.put(broker.ready_ns, &event)?;
         self.writer.flush()?;
         Ok(broker)
     }

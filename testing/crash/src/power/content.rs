@@ -90,15 +90,12 @@ impl Content {
         }
 
         self.live[offset..end].copy_from_slice(bytes);
-        self.changed(
-            Kind::Write {
-                offset,
-                length: bytes.len(),
-                by,
-            },
-            size,
-            old,
-        );
+        let kind = Kind::Write {
+            offset,
+            length: bytes.len(),
+            by,
+        };
+        self.changed(kind, size, old);
     }
 
     /// Truncates the file, or extends it with zeros.

@@ -159,15 +159,13 @@ impl Tree {
         let node = self.next;
         let path = self.path(folder, name);
         self.next += 1;
-        self.items.insert(
-            node,
-            Item {
-                body,
-                path,
-                opens: 0,
-                written: SystemTime::now(),
-            },
-        );
+        let item = Item {
+            body,
+            path,
+            opens: 0,
+            written: SystemTime::now(),
+        };
+        self.items.insert(node, item);
         self.folder(folder)?.live.insert(name.to_vec(), node);
         self.pending.push(Change {
             folder,

@@ -99,13 +99,11 @@ pub(crate) fn in_flight(cell: &mut Cell<'_>) -> Check {
     const COUNT: u64 = 5_000;
     cell.open()?;
     cell.sender("out", "")?;
-    cell.send(
-        "out",
-        Batch {
-            size: 64,
-            ..Batch::of(COUNT)
-        },
-    )?;
+    let batch = Batch {
+        size: 64,
+        ..Batch::of(COUNT)
+    };
+    cell.send("out", batch)?;
     cell.receiver("in", "", COUNT)?;
 
     let messages = cell.receive("in", COUNT, "hold")?;

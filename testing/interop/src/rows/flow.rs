@@ -65,13 +65,11 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
         ("acknowledged_total", MANY),
     ])?;
 
-    cell.send(
-        "out",
-        Batch {
-            from: MANY,
-            ..Batch::of(1)
-        },
-    )?;
+    let batch = Batch {
+        from: MANY,
+        ..Batch::of(1)
+    };
+    cell.send("out", batch)?;
     cell.counters(&[("ready", 1), ("acquired", 0)])?;
     if cell.kind.grants_credit() {
         cell.receive_nothing("in")?;

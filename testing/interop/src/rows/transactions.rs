@@ -22,15 +22,11 @@ pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
     let mut sent = 0;
     for count in [SOME, SOME / 2] {
         declare(cell, "t")?;
-        send_in(
-            cell,
-            "out",
-            "t",
-            Batch {
-                from: sent,
-                ..Batch::of(count)
-            },
-        )?;
+        let batch = Batch {
+            from: sent,
+            ..Batch::of(count)
+        };
+        send_in(cell, "out", "t", batch)?;
         cell.counters(&[
             ("staged", count),
             ("ready", 0),
@@ -68,15 +64,11 @@ pub(crate) fn send_abort(cell: &mut Cell<'_>) -> Check {
     cell.receive_nothing("seen")?;
 
     declare(cell, "t")?;
-    send_in(
-        cell,
-        "out",
-        "t",
-        Batch {
-            from: SOME,
-            ..Batch::of(SOME / 2)
-        },
-    )?;
+    let batch = Batch {
+        from: SOME,
+        ..Batch::of(SOME / 2)
+    };
+    send_in(cell, "out", "t", batch)?;
     commit(cell, "t")?;
 
     let messages = cell.receive("seen", SOME / 2, "accept")?;
@@ -136,15 +128,11 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
         (SOME, commit),
     ] {
         declare(cell, "t")?;
-        send_answered(
-            cell,
-            "out",
-            "t",
-            Batch {
-                from,
-                ..Batch::of(SOME)
-            },
-        )?;
+        let batch = Batch {
+            from,
+            ..Batch::of(SOME)
+        };
+        send_answered(cell, "out", "t", batch)?;
         cell.counters(&[("staged", SOME), ("ready", 0), ("depth", 0)])?;
         ending(cell, "t")?;
         cell.counters(&[("staged", 0)])?;
@@ -258,13 +246,11 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
 
     let mut done = 0;
     for settled in [true, false] {
-        cell.send(
-            "fill",
-            Batch {
-                from: done,
-                ..Batch::of(SOME)
-            },
-        )?;
+        let batch = Batch {
+            from: done,
+            ..Batch::of(SOME)
+        };
+        cell.send("fill", batch)?;
 
         for (count, ending) in [(0, "abort"), (1, "abort"), (2, "commit")] {
             declare_so(cell, "t", settled)?;
@@ -391,15 +377,11 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
         let from = number as u64 * EACH;
         in_order(&receive_in(cell, "in", txn, EACH)?, from, 1024)?;
         if cell.kind.sends_in_transactions() {
-            send_in(
-                cell,
-                "out",
-                txn,
-                Batch {
-                    from,
-                    ..Batch::of(EACH)
-                },
-            )?;
+            let batch = Batch {
+                from,
+                ..Batch::of(EACH)
+            };
+            send_in(cell, "out", txn, batch)?;
         }
     }
 
@@ -719,15 +701,11 @@ pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
     let messages = receive_in(cell, "in", "t", SOME / 2)?;
     in_order(&messages, SOME / 2, 1024)?;
     all_counted(&messages, 1)?;
-    send_in(
-        cell,
-        "out",
-        "t",
-        Batch {
-            from: SOME / 2,
-            ..Batch::of(SOME / 2)
-        },
-    )?;
+    let batch = Batch {
+        from: SOME / 2,
+        ..Batch::of(SOME / 2)
+    };
+    send_in(cell, "out", "t", batch)?;
     commit(cell, "t")?;
     in_order(&cell.receive("after", SOME / 2, "accept")?, SOME / 2, 1024)?;
     cell.receive_nothing("after")?;
@@ -748,15 +726,11 @@ fn half_way(cell: &mut Cell<'_>) -> Check<String> {
         declare(cell, "t")?;
         in_order(&receive_in(cell, "in", "t", SOME / 2)?, from, 1024)?;
         if cell.kind.sends_in_transactions() {
-            send_in(
-                cell,
-                "out",
-                "t",
-                Batch {
-                    from,
-                    ..Batch::of(SOME / 2)
-                },
-            )?;
+            let batch = Batch {
+                from,
+                ..Batch::of(SOME / 2)
+            };
+            send_in(cell, "out", "t", batch)?;
         }
 
         if from == 0 {

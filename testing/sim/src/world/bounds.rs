@@ -110,15 +110,13 @@ impl World {
                 }
             }
 
-            self.operators.readings.insert(
-                key,
-                Reading {
-                    limits,
-                    count,
-                    first_count,
-                    at_us: self.now_us,
-                },
-            );
+            let reading = Reading {
+                limits,
+                count,
+                first_count,
+                at_us: self.now_us,
+            };
+            self.operators.readings.insert(key, reading);
         }
     }
 

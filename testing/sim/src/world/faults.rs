@@ -94,14 +94,12 @@ impl World {
 
     pub(super) fn record_fault(&mut self, name: &str, host: usize, start: bool) {
         let target = &self.hosts[host].name;
-        self.books.put(
-            self.book,
-            &Event::Fault {
-                kind: name,
-                target,
-                start,
-            },
-        );
+        let event = Event::Fault {
+            kind: name,
+            target,
+            start,
+        };
+        self.books.put(self.book, &event);
 
         let kind = Kind::ALL
             .into_iter()

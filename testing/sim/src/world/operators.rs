@@ -421,14 +421,12 @@ impl World {
         let commit = draw.chance(50);
         let name = xid.to_string();
 
-        self.books.put(
-            self.book,
-            &Event::Decide {
-                xid: &name,
-                commit,
-                code: None,
-            },
-        );
+        let event = Event::Decide {
+            xid: &name,
+            commit,
+            code: None,
+        };
+        self.books.put(self.book, &event);
 
         let act = if commit {
             TxAct::Commit
@@ -449,16 +447,13 @@ impl World {
             name: name.to_owned(),
             limits,
         };
-        self.command(
-            draw,
-            PendingCommand {
-                host,
-                recorded: None,
-                decides: None,
-                limits: Some(change),
-            },
-            command,
-        );
+        let pending_command = PendingCommand {
+            host,
+            recorded: None,
+            decides: None,
+            limits: Some(change),
+        };
+        self.command(draw, pending_command, command);
         let lift_at = self.now_us + draw.range(50_000, 700_000);
         self.at(lift_at, Due::Lift(host));
     }
@@ -510,14 +505,11 @@ impl World {
             decides: None,
             limits: None,
         };
-        self.command(
-            draw,
-            asked,
-            Command::QueuePut {
-                name,
-                patch: QueuePatch::default(),
-            },
-        );
+        let command = Command::QueuePut {
+            name,
+            patch: QueuePatch::default(),
+        };
+        self.command(draw, asked, command);
     }
 
     /// Handles an admin reply. Returns false if it does not belong to an operator's command.
@@ -553,14 +545,12 @@ impl World {
                 _ => None,
             };
             if code.is_some() {
-                self.books.put(
-                    self.book,
-                    &Event::Decide {
-                        xid,
-                        commit: *commit,
-                        code,
-                    },
-                );
+                let event = Event::Decide {
+                    xid,
+                    commit: *commit,
+                    code,
+                };
+                self.books.put(self.book, &event);
             }
         }
 
@@ -584,15 +574,13 @@ mod tests {
     const DEAD_LETTERS: &str = "DLQ";
 
     fn ask(operators: &mut Operators, id: u64, change: LimitChange) {
-        operators.asked.insert(
-            id,
-            PendingCommand {
-                host: 0,
-                recorded: None,
-                decides: None,
-                limits: Some(change),
-            },
-        );
+        let pending_command = PendingCommand {
+            host: 0,
+            recorded: None,
+            decides: None,
+            limits: Some(change),
+        };
+        operators.asked.insert(id, pending_command);
     }
 
     fn answer(operators: &mut Operators, id: u64) {

@@ -306,16 +306,14 @@ impl Script {
         } else {
             Use::Consume
         };
-        self.order(
-            who,
-            Order::Consume {
-                queue: Queue::new(self.host, queue),
-                purpose,
-                credit,
-                careful: true,
-                terms,
-            },
-        );
+        let order = Order::Consume {
+            queue: Queue::new(self.host, queue),
+            purpose,
+            credit,
+            careful: true,
+            terms,
+        };
+        self.order(who, order);
         Receiver { who, input }
     }
 
@@ -333,60 +331,50 @@ impl Script {
 
     /// Sends a message of this shape.
     pub fn send_shaped(&mut self, sender: Sender, shape: Shape) {
-        self.order(
-            sender.who,
-            Order::Send {
-                out: sender.out,
-                shape,
-                tx: None,
-            },
-        );
+        let order = Order::Send {
+            out: sender.out,
+            shape,
+            tx: None,
+        };
+        self.order(sender.who, order);
     }
 
     /// Sets the credit of a link, so that `credit` more messages may arrive.
     pub fn grant(&mut self, receiver: Receiver, credit: u32) {
-        self.order(
-            receiver.who,
-            Order::Grant {
-                input: receiver.input,
-                credit,
-            },
-        );
+        let order = Order::Grant {
+            input: receiver.input,
+            credit,
+        };
+        self.order(receiver.who, order);
     }
 
     /// Settles a delivery with the given outcome.
     pub fn decide(&mut self, receiver: Receiver, delivery: u32, verdict: Outcome<'static>) {
-        self.order(
-            receiver.who,
-            Order::Decide {
-                input: receiver.input,
-                delivery,
-                verdict,
-                tx: None,
-            },
-        );
+        let order = Order::Decide {
+            input: receiver.input,
+            delivery,
+            verdict,
+            tx: None,
+        };
+        self.order(receiver.who, order);
     }
 
     /// Accepts or releases a delivery id, even one that the client does not hold.
     pub fn claim(&mut self, who: Who, delivery: u32, accept: bool) {
-        self.order(
-            who,
-            Order::Claim {
-                delivery,
-                accept,
-                tx: None,
-            },
-        );
+        let order = Order::Claim {
+            delivery,
+            accept,
+            tx: None,
+        };
+        self.order(who, order);
     }
 
     /// Detaches a link gracefully.
     pub fn detach(&mut self, receiver: Receiver) {
-        self.order(
-            receiver.who,
-            Order::Detach {
-                input: receiver.input,
-            },
-        );
+        let order = Order::Detach {
+            input: receiver.input,
+        };
+        self.order(receiver.who, order);
     }
 
     /// Ends a client's session gracefully.

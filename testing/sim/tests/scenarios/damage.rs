@@ -20,13 +20,11 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             .arm(BatchKind::Enqueue, point, 1, Death::Kill);
 
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
-        script.send_shaped(
-            sender,
-            Shape {
-                size,
-                ..Shape::default()
-            },
-        );
+        let shape = Shape {
+            size,
+            ..Shape::default()
+        };
+        script.send_shaped(sender, shape);
         script.until("the broker ends", |s| !s.machine().is_armed());
 
         // Simulate a bad sector or a torn write.

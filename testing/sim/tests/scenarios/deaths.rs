@@ -27,13 +27,11 @@ fn an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             script.machine().arm(BatchKind::Enqueue, point, 1, death);
 
             let size = sizes[script.draw(0, sizes.len() as u64 - 1) as usize];
-            script.send_shaped(
-                sender,
-                Shape {
-                    size,
-                    ..Shape::default()
-                },
-            );
+            let shape = Shape {
+                size,
+                ..Shape::default()
+            };
+            script.send_shaped(sender, shape);
             restarted(script);
             assert_eq!(
                 script.confirmed(sender),
@@ -339,13 +337,11 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
 
         for _ in 0..20 {
             let size = script.draw(40, load.most_bytes) as usize;
-            script.send_shaped(
-                sender,
-                Shape {
-                    size,
-                    ..Shape::default()
-                },
-            );
+            let shape = Shape {
+                size,
+                ..Shape::default()
+            };
+            script.send_shaped(sender, shape);
         }
 
         script.send(waiting, 1);

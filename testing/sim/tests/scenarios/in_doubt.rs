@@ -476,13 +476,11 @@ fn force_compaction(script: &mut Script) {
     for _ in 0..5 {
         script.send(waiting, 1);
         for _ in 0..10 {
-            script.send_shaped(
-                sender,
-                packhorse_sim::Shape {
-                    size: 60_000,
-                    ..Default::default()
-                },
-            );
+            let shape = packhorse_sim::Shape {
+                size: 60_000,
+                ..Default::default()
+            };
+            script.send_shaped(sender, shape);
         }
         assert_eq!(script.drain("other").len(), 10);
         script.wait(40_000);

@@ -164,14 +164,12 @@ fn returned_messages_are_ordered_by_priority_and_then_by_sequence() {
         for number in 0..40u64 {
             let priority = if number % 2 == 0 { 2 } else { 7 };
             let persistent = script.draw(0, 3) > 0;
-            script.send_shaped(
-                sender,
-                Shape {
-                    priority,
-                    persistent,
-                    ..Shape::default()
-                },
-            );
+            let shape = Shape {
+                priority,
+                persistent,
+                ..Shape::default()
+            };
+            script.send_shaped(sender, shape);
         }
 
         script.rest();

@@ -25,13 +25,11 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
 
             for _ in 0..count {
                 let persistent = script.draw(0, 1) == 0;
-                script.send_shaped(
-                    sender,
-                    Shape {
-                        persistent,
-                        ..Shape::default()
-                    },
-                );
+                let shape = Shape {
+                    persistent,
+                    ..Shape::default()
+                };
+                script.send_shaped(sender, shape);
             }
 
             for (at, receiver) in receivers.into_iter().enumerate() {

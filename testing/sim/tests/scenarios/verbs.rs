@@ -215,14 +215,11 @@ fn prepared_without_work_and_with_volatile_work_only() {
 
         let tx = script.coordinator(control).begin(&y);
         for _ in 0..2 {
-            script.send_shaped_in(
-                &tx,
-                sender,
-                Shape {
-                    persistent: false,
-                    ..Shape::default()
-                },
-            );
+            let shape = Shape {
+                persistent: false,
+                ..Shape::default()
+            };
+            script.send_shaped_in(&tx, sender, shape);
         }
 
         assert_eq!(script.coordinator(control).end(&y, flags::SUCCESS), Some(0));

@@ -311,13 +311,11 @@ impl Manager {
             }
             // An operator's heuristic outcome must be forgotten, whether or not it matches the decision.
             5..=8 if verb != XaVerb::Forget => {
-                self.log.insert(
-                    tx,
-                    Entry {
-                        commit: None,
-                        heuristic: true,
-                    },
-                );
+                let entry = Entry {
+                    commit: None,
+                    heuristic: true,
+                };
+                self.log.insert(tx, entry);
             }
             0 | -4 | 100..=107 => {
                 self.log.remove(&tx);

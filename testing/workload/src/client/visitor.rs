@@ -285,13 +285,11 @@ impl Visitor {
                 ..Labels::default()
             };
             visit.unconfirmed.push((number, around.now_us));
-            conn.wire.send(
-                SENDER,
-                &Outgoing {
-                    labels,
-                    ..Outgoing::new(id, Shape::default(), &body)
-                },
-            )?;
+            let outgoing = Outgoing {
+                labels,
+                ..Outgoing::new(id, Shape::default(), &body)
+            };
+            conn.wire.send(SENDER, &outgoing)?;
         }
         Ok(())
     }

@@ -567,15 +567,13 @@ impl Connection for Amqp091 {
             .values()
             .all(|it| it.is_closing || it.channel != channel)
         {
-            self.write(
-                channel,
-                Method::ChannelClose {
-                    code: 200,
-                    text: "",
-                    class: 0,
-                    method: 0,
-                },
-            );
+            let method = Method::ChannelClose {
+                code: 200,
+                text: "",
+                class: 0,
+                method: 0,
+            };
+            self.write(channel, method);
         }
         Ok(())
     }
@@ -610,15 +608,13 @@ impl Connection for Amqp091 {
             consumer.is_closing = true;
         }
 
-        self.write(
-            0,
-            Method::Close {
-                code: 200,
-                text: "",
-                class: 0,
-                method: 0,
-            },
-        );
+        let method = Method::Close {
+            code: 200,
+            text: "",
+            class: 0,
+            method: 0,
+        };
+        self.write(0, method);
         Ok(())
     }
 

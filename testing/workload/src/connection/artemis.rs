@@ -141,13 +141,10 @@ impl Core {
         };
 
         core.transport.output.extend(HANDSHAKE);
-        core.write(
-            PING_CHANNEL,
-            &Packet::Ping {
-                ttl_ms: idle_ms.into(),
-            },
-            None,
-        );
+        let packet = Packet::Ping {
+            ttl_ms: idle_ms.into(),
+        };
+        core.write(PING_CHANNEL, &packet, None);
 
         for channel in [PLAIN, TRANSACTED, PRE_ACKNOWLEDGED] {
             let mut session = NewSession {
@@ -212,14 +209,11 @@ impl Core {
         let bytes = used as i32 + i32::from(asks);
 
         if bytes > 0 {
-            self.write(
-                channel,
-                &Packet::ConsumerCredit {
-                    consumer: id,
-                    bytes,
-                },
-                None,
-            );
+            let packet = Packet::ConsumerCredit {
+                consumer: id,
+                bytes,
+            };
+            self.write(channel, &packet, None);
         }
     }
 
@@ -583,13 +577,14 @@ impl Connection for Core {
             .ok_or("the delivery is already settled")?;
         let channel = it.channel;
         let responds = it.confirms && tx.is_none();
+        let packet = Packet::AcknowledgeOne {
+            consumer,
+            id,
+            responds,
+        };
         self.write(
             channel,
-            &Packet::AcknowledgeOne {
-                consumer,
-                id,
-                responds,
-            },
+            &packet,
             responds.then_some(Pending::Ack { consumer, delivery }),
         );
         self.ask(consumer, 0);
@@ -621,11 +616,12 @@ impl Connection for Core {
             }
             Request::Discharge(discharge) if discharge.fail => {
                 self.write(TRANSACTED, &Packet::Stop, Some(Pending::Nothing));
+                let packet = Packet::Rollback {
+                    has_seen_next: false,
+                };
                 self.write(
                     TRANSACTED,
-                    &Packet::Rollback {
-                        has_seen_next: false,
-                    },
+                    &packet,
                     Some(Pending::Event(Event::Answer {
                         link,
                         said: Said::Done,
@@ -661,13 +657,10 @@ impl Connection for Core {
 
     fn flush(&mut self, now_ms: u64) -> Result<(), Lost> {
         if self.transport.tick(now_ms)? {
-            self.write(
-                PING_CHANNEL,
-                &Packet::Ping {
-                    ttl_ms: self.transport.idle_ms.cast_signed(),
-                },
-                None,
-            );
+            let packet = Packet::Ping {
+                ttl_ms: self.transport.idle_ms.cast_signed(),
+            };
+            self.write(PING_CHANNEL, &packet, None);
         }
         Ok(())
     }

@@ -221,14 +221,12 @@ impl OpenWire {
             pending: BTreeMap::new(),
         };
         let max_inactivity_duration = idle_ms.into();
-        commands.send(
-            WireFormatInfo {
-                version: wire::VERSION,
-                max_inactivity_duration,
-                ..Default::default()
-            },
-            None,
-        );
+        let wire_format_info = WireFormatInfo {
+            version: wire::VERSION,
+            max_inactivity_duration,
+            ..Default::default()
+        };
+        commands.send(wire_format_info, None);
 
         let login = ConnectionInfo {
             connection_id: ConnectionId {
@@ -412,13 +410,11 @@ impl OpenWire {
         };
 
         let ack = consumer.ack(&self.id, AckKind::Poison, number, number)?;
-        self.commands.send(
-            MessageAck {
-                poison_cause: Some(throwable(poison.cause())),
-                ..ack
-            },
-            None,
-        );
+        let message_ack = MessageAck {
+            poison_cause: Some(throwable(poison.cause())),
+            ..ack
+        };
+        self.commands.send(message_ack, None);
         consumer.remove(number, None);
         self.events.push_back(Event::Poisoned(delivery));
         Some(poison)
@@ -444,14 +440,12 @@ impl OpenWire {
             .id(&self.id);
 
         // The library does not wait for a begin. The broker reports its failure at the end.
-        self.commands.send(
-            TransactionInfo {
-                connection_id: None,
-                transaction_id: Some(id),
-                operation: Operation::Begin,
-            },
-            None,
-        );
+        let transaction_info = TransactionInfo {
+            connection_id: None,
+            transaction_id: Some(id),
+            operation: Operation::Begin,
+        };
+        self.commands.send(transaction_info, None);
         self.events.push_back(Event::Answer {
             link,
             said: Said::Declared(tx),
@@ -512,14 +506,12 @@ impl OpenWire {
             tx,
             operation,
         };
-        self.commands.send(
-            TransactionInfo {
-                connection_id: None,
-                transaction_id,
-                operation,
-            },
-            Some(pending),
-        );
+        let transaction_info = TransactionInfo {
+            connection_id: None,
+            transaction_id,
+            operation,
+        };
+        self.commands.send(transaction_info, Some(pending));
         Ok(())
     }
 
@@ -627,14 +619,13 @@ impl Connection for OpenWire {
     fn open_sender(&mut self, link: u64, address: &str, _: Option<&Numbering>) -> Result<(), Lost> {
         let producer_id = producer_id(&self.id, link);
         let destination = Some(destination(address));
-        self.commands.send(
-            ProducerInfo {
-                producer_id,
-                destination,
-                ..Default::default()
-            },
-            Some(Pending::Open { link }),
-        );
+        let producer_info = ProducerInfo {
+            producer_id,
+            destination,
+            ..Default::default()
+        };
+        self.commands
+            .send(producer_info, Some(Pending::Open { link }));
         self.producers.insert(link, address.into());
         Ok(())
     }
@@ -739,15 +730,13 @@ impl Connection for OpenWire {
         if std::mem::take(&mut consumer.wants_message) {
             let consumer_id = consumer.id(&self.id);
             let destination = Some(destination(&consumer.address));
-            self.commands.send(
-                MessagePull {
-                    consumer_id,
-                    destination,
-                    timeout: -1,
-                    ..MessagePull::default()
-                },
-                None,
-            );
+            let message_pull = MessagePull {
+                consumer_id,
+                destination,
+                timeout: -1,
+                ..MessagePull::default()
+            };
+            self.commands.send(message_pull, None);
         } else {
             self.events.push_back(Event::Drained { link });
         }
@@ -781,13 +770,11 @@ impl Connection for OpenWire {
         let ack = consumer
             .ack(&self.id, kind, delivery, delivery)
             .ok_or("the delivery is already settled")?;
-        self.commands.send(
-            MessageAck {
-                poison_cause,
-                ..ack
-            },
-            pending,
-        );
+        let message_ack = MessageAck {
+            poison_cause,
+            ..ack
+        };
+        self.commands.send(message_ack, pending);
         if let Some(transaction) = transaction {
             transaction.received.push(Received {
                 link,
@@ -870,13 +857,11 @@ impl Connection for OpenWire {
         let object_id = ObjectId::Connection(ConnectionId {
             value: self.id.as_str().into(),
         });
-        self.commands.send(
-            RemoveInfo {
-                object_id,
-                last_delivered_sequence_id: -1,
-            },
-            Some(Pending::Close),
-        );
+        let remove_info = RemoveInfo {
+            object_id,
+            last_delivered_sequence_id: -1,
+        };
+        self.commands.send(remove_info, Some(Pending::Close));
         Ok(())
     }
 

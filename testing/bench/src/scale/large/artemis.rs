@@ -72,27 +72,23 @@ fn send(
     write(socket, &Packet::SendLarge { header })?;
 
     for bytes in body.chunks(CHUNK_BYTES) {
-        write(
-            socket,
-            &Packet::SendChunk {
-                bytes,
-                end: BodyEnd(None),
-                responds: false,
-                correlation: 0,
-            },
-        )?;
+        let packet = Packet::SendChunk {
+            bytes,
+            end: BodyEnd(None),
+            responds: false,
+            correlation: 0,
+        };
+        write(socket, &packet)?;
     }
 
     let end = BodyEnd(Some(body.len() as i64));
-    write(
-        socket,
-        &Packet::SendChunk {
-            bytes: &[],
-            end,
-            responds: true,
-            correlation: 1,
-        },
-    )?;
+    let packet = Packet::SendChunk {
+        bytes: &[],
+        end,
+        responds: true,
+        correlation: 1,
+    };
+    write(socket, &packet)?;
 
     while !matches!(read(socket, &mut buffer)?, Packet::Done { .. }) {}
     Ok(())
@@ -135,13 +131,11 @@ fn receive(socket: &mut Socket, queue: &str) -> Result<Vec<u8>> {
         ..NewConsumer::default()
     };
     write(socket, &Packet::CreateConsumer { consumer })?;
-    write(
-        socket,
-        &Packet::ConsumerCredit {
-            consumer: 0,
-            bytes: -1,
-        },
-    )?;
+    let packet = Packet::ConsumerCredit {
+        consumer: 0,
+        bytes: -1,
+    };
+    write(socket, &packet)?;
     write(socket, &Packet::Start)?;
 
     let mut body = Vec::new();

@@ -127,12 +127,10 @@ impl Run<'_> {
     fn start(&mut self) -> Result<Broker, String> {
         self.setup.shards = 1 + self.random.below(2) as u16;
         let broker = Broker::start(&self.setup, &mut KillNine)?;
-        self.writer.put(
-            broker.ready_ns,
-            &Event::Broker {
-                change: BrokerChange::Start,
-            },
-        )?;
+        let event = Event::Broker {
+            change: BrokerChange::Start,
+        };
+        self.writer.put(broker.ready_ns, &event)?;
         self.writer.flush()?;
         Ok(broker)
     }

@@ -195,13 +195,11 @@ impl Generator {
             self.steps.push(json!({"do": "confirm", "on": channel}));
         }
 
-        self.channels.insert(
-            channel,
-            Channel {
-                is_transacted,
-                ..Channel::default()
-            },
-        );
+        let state = Channel {
+            is_transacted,
+            ..Channel::default()
+        };
+        self.channels.insert(channel, state);
     }
 
     fn forget_channels(&mut self, prefix: &str) {

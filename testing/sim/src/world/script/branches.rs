@@ -58,14 +58,12 @@ impl Script {
         let xid = name.name();
         let broker = host_name(self.host);
         let book = self.world.book;
-        self.world.books.put(
-            book,
-            &Event::TxBegin {
-                tx,
-                xid: Some(&xid),
-                broker: Some(&broker),
-            },
-        );
+        let event = Event::TxBegin {
+            tx,
+            xid: Some(&xid),
+            broker: Some(&broker),
+        };
+        self.world.books.put(book, &event);
         Branch(Subject { name, tx: Some(tx) })
     }
 
@@ -106,52 +104,44 @@ impl Script {
 
     /// Sends a message of this shape in a transaction.
     pub fn send_shaped_in(&mut self, tx: &Tx, sender: Sender, shape: Shape) {
-        self.order(
-            sender.who,
-            Order::Send {
-                out: sender.out,
-                shape,
-                tx: Some(tx.clone()),
-            },
-        );
+        let order = Order::Send {
+            out: sender.out,
+            shape,
+            tx: Some(tx.clone()),
+        };
+        self.order(sender.who, order);
     }
 
     /// Sends a malformed message in a transaction.
     pub fn spoil(&mut self, tx: &Tx, sender: Sender) {
-        self.order(
-            sender.who,
-            Order::Spoil {
-                out: sender.out,
-                tx: tx.clone(),
-            },
-        );
+        let order = Order::Spoil {
+            out: sender.out,
+            tx: tx.clone(),
+        };
+        self.order(sender.who, order);
     }
 
     /// Acknowledges a delivery in a transaction.
     pub fn accept_in(&mut self, tx: &Tx, receiver: Receiver, delivery: u32) {
         let tx = Some(tx.clone());
         let verdict = Verdict::Accept;
-        self.order(
-            receiver.who,
-            Order::Decide {
-                input: receiver.input,
-                delivery,
-                verdict,
-                tx,
-            },
-        );
+        let order = Order::Decide {
+            input: receiver.input,
+            delivery,
+            verdict,
+            tx,
+        };
+        self.order(receiver.who, order);
     }
 
     /// Accepts a delivery id in a transaction, even one that the client does not hold.
     pub fn claim_in(&mut self, tx: &Tx, who: Who, delivery: u32) {
-        self.order(
-            who,
-            Order::Claim {
-                delivery,
-                accept: true,
-                tx: Some(tx.clone()),
-            },
-        );
+        let order = Order::Claim {
+            delivery,
+            accept: true,
+            tx: Some(tx.clone()),
+        };
+        self.order(who, order);
     }
 
     // ---- queue contents ----
@@ -223,14 +213,12 @@ impl Script {
     pub fn decide_by_operator(&mut self, branch: &Branch, commit: bool) -> Option<bool> {
         let xid = branch.0.name.name();
         let book = self.world.book;
-        self.world.books.put(
-            book,
-            &Event::Decide {
-                xid: &xid,
-                commit,
-                code: None,
-            },
-        );
+        let event = Event::Decide {
+            xid: &xid,
+            commit,
+            code: None,
+        };
+        self.world.books.put(book, &event);
 
         let act = if commit {
             TxAct::Commit
@@ -246,14 +234,12 @@ impl Script {
 
         let done = matches!(reply, Reply::Decided { .. });
         let code = Some(if done { 0 } else { -6 });
-        self.world.books.put(
-            book,
-            &Event::Decide {
-                xid: &xid,
-                commit,
-                code,
-            },
-        );
+        let event = Event::Decide {
+            xid: &xid,
+            commit,
+            code,
+        };
+        self.world.books.put(book, &event);
         if done {
             self.log.record_heuristic(&branch.0.name);
         }

@@ -281,13 +281,11 @@ impl Coordinator<'_> {
 
     /// Sends `xa_start` without waiting.
     pub fn post_start(&mut self, branch: &Branch) {
-        self.post(
-            branch,
-            Verb::Start {
-                flags: flags::NONE,
-                timeout_ms: 0,
-            },
-        );
+        let verb = Verb::Start {
+            flags: flags::NONE,
+            timeout_ms: 0,
+        };
+        self.post(branch, verb);
     }
 
     /// Sends `xa_end(TMSUCCESS)` without waiting.
