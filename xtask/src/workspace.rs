@@ -170,8 +170,11 @@ impl Metadata {
 
     /// Names of everything compiled into a package, directly or not.
     pub(crate) fn reach(&self, package: &Package) -> BTreeSet<&str> {
-        let by_id: BTreeMap<&str, &Package> =
-            self.packages.iter().map(|p| (p.id.as_str(), p)).collect();
+        let by_id: BTreeMap<&str, &Package> = self
+            .packages
+            .iter()
+            .map(|package| (package.id.as_str(), package))
+            .collect();
         let mut names = BTreeSet::new();
         let mut open = vec![package];
 

@@ -146,7 +146,7 @@ fn cells(rounds: impl Iterator<Item = Samples> + Clone) -> Option<String> {
         let pairs = rounds
             .clone()
             .map(|samples| samples.map(figure))
-            .map(|[ours, a, b]| (ours, better(a, b)));
+            .map(|[ours, first, second]| (ours, better(first, second)));
         let Range {
             median,
             least,

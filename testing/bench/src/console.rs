@@ -151,7 +151,11 @@ fn start(options: &Options) -> Result<(TempDir, Running), String> {
 }
 
 fn fill(options: &Options, broker: &Running, queues: usize, depth: usize) -> Result<(), String> {
-    let names = Vec::from_iter((1..queues).map(|n| format!("q{n}")).chain(["bench".into()]));
+    let names = Vec::from_iter(
+        (1..queues)
+            .map(|number| format!("q{number}"))
+            .chain(["bench".into()]),
+    );
     for some in names.chunks(QUEUES_AT_ONCE) {
         let line = format!(
             "--role producer --size 256 --connections {} --count {}",

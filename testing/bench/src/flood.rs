@@ -44,7 +44,9 @@ impl Flood {
         // A handshake waits for the broker, so one thread would fall behind.
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..GUESSERS)
-                .map(|n| scope.spawn(move || self.repeat((per_second + n) / GUESSERS, guess)))
+                .map(|guesser| {
+                    scope.spawn(move || self.repeat((per_second + guesser) / GUESSERS, guess))
+                })
                 .collect();
             threads
                 .into_iter()

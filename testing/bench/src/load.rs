@@ -39,7 +39,7 @@ impl Load {
 
         let mut child = command
             .spawn()
-            .map_err(|e| format!("{}: {e}", binary.display()))?;
+            .map_err(|error| format!("{}: {error}", binary.display()))?;
         let (Some(orders), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("a load process without pipes".into());
         };
@@ -68,7 +68,7 @@ impl Load {
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| error.to_string())?;
         let line = String::from_utf8_lossy(&output.stdout);
         let violated = match output.status.code() {
             Some(0) => false,
@@ -76,7 +76,7 @@ impl Load {
             _ => return Err(format!("the load ended with {}", output.status)),
         };
         let figures = serde_json::from_str(line.trim())
-            .map_err(|e| format!("the load said `{line}`: {e}"))?;
+            .map_err(|error| format!("the load said `{line}`: {error}"))?;
         Ok(Ended { figures, violated })
     }
 
@@ -107,9 +107,9 @@ impl Load {
     /// Waits for its end.
     pub(crate) fn end(mut self) -> Result<Ended, String> {
         let line = self.line()?;
-        let status = self.child.wait().map_err(|e| e.to_string())?;
+        let status = self.child.wait().map_err(|error| error.to_string())?;
         let figures = serde_json::from_str(&line)
-            .map_err(|e| format!("the {} said `{line}`: {e}", self.who))?;
+            .map_err(|error| format!("the {} said `{line}`: {error}", self.who))?;
 
         match status.code() {
             Some(0) => Ok(Ended {
@@ -126,7 +126,7 @@ impl Load {
 
     fn order(&mut self, order: &str) -> Result<(), String> {
         let who = self.who;
-        writeln!(self.orders, "{order}").map_err(|e| format!("the {who} is gone: {e}"))
+        writeln!(self.orders, "{order}").map_err(|error| format!("the {who} is gone: {error}"))
     }
 
     fn line(&mut self) -> Result<String, String> {
@@ -134,9 +134,9 @@ impl Load {
         let read = self
             .answers
             .read_line(&mut line)
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| error.to_string())?;
         if read == 0 {
-            let status = self.child.wait().map_err(|e| e.to_string())?;
+            let status = self.child.wait().map_err(|error| error.to_string())?;
             return Err(format!("the {} failed: {status}", self.who));
         }
         Ok(line.trim_end().to_string())

@@ -22,7 +22,9 @@ const WRONG: [&str; 6] = [
 ];
 
 fn queues(case: &Case) -> Vec<String> {
-    (0..case.queues).map(|n| format!("bench-{n}")).collect()
+    (0..case.queues)
+        .map(|number| format!("bench-{number}"))
+        .collect()
 }
 
 /// Workers move messages for the measured time.

@@ -156,7 +156,7 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
         .iter()
         .cycle()
         .zip(0..bindings)
-        .map(|(key, n)| key.replace('N', &n.to_string()));
+        .map(|(key, number)| key.replace('N', &number.to_string()));
 
     let tables = keys.map(|key| {
         format!("[[binding]]\nsource = 'amq.topic'\ndestination = 'bench'\nkey = '{key}'\n")

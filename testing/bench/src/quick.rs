@@ -193,9 +193,9 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(&options.dir)
-        .map_err(|e| e.to_string())?;
+        .map_err(|error| error.to_string())?;
     let raw = probe::flushes(dir.path(), 4096, 1, Duration::from_secs(1))
-        .map_err(|e| format!("probe: {e}"))?;
+        .map_err(|error| format!("probe: {error}"))?;
     let system = System::Ours {
         binary: options.broker.clone(),
         arguments: Vec::new(),

@@ -74,7 +74,7 @@ impl Place<'_> {
         if !before.contains(self.begin) {
             before += &format!("{}\n{}\n\n", self.begin, self.end);
         }
-        fs::write(PAGE, put(&before, self, report)?).map_err(|e| format!("{PAGE}: {e}"))
+        fs::write(PAGE, put(&before, self, report)?).map_err(|error| format!("{PAGE}: {error}"))
     }
 }
 

@@ -90,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let cases = scenario::cases(&options.scenarios)?;
     check_selection(options, &cases)?;
 
-    let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
+    let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     let generator = if options.proton {
         proton::build(scratch.path())?
     } else {
@@ -311,7 +311,7 @@ fn broken(row: &Row) -> bool {
         "unexpected",
     ]
     .iter()
-    .any(|kind| row.get(kind).is_some_and(|n| n > 0.0))
+    .any(|kind| row.get(kind).is_some_and(|count| count > 0.0))
 }
 
 /// Returns the send rate of a case: `Some(None)` if it has no limit, and `None` if the rate cannot be known yet.
@@ -390,7 +390,8 @@ impl Csv {
 
         let mut csv = Csv { files: Vec::new() };
         for path in paths {
-            let file = fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+            let file =
+                fs::File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             csv.files.push(file);
         }
 
@@ -406,7 +407,7 @@ impl Csv {
         self.files
             .iter_mut()
             .try_for_each(|file| writeln!(file, "{line}"))
-            .map_err(|e| format!("CSV: {e}"))
+            .map_err(|error| format!("CSV: {error}"))
     }
 }
 

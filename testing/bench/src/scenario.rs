@@ -257,7 +257,9 @@ impl Case {
 
     /// Returns the names of the queues between its producers and consumers.
     pub(crate) fn queue_names(&self) -> Vec<String> {
-        (0..self.queues).map(|n| format!("bench-{n}")).collect()
+        (0..self.queues)
+            .map(|number| format!("bench-{number}"))
+            .collect()
     }
 
     /// Returns how many messages can wait for their confirm or commit at once.

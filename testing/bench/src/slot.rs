@@ -108,8 +108,9 @@ pub(crate) fn measure(
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(settings.dir)
-        .map_err(|e| e.to_string())?;
-    let probe = || Probe::take(dir.path(), settings.probe).map_err(|e| format!("probe: {e}"));
+        .map_err(|error| error.to_string())?;
+    let probe =
+        || Probe::take(dir.path(), settings.probe).map_err(|error| format!("probe: {error}"));
     let mut row = Row::new(round, case.name, system.name());
     let before = probe()?;
 

@@ -63,9 +63,9 @@ fn best_peer<'a>(rows: &[Row], case: &str, systems: &[&'a str], figure: &str) ->
         .filter_map(|&peer| Some((peer, stats::figure(rows, case, peer, figure)?.median)));
 
     let best = if figure == RATE {
-        medians.max_by(|(_, a), (_, b)| a.total_cmp(b))
+        medians.max_by(|(_, left), (_, right)| left.total_cmp(right))
     } else {
-        medians.min_by(|(_, a), (_, b)| a.total_cmp(b))
+        medians.min_by(|(_, left), (_, right)| left.total_cmp(right))
     };
     best.map(|(peer, _)| peer)
 }

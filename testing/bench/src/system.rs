@@ -93,7 +93,7 @@ impl System {
         }
         let script = script
             .canonicalize()
-            .map_err(|e| format!("{}: {e}", script.display()))?;
+            .map_err(|error| format!("{}: {error}", script.display()))?;
         Ok(System::Peer {
             script,
             name: name.into(),
@@ -294,9 +294,9 @@ impl Running {
             .new_agent();
         let response = agent.get(format!("http://{http}/api/v1/{resource}")).call();
         let body = response
-            .and_then(|r| r.into_body().read_to_string())
-            .map_err(|e| format!("{http}: {e}"))?;
-        serde_json::from_str(&body).map_err(|e| format!("{resource}: {e}: {body}"))
+            .and_then(|response| response.into_body().read_to_string())
+            .map_err(|error| format!("{http}: {error}"))?;
+        serde_json::from_str(&body).map_err(|error| format!("{resource}: {error}: {body}"))
     }
 
     /// Sends a signal to its first process.
@@ -364,7 +364,7 @@ pub(crate) fn text(command: &mut Command) -> Result<String, String> {
         .stderr(Stdio::inherit())
         .stdin(Stdio::null())
         .output()
-        .map_err(|e| format!("{name}: {e}"))?;
+        .map_err(|error| format!("{name}: {error}"))?;
 
     if !output.status.success() {
         return Err(format!(

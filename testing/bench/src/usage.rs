@@ -43,7 +43,7 @@ impl Snapshot {
     /// Looks at every process.
     pub(crate) fn take() -> Result<Snapshot, String> {
         let mut processes = BTreeMap::new();
-        let entries = fs::read_dir("/proc").map_err(|e| format!("/proc: {e}"))?;
+        let entries = fs::read_dir("/proc").map_err(|error| format!("/proc: {error}"))?;
         for entry in entries.flatten() {
             // A process may have ended since it was listed.
             if let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>()
@@ -54,7 +54,8 @@ impl Snapshot {
             }
         }
 
-        let text = fs::read_to_string("/proc/stat").map_err(|e| format!("/proc/stat: {e}"))?;
+        let text =
+            fs::read_to_string("/proc/stat").map_err(|error| format!("/proc/stat: {error}"))?;
         Ok(Snapshot {
             processes,
             busy: busy(&text),
@@ -134,12 +135,12 @@ pub(crate) fn rss_mib(pids: &[u32]) -> f64 {
 
 /// Sums a line of the processes' status files.
 pub(crate) fn memory_mib(pids: &[u32], label: &str) -> f64 {
-    let one = |pid: &u32| {
+    let of_process = |pid: &u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix(label))?;
         line.split_whitespace().next()?.parse::<f64>().ok()
     };
-    pids.iter().filter_map(one).sum::<f64>() / 1024.0
+    pids.iter().filter_map(of_process).sum::<f64>() / 1024.0
 }
 
 /// System calls of a slice of time.
@@ -187,7 +188,7 @@ pub(crate) fn calls(pids: &[u32], time: Duration) -> Result<Option<Calls>, Strin
 }
 
 fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
-    let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let path = dir.path().join("calls");
     let mut strace = Command::new("strace");
     strace.args(["-c", "-f", "-q", "-o"]).arg(&path);
@@ -206,7 +207,7 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     let pid = child.id().to_string();
     // strace lets go and writes its table when it is interrupted.
     system::text(Command::new("kill").args(["-INT", &pid]))?;
-    child.wait().map_err(|e| e.to_string())?;
+    child.wait().map_err(|error| error.to_string())?;
     let table = fs::read_to_string(&path).unwrap_or_default();
     Ok(parse_strace(&table))
 }

@@ -79,7 +79,7 @@ impl Broker {
     pub fn amqp(&self) -> SocketAddr {
         self.facts["amqp"][0]
             .as_str()
-            .and_then(|a| a.parse().ok())
+            .and_then(|address| address.parse().ok())
             .expect("an address in the ready file")
     }
 
@@ -87,7 +87,7 @@ impl Broker {
     pub fn openwire(&self) -> SocketAddr {
         self.facts["openwire"][0]
             .as_str()
-            .and_then(|a| a.parse().ok())
+            .and_then(|address| address.parse().ok())
             .expect("an address in the ready file")
     }
 
@@ -95,7 +95,7 @@ impl Broker {
     pub fn http(&self) -> SocketAddr {
         self.facts["http"]
             .as_str()
-            .and_then(|a| a.parse().ok())
+            .and_then(|address| address.parse().ok())
             .expect("an address in the ready file")
     }
 
@@ -164,7 +164,7 @@ impl Broker {
             .unwrap_or_default();
         line.split_whitespace()
             .next()
-            .and_then(|n| n.parse().ok())
+            .and_then(|number| number.parse().ok())
             .expect("a running process reports its memory")
     }
 
@@ -202,7 +202,7 @@ impl Broker {
     /// Sends a request with a body, and returns the status and the body of the response.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         self.try_request(method, path, body)
-            .unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
+            .unwrap_or_else(|error| panic!("{error}\n{}", self.log_tail()))
     }
 
     /// Like [`Broker::request`], for a request that may terminate the broker.

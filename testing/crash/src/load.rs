@@ -257,7 +257,7 @@ pub(crate) fn receipt(delivery: &Delivery, life: u32) -> Result<Receipt, Broken>
 /// Returns a message's producer, number and delivery count.
 pub(crate) fn read(message: &[u8]) -> Result<(u32, u64, u32), String> {
     let view = MessageView::parse(message, &Limits::default())
-        .map_err(|e| format!("not a message: {e}"))?;
+        .map_err(|error| format!("not a message: {error}"))?;
     let data = view.body().find_map(|section| match section {
         packhorse_client_core::BodySection::Data(bytes) => Some(bytes),
         _ => None,

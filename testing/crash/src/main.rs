@@ -280,7 +280,8 @@ fn branches(
     println!("cargo xtask crash --{verb} {count} --seed {seed}");
     let dir = options.dir.join(format!("{verb}-{seed}"));
     let _ = std::fs::remove_dir_all(&dir);
-    std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
+    std::fs::create_dir_all(&dir)
+        .map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
 
     // A run panics if the broker has exited or does not respond. The panic message is already printed.
     let figures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&dir, count, seed)));
@@ -298,7 +299,7 @@ fn branches(
 
     if figures.is_clean() {
         std::fs::remove_dir_all(&dir)
-            .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
+            .map_err(|error| format!("cannot remove {}: {error}", dir.display()))?;
     } else {
         println!("log and data: {}", dir.display());
     }
@@ -456,7 +457,8 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
 
 /// Returns the paths of this program and of the broker, which is `PACKHORSE_BIN` or `packhorse` next to this program.
 fn programs() -> Result<[PathBuf; 2], String> {
-    let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
+    let program =
+        std::env::current_exe().map_err(|error| format!("where is this program? {error}"))?;
     let bin = packhorse_test_support::binary_path();
     Ok([program, bin])
 }
@@ -471,7 +473,8 @@ fn another_seed() -> u64 {
 }
 
 fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
-    let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
+    let program =
+        std::env::current_exe().map_err(|error| format!("where is this program? {error}"))?;
     let bin = options
         .bin
         .clone()
@@ -539,7 +542,7 @@ fn power(options: &Kills) -> Result<bool, String> {
     let verdict = kills(options, &mut cuts, "--power")?;
     println!("{cuts}");
     let blind = cuts.blind();
-    for why in blind.iter() {
+    if let Some(why) = &blind {
         println!("{why}");
     }
     Ok(verdict.is_clean() && blind.is_none())

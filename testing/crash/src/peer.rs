@@ -68,7 +68,7 @@ impl Peer {
     /// Connects without sending anything.
     pub fn connect(to: SocketAddr) -> Peer {
         let stream = TcpStream::connect(to)
-            .unwrap_or_else(|e| panic!("{to}: {e}: the broker does not listen"));
+            .unwrap_or_else(|error| panic!("{to}: {error}: the broker does not listen"));
         stream.set_read_timeout(Some(TIMEOUT)).expect("not zero");
         stream.set_write_timeout(Some(TIMEOUT)).expect("not zero");
         stream.set_nodelay(true).expect("a TCP socket");

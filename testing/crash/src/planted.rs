@@ -118,11 +118,11 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
         "\n{:<24}{:<16}{:<14}{:>7}  evidence",
         "planted fault", "invariants", "it took", ""
     );
-    for row in rows.iter() {
+    for row in &rows {
         println!("{row}");
     }
 
-    for line in skipped.iter() {
+    for line in &skipped {
         println!("{line}");
     }
 
@@ -139,9 +139,9 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
 /// Returns the planted faults that a broker binary lists.
 pub(crate) fn faults(broker: &Path) -> Result<Vec<String>, String> {
     let output = Command::new(broker).args(["version", "--json"]).output();
-    let output = output.map_err(|e| format!("{}: {e}", broker.display()))?;
+    let output = output.map_err(|error| format!("{}: {error}", broker.display()))?;
     let said: Value = serde_json::from_slice(&output.stdout)
-        .map_err(|e| format!("{}: `version --json` is no JSON: {e}", broker.display()))?;
+        .map_err(|error| format!("{}: `version --json` is no JSON: {error}", broker.display()))?;
 
     let mut faults = Vec::new();
     if let Some(names) = said["planted"].as_array() {
@@ -236,7 +236,7 @@ fn run_fault(
     let evidence = evidence_of(&verdict, &broken).to_owned();
     if good && !pattern.keep {
         fs::remove_dir_all(&campaign.dir)
-            .map_err(|e| format!("cannot remove {}: {e}", campaign.dir.display()))?;
+            .map_err(|error| format!("cannot remove {}: {error}", campaign.dir.display()))?;
     }
 
     Ok(Row {

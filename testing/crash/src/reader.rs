@@ -140,7 +140,7 @@ impl Reader {
 
 fn read(message: &[u8], delivery: u32) -> Result<Read, String> {
     let view = MessageView::parse(message, &Limits::default())
-        .map_err(|e| format!("not a message: {e}"))?;
+        .map_err(|error| format!("not a message: {error}"))?;
     let data = view.body().find_map(|section| match section {
         BodySection::Data(bytes) => Some(bytes),
         _ => None,

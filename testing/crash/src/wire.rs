@@ -86,7 +86,7 @@ impl Wire {
         let session = wire
             .client
             .begin(0)
-            .map_err(|e| Broken::Refused(e.to_string()))?;
+            .map_err(|error| Broken::Refused(error.to_string()))?;
         Ok((wire, session))
     }
 
@@ -185,7 +185,7 @@ impl Wire {
         let now_ms = self.now_ms();
         self.client
             .close(now_ms)
-            .map_err(|e| Broken::Refused(e.to_string()))?;
+            .map_err(|error| Broken::Refused(error.to_string()))?;
 
         let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {

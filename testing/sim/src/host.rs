@@ -94,7 +94,9 @@ impl Setup {
             kills_are_crashes: false,
             window: None,
             joins_at_us: 0,
-            queues: (0..draw.range(1, 4)).map(|n| format!("q{n}")).collect(),
+            queues: (0..draw.range(1, 4))
+                .map(|number| format!("q{number}"))
+                .collect(),
             node: NodeSetup::default(),
         }
     }
@@ -488,7 +490,7 @@ impl Host {
     /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.
     pub(crate) fn restore_flipped_bits(&mut self) -> bool {
         let flipped = std::mem::take(&mut self.flipped);
-        self.with_disk(|disk| flipped.into_iter().filter(|one| one.undo(disk)).count() > 0)
+        self.with_disk(|disk| flipped.into_iter().filter(|flip| flip.undo(disk)).count() > 0)
     }
 
     /// Arms a power loss at a random disk operation of the next start.

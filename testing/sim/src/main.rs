@@ -240,9 +240,12 @@ fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
 
 /// Prints the timeline of the message or history named by `about`, merged with the brokers' logs.
 fn print_timeline(verdict: &Verdict, about: &str) {
-    let message = about
-        .split_once('/')
-        .and_then(|(p, n)| Some(MessageId::new(p.parse().ok()?, n.parse().ok()?)));
+    let message = about.split_once('/').and_then(|(producer, sequence)| {
+        Some(MessageId::new(
+            producer.parse().ok()?,
+            sequence.parse().ok()?,
+        ))
+    });
     let mut lines = story(&verdict.files, message, about);
     lines.extend(
         verdict

@@ -881,11 +881,11 @@ impl World {
 
     /// Ends the faults of a stream if both ends have dropped it.
     fn end_stream_faults(&mut self, stream: usize) {
-        let one = self.net.get(stream);
-        if !(one.forgotten && one.left) {
+        let socket = self.net.get(stream);
+        if !(socket.forgotten && socket.left) {
             return;
         }
-        let host = one.host;
+        let host = socket.host;
         for name in self.stream_faults.remove(&stream).unwrap_or_default() {
             self.record_fault(&name, host, false);
         }

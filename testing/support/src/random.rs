@@ -15,7 +15,7 @@ impl Random {
         let seed = match std::env::var("PACKHORSE_CRASH_SEED") {
             Ok(text) => text
                 .parse()
-                .unwrap_or_else(|e| panic!("PACKHORSE_CRASH_SEED={text}: {e}")),
+                .unwrap_or_else(|error| panic!("PACKHORSE_CRASH_SEED={text}: {error}")),
             Err(_) => otherwise,
         };
         (Random::new(seed), seed)

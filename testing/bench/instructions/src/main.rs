@@ -143,7 +143,8 @@ fn compare(update: bool) -> Result<(), String> {
     }
 
     if update {
-        std::fs::write(&path, after.render()).map_err(|e| format!("{}: {e}", path.display()))?;
+        std::fs::write(&path, after.render())
+            .map_err(|error| format!("{}: {error}", path.display()))?;
         println!("written to {}", path.display());
         return Ok(());
     }
@@ -177,7 +178,7 @@ fn count(name: &str) -> Result<u64, String> {
 
 /// Instructions of the whole program with so many messages.
 fn total(name: &str, messages: u64) -> Result<u64, String> {
-    let me = std::env::current_exe().map_err(|e| e.to_string())?;
+    let me = std::env::current_exe().map_err(|error| error.to_string())?;
     let out = std::env::temp_dir().join(format!(
         "packhorse-instructions-{}-{name}",
         std::process::id()
@@ -188,7 +189,9 @@ fn total(name: &str, messages: u64) -> Result<u64, String> {
         .arg(format!("--callgrind-out-file={}", out.display()));
     valgrind.arg(me).args(["work", name, &messages.to_string()]);
 
-    let output = valgrind.output().map_err(|e| format!("valgrind: {e}"))?;
+    let output = valgrind
+        .output()
+        .map_err(|error| format!("valgrind: {error}"))?;
     let _ = std::fs::remove_file::<PathBuf>(out);
     let text = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
@@ -222,13 +225,13 @@ mod tests {
     #[test]
     fn every_work_is_done_and_has_its_baseline() {
         let baseline = Baseline::parse(include_str!("../baseline.txt")).unwrap();
-        for one in WORKS {
-            work(one.name, "320").unwrap();
+        for workload in WORKS {
+            work(workload.name, "320").unwrap();
             assert_ne!(
-                baseline.judge(one.name, 0, TOLERANCE_PERCENT),
+                baseline.judge(workload.name, 0, TOLERANCE_PERCENT),
                 Verdict::New,
                 "{}",
-                one.name
+                workload.name
             );
         }
         assert!(work("nothing", "1").is_err());

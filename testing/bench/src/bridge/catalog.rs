@@ -53,9 +53,10 @@ impl Node {
     fn define(&self, options: &Options, count: u64) -> Result<(), String> {
         let file = self.dir.path().join("definitions.toml");
         let tables: Vec<_> = (0..count)
-            .map(|n| format!("[[queue]]\nname = \"q{n}\"\nmax_deliveries = 3\n"))
+            .map(|number| format!("[[queue]]\nname = \"q{number}\"\nmax_deliveries = 3\n"))
             .collect();
-        std::fs::write(&file, tables.concat()).map_err(|e| format!("{}: {e}", file.display()))?;
+        std::fs::write(&file, tables.concat())
+            .map_err(|error| format!("{}: {error}", file.display()))?;
         options
             .cli(
                 &self.broker,
@@ -76,7 +77,7 @@ impl Node {
         let digest = |node: &Node| {
             node.broker
                 .get("cluster/catalog")
-                .map(|mut it| it["digest"].take())
+                .map(|mut catalog| catalog["digest"].take())
         };
 
         while digest(self)? != digest(source)? || self.count("status", "queues")? < queues {

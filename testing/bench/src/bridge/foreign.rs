@@ -143,11 +143,14 @@ fn transfer(
         ),
     )?;
 
-    let await_moved = |ours: &Running, n| {
-        await_depth(
-            ours,
-            |depth| if push { depth <= count - n } else { depth >= n },
-        )
+    let await_moved = |ours: &Running, moved| {
+        await_depth(ours, |depth| {
+            if push {
+                depth <= count - moved
+            } else {
+                depth >= moved
+            }
+        })
     };
     if faults {
         await_moved(&ours, count / 4)?;

@@ -98,7 +98,7 @@ impl Options {
         let dir = tempfile::Builder::new()
             .prefix("packhorse-bench")
             .tempdir_in(&self.dir);
-        dir.map_err(|e| format!("{}: {e}", self.dir.display()))
+        dir.map_err(|error| format!("{}: {error}", self.dir.display()))
     }
 
     fn ours(&self) -> System {
@@ -120,7 +120,7 @@ impl Options {
                 .args(words(line))
                 .args(["--json", "--url", url]),
         )?;
-        serde_json::from_str(&output).map_err(|e| format!("{line}: {e}"))
+        serde_json::from_str(&output).map_err(|error| format!("{line}: {error}"))
     }
 
     /// Sends `count` messages, spread over the addresses.
@@ -167,7 +167,7 @@ fn is_clean(violations: &Value, allowed: &[&str]) -> bool {
     violations.as_object().is_some_and(|kinds| {
         kinds
             .iter()
-            .all(|(kind, n)| n == 0 || allowed.contains(&&**kind))
+            .all(|(kind, count)| count == 0 || allowed.contains(&&**kind))
     })
 }
 

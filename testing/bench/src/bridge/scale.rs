@@ -37,7 +37,7 @@ fn measure(options: &Options, count: u64) -> Result<Cost, String> {
     let target = options.start_ours(dirs[1].path())?;
     let relay = Relay::to(&target.amqp, &Link::default());
     let pids = [source.pid, target.pid];
-    let queues: Vec<String> = (0..count).map(|n| format!("q{n}")).collect();
+    let queues: Vec<String> = (0..count).map(|number| format!("q{number}")).collect();
     let send = || {
         queues
             .chunks(QUEUES_AT_ONCE)

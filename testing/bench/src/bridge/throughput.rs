@@ -132,7 +132,9 @@ fn isolation(pair: &Pair<'_>) -> Result<(), String> {
 
 impl Pair<'_> {
     fn start(options: &Options, system: System) -> Result<Pair<'_>, String> {
-        let queues: Vec<String> = (0..QUEUES).map(|n| format!("bench-{n}")).collect();
+        let queues: Vec<String> = (0..QUEUES)
+            .map(|number| format!("bench-{number}"))
+            .collect();
         let dirs = [options.temporary()?, options.temporary()?];
         let mut settings = vec![
             ("ARTEMIS_QUEUES", queues.join(" ")),

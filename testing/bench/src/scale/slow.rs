@@ -331,7 +331,8 @@ fn amqp_subscription(name: &str, address: &str, browses: bool) -> Vec<u8> {
     };
 
     let numbers = |list: &mut ValueWriter<'_>, all: &[u32]| {
-        all.iter().for_each(|n| codec::put_uint(list.next(), *n))
+        all.iter()
+            .for_each(|number| codec::put_uint(list.next(), *number))
     };
     frame(0x10, &|open| codec::put_string(open.next(), name));
     frame(0x11, &|begin| {

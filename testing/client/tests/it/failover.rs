@@ -257,7 +257,7 @@ fn an_unconfirmed_send_is_stored_once_on_the_same_broker_and_flagged_on_another(
                     .browse(host, QUEUE)
                     .await?
                     .iter()
-                    .map(|m| (number(m), m.is_possible_duplicate())),
+                    .map(|message| (number(message), message.is_possible_duplicate())),
             );
             assert_eq!(
                 stored,

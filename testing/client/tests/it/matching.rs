@@ -45,7 +45,7 @@ fn priority_exclusivity_and_groups_each_keep_messages_with_one_consumer() {
             let producer = session.producer(QUEUE).await?;
             let send = async |range| {
                 producer
-                    .send_all(numbered(range).map(|m| m.with_group_id(group)))
+                    .send_all(numbered(range).map(|message| message.with_group_id(group)))
                     .await
             };
 

@@ -93,7 +93,7 @@ fn rollback_and_recover_restore_the_credit_at_prefetch_5_1_and_0() {
         world.fill(0..10).await?;
         for (window, mode) in [5, 1, 0]
             .into_iter()
-            .flat_map(|n| [(n, AckMode::Transacted), (n, AckMode::Client)])
+            .flat_map(|prefetch| [(prefetch, AckMode::Transacted), (prefetch, AckMode::Client)])
         {
             let session = world.session(mode).await?;
             let consumer = session.consumer_with(QUEUE, prefetch(window)).await?;

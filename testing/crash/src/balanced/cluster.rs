@@ -116,9 +116,12 @@ impl Cluster {
     }
 
     fn describe(&self) -> String {
-        let clients: String = self
-            .clients
-            .with(|clients| clients.people().map(|one| one.state() + "\n").collect());
+        let clients: String = self.clients.with(|clients| {
+            clients
+                .people()
+                .map(|person| person.state() + "\n")
+                .collect()
+        });
         clients + &self.nodes.iter().map(Node::describe).collect::<String>()
     }
 

@@ -81,21 +81,21 @@ impl Owners {
 
     pub(super) fn check(&self, figures: &mut Figures) {
         let tenures = self.0.lock().unwrap();
-        for (index, one) in tenures.iter().enumerate() {
-            let counter = match one.claim {
+        for (index, tenure) in tenures.iter().enumerate() {
+            let counter = match tenure.claim {
                 Claim::ExclusiveQueue => "owners of a queue",
                 Claim::ClientId => "owners of a client id",
             };
             figures.count(counter, 1);
 
             let overlaps = |other: &&Tenure| {
-                other.claim == one.claim
-                    && other.from_ms < one.until_ms
-                    && one.from_ms < other.until_ms
+                other.claim == tenure.claim
+                    && other.from_ms < tenure.until_ms
+                    && tenure.from_ms < other.until_ms
             };
             if let Some(other) = tenures[..index].iter().find(overlaps) {
                 figures.found.push(format!(
-                    "owner: {one:?} overlaps one on node {} from {} ms",
+                    "owner: {tenure:?} overlaps one on node {} from {} ms",
                     other.node, other.from_ms
                 ));
             }

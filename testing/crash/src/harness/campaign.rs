@@ -284,7 +284,7 @@ impl Campaign {
 
             if !self.keep {
                 fs::remove_dir_all(&folder)
-                    .map_err(|e| format!("cannot remove {}: {e}", folder.display()))?;
+                    .map_err(|error| format!("cannot remove {}: {error}", folder.display()))?;
             }
             seed += 1;
         }
@@ -292,7 +292,7 @@ impl Campaign {
         if verdict.is_clean() {
             verdict.broken = coverage_gaps(&verdict, self.kills);
             verdict.evidence = verdict.broken.first().cloned();
-            for broken in verdict.broken.iter() {
+            for broken in &verdict.broken {
                 println!("  {broken}");
             }
         }
@@ -307,10 +307,11 @@ impl Campaign {
         let dir = self.folder(seed);
         if dir.exists() {
             fs::remove_dir_all(&dir)
-                .map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
+                .map_err(|error| format!("cannot remove {}: {error}", dir.display()))?;
         }
 
-        fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
+        fs::create_dir_all(&dir)
+            .map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
         let clients = match &self.foreign {
             Some(words) if is_foreign(seed) => Clients::Foreign(words.clone()),
             _ => Clients::Ours,
@@ -359,7 +360,7 @@ impl Campaign {
             }
         }
 
-        for broken in verdict.broken.iter() {
+        for broken in &verdict.broken {
             println!("  {broken}");
         }
 
@@ -555,9 +556,9 @@ mod tests {
             packhorse_history::check_files(none, &packhorse_history::Options::default()).unwrap();
         let kills = kills
             .iter()
-            .map(|&n| InFlight {
-                unconfirmed: n,
-                unacknowledged: n,
+            .map(|&count| InFlight {
+                unconfirmed: count,
+                unacknowledged: count,
                 ..InFlight::default()
             })
             .collect();

@@ -54,7 +54,7 @@ impl Canary {
         let writer =
             HistoryWriter::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
         let path = dir.join("canary");
-        let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let file = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
 
         let stop = Arc::new(AtomicBool::new(false));
         let processes = Arc::default();
@@ -139,7 +139,7 @@ impl Watcher {
 
         while !self.stop.load(Ordering::Relaxed) {
             let begin = now_ns();
-            flush(&self.file).map_err(|e| format!("{}: {e}", self.path.display()))?;
+            flush(&self.file).map_err(|error| format!("{}: {error}", self.path.display()))?;
             pause(SLEEP);
             let end = now_ns();
             if end - last_check <= STALL_NS {

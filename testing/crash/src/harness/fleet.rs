@@ -59,7 +59,8 @@ impl Fleet {
     ) -> Result<Fleet, String> {
         let flow = setup.flow();
         let history = setup.dir.join("history");
-        let board = Board::make(&flow, CLIENTS).map_err(|e| format!("{}: {e}", flow.display()))?;
+        let board =
+            Board::make(&flow, CLIENTS).map_err(|error| format!("{}: {error}", flow.display()))?;
         let mut fleet = Fleet {
             clients: Vec::new(),
             board,
@@ -69,7 +70,8 @@ impl Fleet {
             let (kind, nth) = Plan::kind(number);
             let name = format!("{}-{number}", kind.name());
             let log = setup.dir.join(format!("{name}.log"));
-            let stderr = File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
+            let stderr =
+                File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
 
             let mut command = plan.client(number);
             command
@@ -105,7 +107,7 @@ impl Fleet {
     fn add(&mut self, name: String, log: PathBuf, command: &mut Command) -> Result<(), String> {
         let child = command
             .spawn()
-            .map_err(|e| format!("cannot run a client: {e}"))?;
+            .map_err(|error| format!("cannot run a client: {error}"))?;
         self.clients.push(ClientProcess { name, child, log });
         Ok(())
     }
@@ -113,7 +115,7 @@ impl Fleet {
     fn progress(&self) -> Result<Vec<Progress>, String> {
         self.board
             .read()
-            .map_err(|e| format!("cannot read the clients' figures: {e}"))
+            .map_err(|error| format!("cannot read the clients' figures: {error}"))
     }
 
     /// Returns the sums of the clients' counters, or an error if a client has exited.
@@ -123,21 +125,21 @@ impl Fleet {
         let producers = &progress[..PRODUCERS];
         let consumers = &progress[CONSUMING];
         Ok(Sums {
-            confirmed: producers.iter().map(|one| one.done).sum(),
-            unconfirmed: producers.iter().map(|one| one.open).sum(),
-            acknowledged: consumers.iter().map(|one| one.done).sum(),
-            unacknowledged: consumers.iter().map(|one| one.open).sum(),
-            in_doubt: progress[MANAGING].iter().map(|one| one.open).sum(),
+            confirmed: producers.iter().map(|client| client.done).sum(),
+            unconfirmed: producers.iter().map(|client| client.open).sum(),
+            acknowledged: consumers.iter().map(|client| client.done).sum(),
+            unacknowledged: consumers.iter().map(|client| client.open).sum(),
+            in_doubt: progress[MANAGING].iter().map(|client| client.open).sum(),
         })
     }
 
     fn all_alive(&mut self, which: Range<usize>) -> Result<(), String> {
-        for one in &mut self.clients[which] {
-            if let Ok(Some(status)) = one.child.try_wait() {
+        for client in &mut self.clients[which] {
+            if let Ok(Some(status)) = client.child.try_wait() {
                 return Err(format!(
                     "{} ended ({status}): {}",
-                    one.name,
-                    log_tail(&one.log)
+                    client.name,
+                    log_tail(&client.log)
                 ));
             }
         }
@@ -160,8 +162,8 @@ impl Fleet {
     }
 
     fn send_order(&mut self, which: Range<usize>, order: Order) -> Result<(), String> {
-        for one in &mut self.clients[which] {
-            let stdin = one
+        for client in &mut self.clients[which] {
+            let stdin = client
                 .child
                 .stdin
                 .as_mut()
@@ -169,8 +171,12 @@ impl Fleet {
             let written = stdin
                 .write_all(format!("{}\n", order.word()).as_bytes())
                 .and_then(|()| stdin.flush());
-            written.map_err(|e| {
-                format!("{} takes no orders: {e}: {}", one.name, log_tail(&one.log))
+            written.map_err(|error| {
+                format!(
+                    "{} takes no orders: {error}: {}",
+                    client.name,
+                    log_tail(&client.log)
+                )
             })?;
         }
         Ok(())
@@ -197,7 +203,7 @@ impl Fleet {
             let progress = self.progress()?;
             let late = progress[CONSUMING]
                 .iter()
-                .position(|one| one.stage != Stage::Held);
+                .position(|client| client.stage != Stage::Held);
             let Some(late) = late else { return Ok(()) };
             if Instant::now() > until {
                 let name = &self.clients[PRODUCERS + late].name;
@@ -226,7 +232,7 @@ impl Fleet {
         let until = Instant::now() + timeout;
         let ended = self.clients[which]
             .iter_mut()
-            .map(|one| one.wait_ended(until));
+            .map(|client| client.wait_ended(until));
         let found: Vec<String> = ended.filter_map(Result::err).collect();
         if found.is_empty() {
             Ok(())
@@ -258,16 +264,16 @@ impl ClientProcess {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for one in &mut self.clients {
-            let _ = one.child.kill();
-            let _ = one.child.wait();
+        for client in &mut self.clients {
+            let _ = client.child.kill();
+            let _ = client.child.wait();
         }
     }
 }
 
 /// Returns the history files in a directory, sorted by name.
 pub(super) fn histories(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let entries = std::fs::read_dir(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    let entries = std::fs::read_dir(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries
         .filter_map(Result::ok)
         .map(|entry| entry.path())

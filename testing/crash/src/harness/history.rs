@@ -18,15 +18,15 @@ impl HistoryWriter {
     /// run.
     pub(super) fn begin(path: &Path, process: &str, run: u64) -> Result<HistoryWriter, String> {
         let file = File::create(path)
-            .map_err(|e| format!("cannot write the history {}: {e}", path.display()))?;
+            .map_err(|error| format!("cannot write the history {}: {error}", path.display()))?;
         JsonlWriter::new(file, &header(process, run))
             .map(|writer| HistoryWriter { writer })
-            .map_err(|e| lost(&e))
+            .map_err(|error| lost(&error))
     }
 
     /// Buffers an event with the given time.
     pub(super) fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), String> {
-        self.writer.put(at_ns, event).map_err(|e| lost(&e))
+        self.writer.put(at_ns, event).map_err(|error| lost(&error))
     }
 
     /// Records an event with the current time, and flushes.
@@ -37,7 +37,7 @@ impl HistoryWriter {
 
     /// Writes the buffered events to the file.
     pub(super) fn flush(&mut self) -> Result<(), String> {
-        self.writer.flush().map_err(|e| lost(&e))
+        self.writer.flush().map_err(|error| lost(&error))
     }
 }
 

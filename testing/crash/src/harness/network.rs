@@ -76,7 +76,7 @@ pub(super) struct Network {
 impl Network {
     /// Starts the proxy with one port per client, each forwarding to that client's listener. Injects no faults yet.
     pub(super) fn open(listeners: &[SocketAddr]) -> Result<Network, String> {
-        let proxy = Proxy::start_each(listeners).map_err(|e| format!("no proxy: {e}"))?;
+        let proxy = Proxy::start_each(listeners).map_err(|error| format!("no proxy: {error}"))?;
         Ok(Network {
             proxy: Arc::new(proxy),
             stop: Arc::default(),
@@ -100,8 +100,8 @@ impl Network {
         flow: &Path,
     ) -> Result<(), String> {
         let writer = HistoryWriter::begin(&dir.join("network.jsonl"), "network", run)?;
-        let board =
-            Board::open(flow, names.len()).map_err(|e| format!("{}: {e}", flow.display()))?;
+        let board = Board::open(flow, names.len())
+            .map_err(|error| format!("{}: {error}", flow.display()))?;
         let proxy = Arc::clone(&self.proxy);
         let stop = Arc::clone(&self.stop);
         let injector = Injector {
@@ -222,7 +222,7 @@ impl Injector {
             let progress = self
                 .board
                 .read()
-                .map_err(|e| format!("cannot read the clients' figures: {e}"))?;
+                .map_err(|error| format!("cannot read the clients' figures: {error}"))?;
             let working: Vec<usize> = (0..progress.len())
                 .filter(|client| progress[*client].open > 0)
                 .collect();

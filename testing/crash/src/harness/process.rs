@@ -57,7 +57,7 @@ impl Death for KillNine {
             .kill()
             .and_then(|()| broker.wait())
             .map(|_| ())
-            .map_err(|e| format!("cannot kill the broker: {e}"))
+            .map_err(|error| format!("cannot kill the broker: {error}"))
     }
 }
 

@@ -61,7 +61,7 @@ impl Verdict {
     /// The file cannot be written.
     pub fn write_report(&self, path: &Path) -> Result<(), String> {
         std::fs::write(path, format!("{:#}\n", self.report()))
-            .map_err(|e| format!("{}: {e}", path.display()))
+            .map_err(|error| format!("{}: {error}", path.display()))
     }
 }
 

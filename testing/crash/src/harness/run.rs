@@ -91,10 +91,12 @@ impl Outcome {
 
     /// Returns the violated invariants, each with its number of violations.
     pub fn violated(&self) -> Vec<(Invariant, u64)> {
-        let all = Invariant::ALL.iter().map(|&one| {
+        let all = Invariant::ALL.iter().map(|&invariant| {
             (
-                one,
-                self.report.as_ref().map_or(0, |report| report.count(one)),
+                invariant,
+                self.report
+                    .as_ref()
+                    .map_or(0, |report| report.count(invariant)),
             )
         });
         all.filter(|(_, count)| *count > 0).collect()
@@ -143,7 +145,7 @@ type Broken = String;
 pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outcome, String> {
     let begin = Instant::now();
     let dir = setup.dir.join("history");
-    fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     configure_broker(plan, &mut setup)?;
 
     let writer = HistoryWriter::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
@@ -202,7 +204,7 @@ fn configure_broker(plan: &Plan, setup: &mut Setup) -> Result<(), String> {
         ""
     };
     fs::write(&config, format!("address = [{ADDRESSES}{retention}]"))
-        .map_err(|e| format!("{}: {e}", config.display()))?;
+        .map_err(|error| format!("{}: {error}", config.display()))?;
 
     let variable = ("PACKHORSE_CONFIG".into(), config.display().to_string());
     setup.environment.push(variable);
@@ -276,7 +278,7 @@ pub(super) fn judge(
 
     let sources = sources
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| format!("cannot read a history: {e}"))?;
+        .map_err(|error| format!("cannot read a history: {error}"))?;
     match check_files(sources, options) {
         Ok(report) => outcome.report = Some(report),
         Err(error) => outcome

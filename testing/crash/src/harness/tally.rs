@@ -318,10 +318,10 @@ impl Tally {
         };
         for path in files {
             let name = path.display().to_string();
-            let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;
+            let file = File::open(path).map_err(|error| format!("{name}: {error}"))?;
             tally
                 .add(name, BufReader::with_capacity(1 << 16, file), kills)
-                .map_err(|e| e.to_string())?;
+                .map_err(|error| error.to_string())?;
         }
         Ok(tally)
     }

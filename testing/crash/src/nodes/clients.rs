@@ -127,7 +127,13 @@ pub fn judge_unordered<'p>(
     producers: impl IntoIterator<Item = &'p Producer>,
     mut received: Vec<Receipt>,
 ) -> Vec<String> {
-    received
-        .sort_unstable_by_key(|one| (one.producer, one.number, one.deliveries, one.acknowledged));
+    received.sort_unstable_by_key(|receipt| {
+        (
+            receipt.producer,
+            receipt.number,
+            receipt.deliveries,
+            receipt.acknowledged,
+        )
+    });
     judge(producers, received)
 }

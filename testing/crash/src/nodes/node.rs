@@ -208,7 +208,7 @@ impl Node {
         let to = format!("{login}{}", self.broker().http());
         let path = format!("/api/v1/{resource}");
         crate::http::request(to, "GET", &path, "")
-            .unwrap_or_else(|e| panic!("{e}\n{}", self.broker().log_tail()))
+            .unwrap_or_else(|error| panic!("{error}\n{}", self.broker().log_tail()))
     }
 
     /// Returns a counter of a queue, or 0 if the queue does not exist.

@@ -58,12 +58,12 @@ impl Run {
         let Run { layer, dir, .. } = self;
         if !clean {
             copy(layer.path(), &dir.join("medium"))
-                .map_err(|e| format!("cannot copy what the medium has: {e}"))?;
+                .map_err(|error| format!("cannot copy what the medium has: {error}"))?;
         }
         let traffic = layer.traffic();
         let at = layer.path().to_owned();
         drop(layer);
-        fs::remove_dir(&at).map_err(|e| format!("cannot remove {}: {e}", at.display()))?;
+        fs::remove_dir(&at).map_err(|error| format!("cannot remove {}: {error}", at.display()))?;
         Ok(traffic)
     }
 }
@@ -142,14 +142,14 @@ impl Death for PowerCut {
 
         broker
             .kill()
-            .map_err(|e| format!("cannot kill the broker: {e}"))?;
+            .map_err(|error| format!("cannot kill the broker: {error}"))?;
         // Threads that are blocked in a request can exit only once the cut has aborted it.
         self.cuts += layer.cut(random);
         self.chosen += u64::from(came);
         broker
             .wait()
             .map(|_| ())
-            .map_err(|e| format!("cannot wait for the broker: {e}"))
+            .map_err(|error| format!("cannot wait for the broker: {error}"))
     }
 
     fn end_run(&mut self, clean: bool) -> Result<(), String> {

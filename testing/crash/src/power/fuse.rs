@@ -45,14 +45,15 @@ impl Mount {
             .read(true)
             .write(true)
             .open("/dev/fuse")
-            .map_err(|e| format!("/dev/fuse: {e}"))?;
+            .map_err(|error| format!("/dev/fuse: {error}"))?;
         let data = format!(
             "fd={},rootmode=40000,user_id=0,group_id=0",
             device.as_raw_fd()
         );
         let data = CString::new(data).expect("without a zero byte");
-        let failed =
-            |e: io::Error| format!("no file system can be mounted on {}: {e}", at.display());
+        let failed = |error: io::Error| {
+            format!("no file system can be mounted on {}: {error}", at.display())
+        };
         mount(
             "packhorse-power",
             at,
@@ -60,7 +61,7 @@ impl Mount {
             MountFlags::NOSUID | MountFlags::NODEV,
             Some(data.as_c_str()),
         )
-        .map_err(|e| failed(e.into()))?;
+        .map_err(|error| failed(error.into()))?;
         shared.lock().mounted = true;
 
         let mut mounted = Mount {

@@ -171,7 +171,7 @@ impl Layer {
             changed: Condvar::new(),
             options,
         });
-        std::fs::create_dir_all(at).map_err(|e| format!("{}: {e}", at.display()))?;
+        std::fs::create_dir_all(at).map_err(|error| format!("{}: {error}", at.display()))?;
 
         let mount = Some(Mount::new(at, &shared)?);
         Ok(Layer {
@@ -246,7 +246,7 @@ impl Layer {
         let mut state = self.shared.lock();
 
         // Resolve the names first, because a file whose name is lost disappears with its contents.
-        let names = state.tree.cut(|n| drawn.below(n));
+        let names = state.tree.cut(|bound| drawn.below(bound));
         for content in state.tree.files_mut() {
             drawn.effects.overlaps += u64::from(content.overlaps());
             content.cut(&mut drawn);

@@ -239,7 +239,7 @@ impl Tree {
         let chosen = self
             .pending
             .iter()
-            .map(|change| change.names().any(|(f, _)| f == folder))
+            .map(|change| change.names().any(|(parent, _)| parent == folder))
             .collect();
         self.make_durable(chosen);
         self.sweep();
@@ -258,11 +258,11 @@ impl Tree {
         let mut chosen = vec![false; all];
         for folder in folders {
             let of: Vec<usize> = (0..all)
-                .filter(|i| self.pending[*i].folder == folder)
+                .filter(|index| self.pending[*index].folder == folder)
                 .collect();
             let kept = below(of.len());
-            for i in of.iter().take(kept) {
-                chosen[*i] = true;
+            for index in of.iter().take(kept) {
+                chosen[*index] = true;
             }
         }
 
@@ -299,7 +299,7 @@ impl Tree {
     fn make_durable(&mut self, mut chosen: Vec<bool>) {
         for later in (0..chosen.len())
             .rev()
-            .filter(|i| chosen[*i])
+            .filter(|index| chosen[*index])
             .collect::<Vec<_>>()
         {
             self.choose_needed(later, &mut chosen);

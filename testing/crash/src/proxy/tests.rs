@@ -68,7 +68,7 @@ fn take(from: &mut TcpStream, count: usize) -> Vec<u8> {
 
 fn hears_nothing(end: &mut TcpStream) {
     end.set_read_timeout(Some(SILENCE)).unwrap();
-    let heard = end.read(&mut [0; 10]).map_err(|e| e.kind());
+    let heard = end.read(&mut [0; 10]).map_err(|error| error.kind());
     assert!(
         matches!(heard, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut)),
         "{heard:?}"
@@ -77,7 +77,7 @@ fn hears_nothing(end: &mut TcpStream) {
 }
 
 fn is_reset(end: &mut TcpStream) {
-    let heard = end.read(&mut [0; 10]).map_err(|e| e.kind());
+    let heard = end.read(&mut [0; 10]).map_err(|error| error.kind());
     assert_eq!(heard, Err(ErrorKind::ConnectionReset));
 }
 

@@ -153,7 +153,7 @@ impl Bench {
     /// Connects a client with a link to the coordinator.
     pub fn client(&self, name: &str) -> Manager {
         Manager::open(self.broker().amqp(), name)
-            .unwrap_or_else(|e| panic!("{e:?}\n{}", self.broker().log_tail()))
+            .unwrap_or_else(|error| panic!("{error:?}\n{}", self.broker().log_tail()))
     }
 
     /// Asserts that no branch is in doubt.

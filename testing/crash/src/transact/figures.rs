@@ -72,7 +72,7 @@ impl Figures {
             "found": self.found.iter().take(3).collect::<Vec<_>>(),
         });
         std::fs::write(path, format!("{report:#}\n"))
-            .map_err(|e| format!("{}: {e}", path.display()))
+            .map_err(|error| format!("{}: {error}", path.display()))
     }
 }
 

@@ -669,13 +669,13 @@ impl Manager {
 
     /// Accepts messages, and waits until the broker confirms that as durable.
     pub fn accept_all(&mut self, got: &[Got]) -> Result<(), Broken> {
-        for one in got {
-            self.inbox.settled.remove(&one.delivery);
-            self.accept(None, one)?;
+        for message in got {
+            self.inbox.settled.remove(&message.delivery);
+            self.accept(None, message)?;
         }
         let all = |manager: &mut Manager| {
             got.iter()
-                .all(|one| manager.inbox.settled.contains(&one.delivery))
+                .all(|message| manager.inbox.settled.contains(&message.delivery))
         };
         self.until("the answer to acknowledgements", all)
     }

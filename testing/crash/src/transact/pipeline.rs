@@ -32,7 +32,7 @@ struct Log(PathBuf);
 
 impl Log {
     fn put(&self, branch: &str, number: u64, commit: bool) -> Result<(), String> {
-        let wrong = |e: std::io::Error| format!("{}: {e}", self.0.display());
+        let wrong = |error: std::io::Error| format!("{}: {error}", self.0.display());
         let mut file = File::options()
             .create(true)
             .append(true)
@@ -46,7 +46,7 @@ impl Log {
     fn read(&self) -> Result<BTreeMap<String, (u64, bool)>, String> {
         let text = match fs::read_to_string(&self.0) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-            read => read.map_err(|e| format!("{}: {e}", self.0.display()))?,
+            read => read.map_err(|error| format!("{}: {error}", self.0.display()))?,
         };
 
         let parse = |line: &str| {

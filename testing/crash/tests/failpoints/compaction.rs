@@ -28,8 +28,8 @@ fn killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         let sending = produce(&broker, sender);
         let trickling = produce(&broker, trickle);
         let consuming = consume(&broker, consumer);
-        broker.until("compaction empties a segment", |b| {
-            b.status()["compaction"]["segments"].as_u64() > Some(0)
+        broker.until("compaction empties a segment", |broker| {
+            broker.status()["compaction"]["segments"].as_u64() > Some(0)
         });
 
         // Crash only on the third pass, so that the response to this request is sent first.

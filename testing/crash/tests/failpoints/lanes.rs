@@ -104,8 +104,8 @@ fn a_local_consumer_gets_only_what_was_never_sent() {
     scene
         .b
         .until("an arrival", || scene.b.count(QUEUE, "depth") > 0);
-    scene.a.broker().until("the pause", |a| {
-        counter(a, "lane.src.after_send", "waiting") == 1
+    scene.a.broker().until("the pause", |broker| {
+        counter(broker, "lane.src.after_send", "waiting") == 1
     });
     scene.a.kill();
     scene.b.isolate();

@@ -59,10 +59,11 @@ fn ask(broker: &Broker, method: &str, name: &str, action: &str) -> Value {
 /// Returns the counter `what` of a failpoint.
 fn counter(broker: &Broker, name: &str, what: &str) -> u64 {
     let all = ask(broker, "GET", "", "");
-    let one = all
+    let found = all
         .as_array()
         .and_then(|all| all.iter().find(|point| point["name"] == name));
-    one.and_then(|point| point[what].as_u64())
+    found
+        .and_then(|point| point[what].as_u64())
         .expect("a point of the table")
 }
 

@@ -401,12 +401,12 @@ fn sums(broker: &Broker, half: &str) -> [u64; 4] {
 /// Sends and receives the messages that the branch will acknowledge, so that they cause no further writes.
 fn taken(manager: &mut Manager) -> Vec<Got> {
     let queues = (0..HALF).map(|nth| queue_of("out", nth));
-    let one = |queue: String| {
+    let send_and_take = |queue: String| {
         assert_eq!(manager.send(None, &queue, 100).unwrap(), Answer::Accepted);
         let link = manager.receiver(&queue, 1).unwrap();
         manager.receive(link, 1).unwrap()[0]
     };
-    queues.map(one).collect()
+    queues.map(send_and_take).collect()
 }
 
 /// Runs a branch over all fifty queues through its commit. Some bodies are so large that they are written ahead of the
@@ -446,8 +446,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     let mut nothing = 0;
 
     // Crash before each write in turn (each is synced), until the branch commits without reaching the crash point.
-    for n in 1.. {
-        let branch = format!("fifty-{n}");
+    for write in 1.. {
+        let branch = format!("fifty-{write}");
         let mut manager = bench.client("application");
         let taken = taken(&mut manager);
         let point = if bench.has_database() {
@@ -455,7 +455,7 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         } else {
             "/disk.write"
         };
-        ask(bench.broker(), "PUT", point, &format!("crash@{n}"));
+        ask(bench.broker(), "PUT", point, &format!("crash@{write}"));
 
         let over = match commit_over_fifty_queues(&mut manager, &mut bench.ledger, &branch, &taken)
         {

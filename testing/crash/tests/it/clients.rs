@@ -26,7 +26,7 @@ fn filled(dir: &std::path::Path, limit: u32, messages: usize) -> Broker {
 }
 
 fn numbers(read: &[Read]) -> Vec<u64> {
-    read.iter().map(|one| one.number).collect()
+    read.iter().map(|message| message.number).collect()
 }
 
 fn only_dead_letter(broker: &Broker, number: u64) {
@@ -55,8 +55,8 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
             "never seen, never redelivered"
         );
 
-        for one in came[1..].iter().rev() {
-            reader.decide(one, Verdict::Release).expect("ours");
+        for message in came[1..].iter().rev() {
+            reader.decide(message, Verdict::Release).expect("ours");
         }
 
         reader

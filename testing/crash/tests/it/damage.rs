@@ -26,7 +26,7 @@ fn filled(dir: &Path) -> Segments {
 }
 
 fn numbers(read: &[Read]) -> Vec<u64> {
-    read.iter().map(|one| one.number).collect()
+    read.iter().map(|message| message.number).collect()
 }
 
 /// Fault scenario FS-63.
@@ -48,8 +48,8 @@ fn a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
                 .collect::<Vec<_>>()
         );
 
-        for one in came.iter() {
-            reader.decide(one, Verdict::Accept).expect("ours");
+        for message in came.iter() {
+            reader.decide(message, Verdict::Accept).expect("ours");
         }
 
         reader.answered().expect("the broker answers");

@@ -107,7 +107,7 @@ impl Death for Amnesia {
 
     fn kill(&mut self, broker: &mut std::process::Child) -> Result<(), String> {
         KillNine.kill(broker)?;
-        std::fs::remove_dir_all(&self.0).map_err(|e| e.to_string())
+        std::fs::remove_dir_all(&self.0).map_err(|error| error.to_string())
     }
 }
 

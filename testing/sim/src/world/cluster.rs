@@ -98,7 +98,7 @@ impl Director {
             .take_if(|replacement| replacement.advance(world));
         if let Some(Partition { links, .. }) = director
             .partition
-            .take_if(|one| one.until_us <= world.now_us)
+            .take_if(|partition| partition.until_us <= world.now_us)
         {
             set_links(world, &links, false);
         }
@@ -269,7 +269,7 @@ impl Director {
         if let Some(role) = world
             .director
             .as_mut()
-            .map(|one| one.rule.final_visitor(&mut one.draw))
+            .map(|director| director.rule.final_visitor(&mut director.draw))
         {
             world.join(0, role, world.now_us + 1_000);
         }

@@ -78,11 +78,11 @@ impl World {
     fn close_streams(&mut self, host: usize, power: bool) {
         let generation = self.hosts[host].starts;
         for stream in 0..self.net.count() {
-            let one = self.net.get_mut(stream);
-            if one.host != host || one.generation != generation || one.forgotten {
+            let socket = self.net.get_mut(stream);
+            if socket.host != host || socket.generation != generation || socket.forgotten {
                 continue;
             }
-            one.awaits_reset = power;
+            socket.awaits_reset = power;
             if !power {
                 let at = self.net.end(self.now_us, stream, Way::ToClient);
                 self.arm_net(at, stream, Way::ToClient);
@@ -117,8 +117,8 @@ impl World {
 
         // The machine has power again, and resets the connections that it had before.
         for stream in 0..self.net.count() {
-            let one = self.net.get_mut(stream);
-            if one.host == host && std::mem::take(&mut one.awaits_reset) {
+            let socket = self.net.get_mut(stream);
+            if socket.host == host && std::mem::take(&mut socket.awaits_reset) {
                 let at = self.net.end(self.now_us, stream, Way::ToClient);
                 self.arm_net(at, stream, Way::ToClient);
             }

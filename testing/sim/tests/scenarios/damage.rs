@@ -25,7 +25,7 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
             ..Shape::default()
         };
         script.send_shaped(sender, shape);
-        script.until("the broker ends", |s| !s.machine().is_armed());
+        script.until("the broker ends", |script| !script.machine().is_armed());
 
         // Simulate a bad sector or a torn write.
         let hit = if script.draw(0, 1) == 0 {
@@ -35,7 +35,7 @@ fn a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
         };
         assert!(hit, "there is a block above {durable}");
 
-        script.until("the broker runs", |s| s.machine().is_running());
+        script.until("the broker runs", |script| script.machine().is_running());
         assert_eq!(script.confirmed(sender).len(), 20);
         let all = script.drain(Q);
         assert!(all.iter().all(|got| got.whole));
@@ -56,7 +56,9 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         let starts = script.machine().starts();
         assert!(script.flip_header());
 
-        script.until("a start is refused", |s| s.machine().starts() > starts);
+        script.until("a start is refused", |script| {
+            script.machine().starts() > starts
+        });
         assert!(
             !script.machine().is_running(),
             "it does not run on a log that has a hole"
@@ -73,7 +75,7 @@ fn a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         );
 
         // The simulated operator restores the file.
-        script.until("the broker runs", |s| s.machine().is_running());
+        script.until("the broker runs", |script| script.machine().is_running());
         let all = script.drain(Q);
         assert_eq!(numbers(&all), (0..30).collect::<Vec<_>>());
     });

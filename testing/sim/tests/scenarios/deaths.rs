@@ -495,7 +495,9 @@ fn one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
                 script.wait(1_000);
             }
 
-            script.until("the broker runs again", |s| s.machine().is_running());
+            script.until("the broker runs again", |script| {
+                script.machine().is_running()
+            });
             let confirmed = script.confirmed(sender);
             assert_eq!(script.exits(), [70], "{verb:?} {effect:?}");
 

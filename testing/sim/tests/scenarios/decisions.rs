@@ -179,7 +179,7 @@ fn losing_either_joined_connection_rolls_back_the_work_of_both() {
             script.send_in(&joined, sender, 1);
             script.rest();
             script.cut(clients[at]);
-            script.until("it leaves", |s| !s.is_there(clients[at]));
+            script.until("it leaves", |script| !script.is_there(clients[at]));
             script.rest();
 
             let left = controls[1 - at];
@@ -412,7 +412,7 @@ fn commit_over_fifty_queues(
         .collect();
     let deliveries: Vec<u32> = receivers
         .iter()
-        .map(|r| script.receive(*r, 0, 1)[0].delivery)
+        .map(|receiver| script.receive(*receiver, 0, 1)[0].delivery)
         .collect();
     script.rest();
 
@@ -469,10 +469,10 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         let seed = 4_500 + number as u64;
         let mut script = Script::new(seed, 1 + (seed % 2) as u16, &all);
         // Crash at each write in turn, until the branch commits without reaching the crash point.
-        for n in 1.. {
+        for write in 1.. {
             send_one_to_each(&mut script, &outs);
             let x = script.branch();
-            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end)
+            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, write, end)
                 && script.machine().is_armed();
             if over {
                 script.machine().disarm();
@@ -489,17 +489,17 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
 
             if listed.contains(&x) {
                 in_doubt += 1;
-                assert_eq!(adds, [0, ALL + 2, 0, 0], "{end:?} {n}: it is in doubt");
-                assert_eq!(removes, [0, 0, ALL, ALL], "{end:?} {n}: it is in doubt");
+                assert_eq!(adds, [0, ALL + 2, 0, 0], "{end:?} {write}: it is in doubt");
+                assert_eq!(removes, [0, 0, ALL, ALL], "{end:?} {write}: it is in doubt");
                 assert_eq!(script.coordinator(manager).commit(&x), Some(0));
             } else if matches!(heard, Some(Heard::Deciding(_) | Heard::Decided(_))) {
                 committed += 1;
                 assert_eq!(
                     adds,
                     [ALL + 2, 0, 0, ALL + 2],
-                    "{end:?} {n}: it is committed"
+                    "{end:?} {write}: it is committed"
                 );
-                assert_eq!(removes, [0; 4], "{end:?} {n}: it is committed");
+                assert_eq!(removes, [0; 4], "{end:?} {write}: it is committed");
                 assert_eq!(
                     script.coordinator(manager).commit(&x),
                     Some(0),
@@ -507,8 +507,8 @@ fn a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
                 );
             } else {
                 nothing += 1;
-                assert_eq!(adds, [0; 4], "{end:?} {n}: it never was");
-                assert_eq!(removes, [ALL, 0, 0, ALL], "{end:?} {n}: it never was");
+                assert_eq!(adds, [0; 4], "{end:?} {write}: it never was");
+                assert_eq!(removes, [ALL, 0, 0, ALL], "{end:?} {write}: it never was");
             }
 
             script.close(manager.client());
@@ -563,10 +563,10 @@ fn a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
 
         for death in 0..=DEATHS {
             let manager = script.manager();
-            for x in script.coordinator(manager).recover() {
-                let commit = log.get(&x).is_some_and(|(_, commit)| *commit);
+            for branch in script.coordinator(manager).recover() {
+                let commit = log.get(&branch).is_some_and(|(_, commit)| *commit);
                 rolled_back += u64::from(!commit);
-                assert_eq!(script.coordinator(manager).decide(&x, commit), Some(0));
+                assert_eq!(script.coordinator(manager).decide(&branch, commit), Some(0));
             }
 
             if death == DEATHS {

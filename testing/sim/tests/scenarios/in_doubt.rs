@@ -67,8 +67,8 @@ pub(crate) fn worked(script: &mut Script) -> Fixture {
     let n = script.number_of(sender);
     let x = script.branch();
     let tx = script.coordinator(app).begin(&x);
-    for one in &got {
-        script.accept_in(&tx, receiver, one.delivery);
+    for message in &got {
+        script.accept_in(&tx, receiver, message.delivery);
     }
 
     script.send_in(&tx, sender, 2);
@@ -212,7 +212,7 @@ fn prepared_for_longer_than_any_timeout() {
 #[test]
 fn killed_before_the_prepare_is_durable() {
     for (number, (point, death)) in crash_points()
-        .filter(|(p, d)| is_kept(*p, *d) == Some(false))
+        .filter(|(point, death)| is_kept(*point, *death) == Some(false))
         .enumerate()
     {
         worlds(2_600 + number as u64, 1, |script| {
@@ -252,7 +252,7 @@ fn killed_before_the_prepare_is_durable() {
 fn killed_when_the_prepare_is_durable_but_unanswered() {
     let mut either = [0; 2];
     for (number, (point, death)) in crash_points()
-        .filter(|(p, d)| is_kept(*p, *d) != Some(false))
+        .filter(|(point, death)| is_kept(*point, *death) != Some(false))
         .enumerate()
     {
         let listed = std::cell::Cell::new(0);
@@ -346,7 +346,8 @@ fn decided(
 /// Fault scenario FS-28.
 #[test]
 fn killed_before_the_decision_is_durable() {
-    let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false));
+    let crash_points =
+        crash_points().filter(|(point, death)| is_kept(*point, *death) == Some(false));
     for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
             worlds(2_800 + 2 * number as u64 + u64::from(commit), 1, |script| {
@@ -366,7 +367,8 @@ fn killed_before_the_decision_is_durable() {
 #[test]
 fn killed_when_the_decision_is_durable_and_not_applied() {
     let mut either = [0; 2];
-    let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) != Some(false));
+    let crash_points =
+        crash_points().filter(|(point, death)| is_kept(*point, *death) != Some(false));
     for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
             let there = std::cell::Cell::new(0);
@@ -446,7 +448,7 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
 
             let fixture = worked(script);
             end(script, fixture.app);
-            script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
+            script.until("it is rolled back", |script| script.counts(Q)[0] == 4);
             let manager = assert_recovers(script, &[]);
             assert_eq!(
                 script.coordinator(manager).prepare(&fixture.x),
@@ -524,7 +526,9 @@ fn killed_again_and_again_while_recovering() {
                     [When::Before, When::During, When::After][(n % 3) as usize],
                     death,
                 );
-                script.until("a start is tried", |s| s.machine().starts() > starts);
+                script.until("a start is tried", |script| {
+                    script.machine().starts() > starts
+                });
                 if script.machine().is_running() {
                     script.machine().disarm();
                     script.kill(death);
@@ -533,7 +537,7 @@ fn killed_again_and_again_while_recovering() {
                 }
             }
 
-            script.until("the broker runs", |s| s.machine().is_running());
+            script.until("the broker runs", |script| script.machine().is_running());
             assert_eq!(script.counts(Q), [2, 2, 2, 4]);
             let manager = assert_recovers(script, &[&fixture.x]);
             assert_eq!(fixture.browse(script), ["m2", "m3"]);
@@ -591,8 +595,8 @@ fn two_branches_interleaved_on_a_queue() {
         let got = script.receive(receiver, 0, 4);
         let branches = [script.branch(), script.branch()];
         let txs = [0, 1].map(|at| script.coordinator(controls[at]).begin(&branches[at]));
-        for (at, one) in got.iter().enumerate() {
-            script.accept_in(&txs[at % 2], receiver, one.delivery);
+        for (at, message) in got.iter().enumerate() {
+            script.accept_in(&txs[at % 2], receiver, message.delivery);
         }
 
         for at in 0..2 {

@@ -76,8 +76,8 @@ fn numbers(got: &[Got]) -> Vec<u64> {
 
 /// Settles these deliveries in order.
 fn decide(script: &mut Script, receiver: Receiver, got: &[Got], verdict: Verdict<'static>) {
-    for one in got {
-        script.decide(receiver, one.delivery, verdict);
+    for message in got {
+        script.decide(receiver, message.delivery, verdict);
     }
 }
 
@@ -95,15 +95,17 @@ fn filled(script: &mut Script, queue: &str, count: u64) {
 /// Waits until any armed termination has happened and a new broker process is running.
 fn restarted(script: &mut Script) {
     let starts = script.machine().starts();
-    script.until("the broker ends, and starts again", |s| {
-        !s.machine().is_armed() && s.machine().starts() > starts && s.machine().is_running()
+    script.until("the broker ends, and starts again", |script| {
+        !script.machine().is_armed()
+            && script.machine().starts() > starts
+            && script.machine().is_running()
     });
 }
 
 /// Waits until no termination is pending and the broker runs. Unlike `restarted`, it accepts a restart that is
 /// complete.
 fn await_running(script: &mut Script) {
-    script.until("the broker starts again", |s| {
-        !s.machine().is_armed() && s.machine().is_running()
+    script.until("the broker starts again", |script| {
+        !script.machine().is_armed() && script.machine().is_running()
     });
 }

@@ -71,8 +71,12 @@ fn three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
 
             let before: usize = seen.iter().sum();
             let out = 100.min(3 * (33 + round) as usize);
-            script.until("all are out", |s| {
-                receivers.iter().map(|r| s.got(*r).len()).sum::<usize>() >= before + out
+            script.until("all are out", |script| {
+                receivers
+                    .iter()
+                    .map(|receiver| script.got(*receiver).len())
+                    .sum::<usize>()
+                    >= before + out
             });
             script.rest();
             for receiver in receivers {
@@ -178,8 +182,10 @@ fn returned_messages_are_ordered_by_priority_and_then_by_sequence() {
 
         // Each consumer gets both priorities. They leave in the same turn, one by a detach and one by a close.
         let receivers = clients.map(|who| script.consumer(who, Q, 17));
-        script.until("both have theirs", |s| {
-            receivers.iter().all(|r| s.got(*r).len() == 17)
+        script.until("both have theirs", |script| {
+            receivers
+                .iter()
+                .all(|receiver| script.got(*receiver).len() == 17)
         });
         script.rest();
 
@@ -235,9 +241,11 @@ fn a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
 
         // Cut again. Of the messages that were held twice, only the oldest reaches the delivery limit.
         script.cut(clients[1]);
-        script.until("it leaves", |s| !s.is_there(clients[1]));
-        script.until("the oldest goes", |s| {
-            s.queue("DLQ").is_some_and(|dlq| dlq.counters.ready == 1)
+        script.until("it leaves", |script| !script.is_there(clients[1]));
+        script.until("the oldest goes", |script| {
+            script
+                .queue("DLQ")
+                .is_some_and(|dlq| dlq.counters.ready == 1)
         });
 
         let left = script.drain(Q);

@@ -2,7 +2,7 @@
 
 use crate::{FAILED, Q, decide, filled, numbers, worlds};
 use packhorse_client_core::Verdict;
-use packhorse_sim::{Got, Shape};
+use packhorse_sim::{Got, Receiver, Script, Sender, Shape};
 use std::collections::BTreeSet;
 
 /// Fault scenario FS-50.
@@ -66,7 +66,7 @@ fn acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight(
         script.rest();
         let seen: Vec<u64> = receivers
             .iter()
-            .flat_map(|r| numbers(script.got(*r)))
+            .flat_map(|receiver| numbers(script.got(*receiver)))
             .collect();
         assert_eq!(seen.len() as u64, sent, "each came once");
 
@@ -118,7 +118,7 @@ fn a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
             let us = script.draw(0, 3_000);
             script.wait(us);
             script.close(who);
-            script.until("the client leaves", |s| !s.is_there(who));
+            script.until("the client leaves", |script| !script.is_there(who));
             script.rest();
 
             let counters = script.queue(Q).expect("it is there").counters;
@@ -361,7 +361,7 @@ fn late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives(
         let rest = script.got(again).to_vec();
         decide(script, again, &rest, Verdict::Release);
         script.close(late);
-        script.until("it leaves", |s| !s.is_there(late));
+        script.until("it leaves", |script| !script.is_there(late));
         assert_eq!(numbers(&script.drain(Q)), [1, 2, 3, 4, 5]);
     });
 }

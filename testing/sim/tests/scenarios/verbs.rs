@@ -365,7 +365,7 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
     match case {
         "lost" => {
             script.close(who);
-            script.until("it leaves", |s| !s.is_there(who));
+            script.until("it leaves", |script| !script.is_there(who));
             script.rest();
         }
         "h-committed" | "h-rolled-back" => {
@@ -376,7 +376,7 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
         }
         "h-mixed" => {
             script.close(who);
-            script.until("it leaves", |s| !s.is_there(who));
+            script.until("it leaves", |script| !script.is_there(who));
             assert_eq!(script.delete("gone", true), Ok(0));
             let manager = script.manager();
             assert_eq!(
@@ -612,7 +612,7 @@ fn a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
             );
 
             end(script, fixture.app);
-            script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
+            script.until("it is rolled back", |script| script.counts(Q)[0] == 4);
             let other = script.manager();
             assert_eq!(
                 script.coordinator(other).prepare(&fixture.x),

@@ -220,7 +220,7 @@ impl Work {
                 restarted(script);
             }
         }
-        script.until("the manager is gone", |s| !s.is_there(client));
+        script.until("the manager is gone", |script| !script.is_there(client));
     }
 
     /// Resolves the branch from the manager's log over a new connection. Returns whether the branch committed.

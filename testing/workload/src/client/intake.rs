@@ -458,8 +458,8 @@ impl In {
         let Some(at) = self.held.iter().position(|held| held.delivery == delivery) else {
             return Ok(());
         };
-        let one = self.held.remove(at).expect("it was just found");
-        self.settle_delivery(one, verdict, conn, around)?;
+        let unsettled = self.held.remove(at).expect("it was just found");
+        self.settle_delivery(unsettled, verdict, conn, around)?;
         self.record_prefetch(conn, around);
         Ok(())
     }

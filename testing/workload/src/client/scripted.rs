@@ -474,7 +474,7 @@ impl Scripted {
     /// Returns whether all commands have run and no send, settlement or request awaits a response.
     pub fn is_answered(&self) -> bool {
         self.orders.is_empty()
-            && self.senders.iter().all(|o| o.unconfirmed() == 0)
+            && self.senders.iter().all(|out| out.unconfirmed() == 0)
             && self.receivers.iter().all(In::is_answered)
             && self.desks.iter().all(Desk::is_answered)
     }

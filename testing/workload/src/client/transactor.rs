@@ -126,8 +126,8 @@ impl Transactor {
             (State::Declaring, Said::Refused(_)) => {}
             (State::Committing(_), Said::Done) => {
                 around.put(&Event::CommitOk { tx });
-                for one in &self.returned {
-                    one.on_committed(around);
+                for returned in &self.returned {
+                    returned.on_committed(around);
                 }
             }
             (State::RollingBack, Said::Done) => around.put(&Event::RollbackOk { tx }),

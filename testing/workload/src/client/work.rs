@@ -115,8 +115,8 @@ impl Work {
 
     /// Leaves the current branch, which any connection may then complete at any time.
     pub(super) fn leave_branch(&mut self, around: &mut Around<'_>) {
-        for one in self.take_returned().iter() {
-            one.on_commit_possible(around);
+        for returned in self.take_returned().iter() {
+            returned.on_commit_possible(around);
         }
         self.set_transaction(None);
     }

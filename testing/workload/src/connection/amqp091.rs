@@ -136,7 +136,7 @@ impl Amqp091 {
     fn consumer(&mut self, link: u64, channel: u16) -> Option<&mut Consumer> {
         self.consumers
             .get_mut(&link)
-            .filter(|it| it.channel == channel && !it.is_closing)
+            .filter(|consumer| consumer.channel == channel && !consumer.is_closing)
     }
 
     fn on_frame(&mut self, channel: u16, frame: &Frame<'_>) -> Result<(), String> {
@@ -565,7 +565,7 @@ impl Connection for Amqp091 {
         if self
             .consumers
             .values()
-            .all(|it| it.is_closing || it.channel != channel)
+            .all(|consumer| consumer.is_closing || consumer.channel != channel)
         {
             let method = Method::ChannelClose {
                 code: 200,

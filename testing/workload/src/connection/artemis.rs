@@ -192,20 +192,20 @@ impl Core {
     fn consumer(&mut self, link: u64) -> Result<(i64, &mut Consumer), Lost> {
         self.consumers
             .iter_mut()
-            .find(|(_, it)| it.link == link)
-            .map(|(id, it)| (*id, it))
+            .find(|(_, consumer)| consumer.link == link)
+            .map(|(id, consumer)| (*id, consumer))
             .ok_or_else(|| unknown_link(link))
     }
 
     /// Returns `used` bytes of credit, and asks for the next message if the prefetch allows one.
     fn ask(&mut self, id: i64, used: usize) {
-        let Some(it) = self.consumers.get_mut(&id) else {
+        let Some(consumer) = self.consumers.get_mut(&id) else {
             return;
         };
 
-        let asks = it.unacknowledged.len() < it.prefetch as usize
-            && !std::mem::replace(&mut it.is_asking, true);
-        let channel = it.channel;
+        let asks = consumer.unacknowledged.len() < consumer.prefetch as usize
+            && !std::mem::replace(&mut consumer.is_asking, true);
+        let channel = consumer.channel;
         let bytes = used as i32 + i32::from(asks);
 
         if bytes > 0 {
@@ -541,7 +541,7 @@ impl Connection for Core {
         let consumer = self
             .consumers
             .values()
-            .find(|it| it.link == link && it.channel != PRE_ACKNOWLEDGED)?;
+            .find(|consumer| consumer.link == link && consumer.channel != PRE_ACKNOWLEDGED)?;
         Some(
             consumer
                 .prefetch
@@ -565,18 +565,18 @@ impl Connection for Core {
         verdict: Verdict<'_>,
         tx: Option<&[u8]>,
     ) -> Result<(), Lost> {
-        let (consumer, it) = self.consumer(link)?;
+        let (consumer, state) = self.consumer(link)?;
         assert!(
-            verdict == Verdict::Accept && tx.is_some() == (it.channel == TRANSACTED),
+            verdict == Verdict::Accept && tx.is_some() == (state.channel == TRANSACTED),
             "Core has no {verdict:?} in {tx:?}"
         );
 
-        let id = it
+        let id = state
             .unacknowledged
             .remove(&delivery)
             .ok_or("the delivery is already settled")?;
-        let channel = it.channel;
-        let responds = it.confirms && tx.is_none();
+        let channel = state.channel;
+        let responds = state.confirms && tx.is_none();
         let packet = Packet::AcknowledgeOne {
             consumer,
             id,

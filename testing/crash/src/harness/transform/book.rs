@@ -32,7 +32,7 @@ pub(super) struct Book {
 impl Book {
     /// Replays what earlier processes wrote, and opens the file for appending.
     pub(super) fn open(path: &Path) -> Result<Book, String> {
-        let wrong = |e: std::io::Error| format!("{}: {e}", path.display());
+        let wrong = |error: std::io::Error| format!("{}: {error}", path.display());
         let text = if path.exists() {
             std::fs::read_to_string(path).map_err(wrong)?
         } else {
@@ -88,7 +88,7 @@ impl Book {
     fn put(&mut self, line: &str) -> Result<(), String> {
         self.file
             .write_all(line.as_bytes())
-            .map_err(|e| format!("cannot write a book: {e}"))
+            .map_err(|error| format!("cannot write a book: {error}"))
     }
 
     /// Logs a commit that is about to be requested, and returns its number.

@@ -78,7 +78,7 @@ struct Run<'a> {
 /// exits unexpectedly.
 pub fn run(plan: &Plan) -> Result<Figures, String> {
     let history = plan.dir.join("history");
-    fs::create_dir_all(&history).map_err(|e| format!("{}: {e}", history.display()))?;
+    fs::create_dir_all(&history).map_err(|error| format!("{}: {error}", history.display()))?;
     let [amqp, openwire, stomp, http] = Setup::free_ports(plan.seed)?;
     let setup = Setup {
         bin: plan.bin.clone(),
@@ -139,7 +139,7 @@ impl Run<'_> {
         let name = format!("{role:?}-{number}").to_lowercase();
         let log = self.plan.dir.join(format!("{name}.log"));
         let stderr = File::options().create(true).append(true).open(&log);
-        let stderr = stderr.map_err(|e| format!("{}: {e}", log.display()))?;
+        let stderr = stderr.map_err(|error| format!("{}: {error}", log.display()))?;
         let history = self
             .plan
             .dir
@@ -166,7 +166,7 @@ impl Run<'_> {
 
         let child = command
             .spawn()
-            .map_err(|e| format!("cannot run a worker: {e}"))?;
+            .map_err(|error| format!("cannot run a worker: {error}"))?;
         Ok(Worker {
             role,
             number,
@@ -246,7 +246,7 @@ impl Run<'_> {
         let status = self.workers[0]
             .child
             .try_wait()
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| error.to_string())?;
         Ok(status.is_some_and(|status| status.success()))
     }
 
@@ -285,7 +285,7 @@ impl Run<'_> {
         child
             .kill()
             .and_then(|()| child.wait())
-            .map_err(|e| format!("cannot kill a worker: {e}"))?;
+            .map_err(|error| format!("cannot kill a worker: {error}"))?;
         self.figures.fault("a client killed");
         self.workers[which] = self.spawn(role, number, life)?;
         Ok(())
@@ -337,7 +337,7 @@ impl Run<'_> {
             let written = stdin
                 .write_all(order.as_bytes())
                 .and_then(|()| stdin.flush());
-            written.map_err(|e| format!("a worker takes no orders: {e}"))?;
+            written.map_err(|error| format!("a worker takes no orders: {error}"))?;
         }
 
         let until = Instant::now() + TIMEOUT;
@@ -432,11 +432,12 @@ impl Run<'_> {
         let mut sources = Vec::new();
         for path in &files {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let file = File::open(path).map_err(|e| format!("cannot read a history: {e}"))?;
+            let file =
+                File::open(path).map_err(|error| format!("cannot read a history: {error}"))?;
             sources.push((name.into_owned(), BufReader::with_capacity(1 << 16, file)));
         }
         let report: Report = check_files(sources, &checker_options()?)
-            .map_err(|e| format!("not to be judged: {e}"))?;
+            .map_err(|error| format!("not to be judged: {error}"))?;
         for violation in report.violations().iter().take(10) {
             self.figures.found.push(violation.to_string());
         }
@@ -463,7 +464,7 @@ impl Run<'_> {
     /// Counts the outcomes of the transactions in one history.
     fn tally(&mut self, path: &std::path::Path) -> Result<(), String> {
         let name = path.display().to_string();
-        let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;
+        let file = File::open(path).map_err(|error| format!("{name}: {error}"))?;
         let describe = |error: packhorse_history::HistoryError| error.to_string();
 
         let mut committed = 0;

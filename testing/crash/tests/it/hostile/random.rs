@@ -6,11 +6,11 @@ use packhorse_crash::{OPEN, Peer, Random, mutate};
 pub(crate) fn damaged_sessions(run: &Run) {
     const CASES: u64 = 10_000;
     let (_, seed) = Random::from_environment(0x5eed_0001);
-    let one: Option<u64> = std::env::var("PACKHORSE_CRASH_CASE")
+    let only_case: Option<u64> = std::env::var("PACKHORSE_CRASH_CASE")
         .ok()
         .map(|text| text.parse().unwrap());
 
-    for case in one.map_or(0..CASES, |case| case..case + 1) {
+    for case in only_case.map_or(0..CASES, |case| case..case + 1) {
         let mut random = Random::new(seed ^ case.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let bytes = mutate::damaged(&mut random);
         let replay = format!(

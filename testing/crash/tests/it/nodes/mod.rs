@@ -15,8 +15,11 @@ const NONE: [&str; 0] = [];
 /// Starts two unconnected brokers with different numbers of shards.
 fn pair() -> (TempDir, Node, Node) {
     let dir = tempfile::tempdir().unwrap();
-    let [a, b] = [("a", "2"), ("b", "3")]
-        .map(|(name, n)| Node::new(dir.path(), name).with(&["--shards", n]).started());
+    let [a, b] = [("a", "2"), ("b", "3")].map(|(name, shards)| {
+        Node::new(dir.path(), name)
+            .with(&["--shards", shards])
+            .started()
+    });
     (dir, a, b)
 }
 

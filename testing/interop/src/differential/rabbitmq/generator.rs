@@ -311,7 +311,7 @@ impl Generator {
             .topology
             .exchanges
             .iter()
-            .any(|it| it.declaration["type"] == "headers");
+            .any(|exchange| exchange.declaration["type"] == "headers");
         if self.chance(if routes_by_headers { 85 } else { 10 }) {
             properties["headers"] = headers(&mut self.rng);
         }

@@ -163,7 +163,7 @@ fn definitions(world: &mut World, host: usize) -> Option<Definitions> {
     all.extend(
         subscriptions
             .into_iter()
-            .map(|one| (one.queue, format!("{:?}", one.definition))),
+            .map(|subscription| (subscription.queue, format!("{:?}", subscription.definition))),
     );
 
     let catalog = query(world, host, Command::Network(NetworkCommand::Catalog))?;

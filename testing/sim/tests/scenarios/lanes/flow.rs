@@ -112,7 +112,7 @@ fn a_full_queue_does_not_block_the_bridge() {
 
 /// Calls `scenario` with a seed and a hundred queue names, for each kind of message and each window.
 fn for_each_setting(mut scenario: impl FnMut(u64, &[&str], (bool, bool), u32)) {
-    let names: Vec<String> = (0..100).map(|n| format!("net.{n}")).collect();
+    let names: Vec<String> = (0..100).map(|number| format!("net.{number}")).collect();
     let queues: Vec<&str> = names.iter().map(String::as_str).collect();
     let settings = KINDS
         .into_iter()

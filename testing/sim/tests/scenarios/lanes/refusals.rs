@@ -6,8 +6,8 @@ use packhorse_sim::Death;
 
 /// Returns `count` message shapes: 20 kB where `is_big` is true, and 100 bytes otherwise.
 fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape> {
-    (0..count).map(move |n| Shape {
-        size: if is_big(n) { 20_000 } else { 100 },
+    (0..count).map(move |number| Shape {
+        size: if is_big(number) { 20_000 } else { 100 },
         ..Shape::default()
     })
 }
@@ -17,7 +17,7 @@ fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape
 fn a_busy_target_gets_every_message_in_order_without_a_reconnect() {
     run_on_demand(1, |script| {
         let sender = producer(script.at(A), Q);
-        send_all(script, sender, mixed(300, |n| n % 5 == 4));
+        send_all(script, sender, mixed(300, |number| number % 5 == 4));
         // B sizes its credit by the small messages, so the big ones find the queue full.
         limit(
             script.at(B),
@@ -48,10 +48,13 @@ fn a_message_that_the_target_never_takes_stays_and_delays_no_other() {
     nodes[B].max_message_bytes = 10_000;
     run(2, &nodes, |script| {
         let sender = producer(script, Q);
-        send_all(script, sender, mixed(300, |n| n == 7));
+        send_all(script, sender, mixed(300, |number| number == 7));
         let began_us = script.now_us();
         let (_, receiver) = consumer(script.at(B), Q, 400);
-        assert_fresh(&accept(script, receiver, 299), (0..300).filter(|n| *n != 7));
+        assert_fresh(
+            &accept(script, receiver, 299),
+            (0..300).filter(|number| *number != 7),
+        );
         assert!(script.now_us() - began_us < 200 * MS);
         await_counts(script.at(A), Q, (1, 0));
         assert_eq!(outgoing_lane(script, Q).unwrap().state, LinkState::Up);
@@ -67,7 +70,7 @@ fn a_static_bridge_dead_letters_a_message_that_is_too_large() {
     run(73, &nodes, |script| {
         let (sender, _, receiver) = open_lane(script, 10);
         let began_us = script.now_us();
-        send_all(script, sender, mixed(6, |n| n == 4));
+        send_all(script, sender, mixed(6, |number| number == 4));
         assert_fresh(&accept(script, receiver, 6), [0, 1, 2, 3, 4, 6]);
         assert!(script.now_us() - began_us < 100 * MS);
 

@@ -35,7 +35,7 @@ fn a_ring_gives_each_topic_subscriber_every_message_once() {
 fn a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_removed() {
     for (nodes, order) in [cluster(2), vec![node([on_demand(B, 8)]), node([])]]
         .iter()
-        .flat_map(|n| [(n, [A, B]), (n, [B, A])])
+        .flat_map(|nodes| [(nodes, [A, B]), (nodes, [B, A])])
     {
         run(84, nodes, |script| {
             let (subscription, who) = script.at(B).subscribe(true);

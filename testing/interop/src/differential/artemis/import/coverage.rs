@@ -136,5 +136,5 @@ fn is_multicast(model: Model<'_>, queue: &str) -> bool {
     let address = model.address(model.address_of_queue(queue));
     items(&address["multicast"])
         .iter()
-        .any(|one| one["name"] == queue)
+        .any(|subscription| subscription["name"] == queue)
 }

@@ -71,8 +71,12 @@ pub(super) struct Report<'a> {
 impl<'a> Report<'a> {
     /// Returns whether a line on this `install` step contains the phrase.
     fn says(&self, step: &Json, phrase: &str) -> bool {
-        let mut installation = self.model.steps.iter().filter(|one| one["do"] == "install");
-        let Some(index) = installation.position(|one| one == step) else {
+        let mut installation = self
+            .model
+            .steps
+            .iter()
+            .filter(|other| other["do"] == "install");
+        let Some(index) = installation.position(|other| other == step) else {
             return false;
         };
 

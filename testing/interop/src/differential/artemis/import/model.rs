@@ -43,7 +43,9 @@ pub(super) fn items(value: &Json) -> &[Json] {
 
 /// Returns the colors that a queue or a divert accepts.
 pub(super) fn colors_of(filtered: &Json) -> &'static [Option<&'static str>] {
-    let filter = FILTERS.iter().find(|one| filtered["filter"] == one.text);
+    let filter = FILTERS
+        .iter()
+        .find(|filter| filtered["filter"] == filter.text);
     filter.map_or(&COLORS, |filter| filter.colors)
 }
 
