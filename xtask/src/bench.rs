@@ -56,10 +56,10 @@ const CLUSTER: [&[&str]; 2] = [
     &["B2-1k"],
 ];
 
-/// What a person asked for.
+/// The parsed command line.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
-    /// What is built and started.
+    /// The program to build and start.
     program: &'static str,
     profile: String,
     arguments: Vec<String>,
@@ -123,7 +123,7 @@ impl Wanted {
     }
 }
 
-/// Builds and starts what the arguments ask for.
+/// Builds and starts the benchmark that the arguments select.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if let [kind, options @ ..] = arguments
         && kind == "cluster"

@@ -131,7 +131,7 @@ fn changed_packages(
         .collect())
 }
 
-/// The packages whose tests a change of `file` selects. Of nested packages, the innermost owns the file.
+/// Returns the packages whose tests a change of `file` selects. Of nested packages, the innermost owns the file.
 fn affected(metadata: &Metadata, file: &str) -> Vec<String> {
     if SHARED.contains(&file) {
         return metadata

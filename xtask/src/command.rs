@@ -1,6 +1,6 @@
-//! Command lines: taking them apart, starting a program and keeping what it prints: in a log file while it runs, on the screen when it fails.
+//! Parses arguments and runs programs. A program's output goes to a log file, and to the screen if it fails.
 //!
-//! Must not do: decide what a failure means. That is the caller's.
+//! The caller decides what a failure means.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -10,7 +10,7 @@ use std::process::Command;
 /// Most lines of a failed program's output that are printed; the log has all of them.
 const SHOWN_LINES: usize = 400;
 
-/// What a program left behind.
+/// The result of a program that has ended.
 #[derive(Debug)]
 pub(crate) struct Finished {
     /// Whether it ended with 0.
@@ -19,12 +19,12 @@ pub(crate) struct Finished {
     pub(crate) status: String,
     /// Standard output and standard error as they came.
     pub(crate) output: String,
-    /// Where the output is kept.
+    /// The file with its output.
     pub(crate) log: PathBuf,
 }
 
 impl Finished {
-    /// The last lines of the output, with a hint at the rest.
+    /// Returns the last lines of the output, with a pointer to the rest.
     pub(crate) fn tail(&self) -> String {
         let lines: Vec<&str> = self.output.lines().collect();
         let hidden = lines.len().saturating_sub(SHOWN_LINES);
@@ -39,7 +39,7 @@ impl Finished {
         text
     }
 
-    /// `Err` with the output unless the program ended with 0.
+    /// Returns an error with the output unless the program exited with 0.
     pub(crate) fn succeeded(self) -> Result<Finished, String> {
         if self.ok {
             Ok(self)
@@ -49,13 +49,13 @@ impl Finished {
     }
 }
 
-/// The cargo that started this program, or the one in the path.
+/// Returns a command for the cargo that started this program, or else the one in the path.
 pub(crate) fn cargo(root: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     in_workspace(cargo, root)
 }
 
-/// A command for cargo, or for a program that starts cargo.
+/// Returns a command for cargo, or for a program that starts cargo.
 pub(crate) fn in_workspace(program: impl AsRef<OsStr>, root: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root);
@@ -83,7 +83,7 @@ pub(crate) fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 
-/// A command for `program` at low CPU priority, or at normal priority if `nice` is not installed.
+/// Returns a command for `program` at low CPU priority, or at normal priority if `nice` is not installed.
 pub(crate) fn low_priority(program: &Path) -> Command {
     if !is_installed("nice") {
         return Command::new(program);

@@ -1,6 +1,6 @@
 //! `cargo xtask crash`: builds the broker and the kill harness and starts the one against the other.
 //!
-//! Must not do: judge. `packhorse-crash` does, and says what its verbs take.
+//! `packhorse-crash` judges the runs, and documents the options of its verbs.
 
 use crate::steps::Outcome;
 use crate::{command, durability, workspace};
@@ -49,32 +49,32 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
 
 /// The harness's verb for kill -9.
 pub(crate) const KILLS: &str = "kills";
-/// And for power cuts.
+/// The verb for power cuts.
 pub(crate) const POWER: &str = "power";
-/// And for flushes that fail.
+/// The verb for failing flushes.
 pub(crate) const FLUSHES: &str = "flushes";
-/// And for deaths at each step of a branch.
+/// The verb for crashes at each step of an XA branch.
 const XA: &str = "xa";
-/// And for a pipeline of branches.
+/// The verb for a pipeline of XA branches.
 const PIPELINE: &str = "pipeline";
-/// And for messages that are sent on in transactions.
+/// The verb for workers that consume, transform and produce in transactions.
 const TRANSFORM: &str = "transform";
-/// And for the client library's transacted pipeline.
+/// The verb for the client library's transacted pipeline.
 const FAILOVER: &str = "failover";
-/// And for transactions of a GiB.
+/// The verb for transactions of a GiB.
 const GIANT: &str = "giant";
-/// And for faults on purpose.
+/// The verb for planted faults.
 pub(crate) const PLANTED: &str = "planted";
-/// Kills of a run, if the harness is not told otherwise.
+/// The harness's default number of kills per run.
 pub(crate) const PER_RUN: u32 = 5;
 /// The harness's flag for faults of the network.
 pub(crate) const FAULTS: &str = "--faults";
 
-/// What a person asked for.
+/// The parsed command line.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
     profile: String,
-    /// What it is called where it is recorded; `None`: it is not.
+    /// The name under which the result is recorded, if it is.
     record: Option<String>,
     /// The harness's command line.
     arguments: Vec<String>,
@@ -192,7 +192,7 @@ fn conditions(arguments: &[String]) -> &'static str {
     }
 }
 
-/// Builds and starts what the arguments ask for.
+/// Builds and starts the campaign that the arguments select.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let wanted = Wanted::parse(arguments)?;
     let root = workspace::root();
@@ -233,12 +233,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     durability::watch(kind, &report, &mut harness)
 }
 
-/// Where programs with planted faults are, so that nobody takes them for the ordinary ones.
+/// Returns a separate target folder for programs with planted faults, so that they are never mistaken for ordinary
+/// ones.
 pub(crate) fn planted_target(target: &Path) -> PathBuf {
     target.join("planted")
 }
 
-/// Cargo that puts programs there, and shares everything that is compiled on the way with the ordinary builds.
+/// Returns a cargo command that puts its programs in `planted_target`, but shares intermediate artifacts with ordinary
+/// builds.
 pub(crate) fn planted_cargo(verb: &str, root: &Path, target: &Path) -> Command {
     let mut cargo = command::cargo(root);
     use_planted_target(cargo.arg(verb), target);
@@ -253,7 +255,7 @@ pub(crate) fn use_planted_target(cargo: &mut Command, target: &Path) {
         .env("CARGO_BUILD_BUILD_DIR", target);
 }
 
-/// The harness's command line in the test command: the programs are built.
+/// Returns the harness's command line for the test command, which has already built the programs.
 pub(crate) fn deaths(
     verb: &str,
     harness: &Path,

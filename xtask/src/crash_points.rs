@@ -1,6 +1,6 @@
 //! `cargo xtask crash-points`: the journal on a simulated disk that stops at each of its operations.
 //!
-//! Must not do: know what is compared; that is the example `crash_points` of core/journal.
+//! The checks themselves are in the example `crash_points` of core/journal.
 
 use crate::{command, workspace};
 

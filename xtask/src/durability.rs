@@ -28,7 +28,7 @@ const PAGES: [(&str, &str, Generator); 2] = [
     ),
 ];
 
-/// Writes the pages; with `--check`, fails when one is not what sources and data give.
+/// Generates the pages. With `--check`, fails instead if one is out of date.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let root = workspace::root();
     match arguments {
@@ -57,7 +57,7 @@ pub(crate) fn record_detection(root: &Path, run: &Run, result: &str) -> Result<(
         .map_err(|error| format!("cannot write {DETECTION}: {error}"))
 }
 
-/// Fails when a page is not what sources and data give.
+/// Fails if a page differs from what its sources and data generate.
 pub(crate) fn check(root: &Path) -> Result<(), String> {
     for (path, part, generate) in PAGES {
         let page = read(root, path)?;
@@ -73,7 +73,7 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
 
 /// Runs a harness with `--report PATH` and records the result that it writes there.
 pub(crate) fn watch(kind: &str, report: &Path, program: &mut Command) -> Result<(), String> {
-    // The commit is what was run, whatever is committed meanwhile.
+    // Note the commit before the run, because others may be made meanwhile.
     let run = Run::of(kind);
     if let Some(folder) = report.parent() {
         fs::create_dir_all(folder)
@@ -121,7 +121,7 @@ pub(crate) fn write(root: &Path) -> Result<(), String> {
     })
 }
 
-/// Replaces what stands between the markers `<!-- name:begin -->` and `<!-- name:end -->`.
+/// Replaces the text between the markers `<!-- name:begin -->` and `<!-- name:end -->`.
 fn put(page: &str, name: &str, text: &str) -> Result<String, String> {
     let [begin, end] = ["begin", "end"].map(|what| format!("<!-- {name}:{what} -->\n"));
     let parts = page
@@ -141,7 +141,7 @@ fn read(root: &Path, path: &str) -> Result<String, String> {
     std::fs::read_to_string(root.join(path)).map_err(|error| format!("cannot read {path}: {error}"))
 }
 
-/// A row of a table.
+/// Formats a row of a Markdown table.
 fn row(cells: impl IntoIterator<Item = String>) -> String {
     format!(
         "| {} |\n",
@@ -149,7 +149,7 @@ fn row(cells: impl IntoIterator<Item = String>) -> String {
     )
 }
 
-/// The header of a table.
+/// Formats the header of a Markdown table.
 fn header<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
     let lines = names.iter().map(|_| "---".to_owned()).collect::<Vec<_>>();

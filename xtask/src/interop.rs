@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-/// Where the clients' folders are.
+/// The parent of the clients' folders.
 pub(crate) const CLIENTS: &str = "testing/interop/clients";
 
-/// The driver's command line: which broker to start, and where to report.
+/// Returns the driver's command line, which names the broker to start and the file for the report.
 pub(crate) fn command(
     driver: &Path,
     broker: &Path,
@@ -29,7 +29,7 @@ pub(crate) fn command(
     command
 }
 
-/// Client → `run`, or why it was skipped.
+/// Returns the status of each client: `run`, or the reason why it was skipped.
 pub(crate) fn clients(report: &str) -> Result<BTreeMap<String, String>, String> {
     let value: Value = serde_json::from_str(report)
         .map_err(|error| format!("the interop report is not JSON: {error}"))?;

@@ -1,8 +1,8 @@
 //! The command lines of the README and of pages for operators, so that the test command can ask the binary whether it takes them.
 //!
-//! Must not do: run what they do. `--help` behind a command line makes the binary check it and do nothing.
+//! The commands are never executed: with `--help` appended, the binary only parses them.
 
-/// Where people are told what to type.
+/// The pages that show command lines.
 pub(crate) const PAGES: &[&str] = &[
     "README.md",
     "docs/operations/cli.md",
@@ -17,7 +17,7 @@ pub(crate) const PAGES: &[&str] = &[
     "docs/operations/replica-sets.md",
 ];
 
-/// The arguments of each line `packhorse …` in the shell blocks of a document; what follows `#` is a comment.
+/// Returns the arguments of each `packhorse …` line in a document's shell blocks, without any `#` comment.
 pub(crate) fn commands(text: &str) -> Vec<Vec<String>> {
     let mut commands = Vec::new();
     let mut shell = false;

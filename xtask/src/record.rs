@@ -1,4 +1,4 @@
-//! What a complete run of the test command ran: the file `xtask/test-run.json` in the target folder.
+//! The record of a complete test run, in `xtask/test-run.json` in the target folder.
 //!
 //! `test` writes it at its end, `tidy` compares it with the workspace. Must not do: judge.
 
@@ -19,12 +19,12 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Where the file is.
+    /// Returns the path of the record.
     pub(crate) fn path(target: &Path) -> PathBuf {
         target.join("xtask").join("test-run.json")
     }
 
-    /// The last complete run; `None` before the first one.
+    /// Reads the last complete run. Returns `None` before the first one.
     pub(crate) fn read(target: &Path) -> Result<Option<Record>, String> {
         let path = Record::path(target);
         if !path.exists() {

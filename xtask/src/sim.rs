@@ -29,7 +29,7 @@ Without arguments: --network --seeds 2000
 pub(crate) const PROGRAM: &str = "packhorse-sim";
 /// Transitions of entries are counted.
 pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
-/// Where a campaign keeps its state, in the target folder.
+/// The folder for a campaign's state, within the target folder.
 pub(crate) const FOLDER: &str = "sim";
 /// The same for the flags that select one kind of world, so that the totals count only that kind.
 const SELECTIONS: [(&str, &str); 4] = [
@@ -39,7 +39,7 @@ const SELECTIONS: [(&str, &str); 4] = [
     ("--cluster", "sim-cluster"),
 ];
 
-/// Builds and starts what the arguments ask for.
+/// Builds and starts the simulation that the arguments select.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut rest = arguments.to_vec();
     if rest.is_empty() {
@@ -124,7 +124,7 @@ fn find_planted(root: &Path, profile: &str, names: &[String], record: bool) -> R
     durability::record_detection(root, &run, &planted_table(&finished.output))
 }
 
-/// The simulator's table of planted faults as a code block, without the columns from the duration onwards.
+/// Returns the simulator's table of planted faults as a code block, without the columns from the duration onwards.
 fn planted_table(output: &str) -> String {
     let lines: Vec<&str> = output
         .lines()
@@ -138,7 +138,7 @@ fn planted_table(output: &str) -> String {
     format!("```text\n{}\n```", lines.join("\n"))
 }
 
-/// The simulator for many seeds: it is to say of which commit they are.
+/// Returns the simulator's command for a campaign, which labels its results with the current commit.
 pub(crate) fn campaign(program: &Path, root: &Path) -> Command {
     let commit = workspace::git(root, &["describe", "--always", "--dirty=, changed"]).ok();
     let mut command = Command::new(program);

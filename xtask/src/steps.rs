@@ -27,7 +27,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// One step.
 pub(crate) struct Step {
-    /// What to type to run it alone.
+    /// The name that selects the step on the command line.
     pub(crate) name: &'static str,
     /// One line for people.
     pub(crate) what: &'static str,
@@ -250,16 +250,16 @@ pub(crate) struct Outcome {
     pub(crate) failed: u64,
     /// Checks left out, with a reason in the output.
     pub(crate) skipped: u64,
-    /// What to show if something failed.
+    /// The text to show on failure.
     pub(crate) text: String,
-    /// The names of what failed, of steps that know them.
+    /// The names of the failed tests, if the step knows them.
     pub(crate) failures: Vec<String>,
     /// The location and first line of each panic in a failed test.
     pub(crate) panics: Vec<String>,
 }
 
 impl Outcome {
-    /// A step that is one check.
+    /// Returns the outcome of a step that is a single passed check.
     pub(crate) fn one() -> Outcome {
         Outcome {
             passed: 1,
@@ -267,7 +267,7 @@ impl Outcome {
         }
     }
 
-    /// The counts in words.
+    /// Formats the counts.
     pub(crate) fn describe(&self) -> String {
         match (self.failed, self.skipped) {
             (0, 0) => format!("{} passed", self.passed),
@@ -298,7 +298,7 @@ pub(crate) struct Context {
     pub(crate) include_ignored: bool,
     /// The packages whose tests run; `None` selects all.
     pub(crate) packages: Option<BTreeSet<String>>,
-    /// What has run so far.
+    /// The record of what has run so far.
     pub(crate) record: Record,
 }
 
@@ -347,7 +347,7 @@ impl Context {
         command::run(command::cargo(&self.root).args(arguments), &self.logs, name)
     }
 
-    /// Skipped for a person, failed in CI: a part of the toolchain is missing.
+    /// Reports that a tool is missing. That skips the step, except in CI, where it fails.
     fn missing(&self, what: &str, install: &str) -> Result<Outcome, String> {
         let text = format!("{what} is not installed: {install}");
         if self.ci {
@@ -461,7 +461,8 @@ pub(crate) fn start_instructions(context: &mut Context) -> Result<(), String> {
     harnesses::INSTRUCTIONS.start(context)
 }
 
-/// The number before a word, in `12 passed; 0 failed` and in `12 passed, 0 failed`; 0 if the word is not there.
+/// Returns the number before a word, as in `12 passed; 0 failed` or `12 passed, 0 failed`. Returns 0 if the word is
+/// missing.
 fn count_before(line: &str, word: &str) -> u64 {
     let words: Vec<&str> = line
         .split([' ', ';', ',', '.'])
@@ -582,7 +583,7 @@ fn joined(parts: Vec<Result<Outcome, String>>) -> Result<Outcome, String> {
     ))
 }
 
-/// Whether everything in the workspace took part in this run.
+/// Checks that everything in the workspace took part in this run.
 pub(crate) fn coverage(context: &Context) -> Result<(), String> {
     let findings = tidy::coverage::check(&context.root, &context.metadata, &context.record)?;
     if findings.is_empty() {

@@ -157,7 +157,7 @@ pub(crate) fn timed(
 
 /// Prints the closing table. Fails if any step failed.
 ///
-/// The failures of earlier steps are repeated first, because readers of a long log see only its end.
+/// Prints the results. Repeats the failures of earlier steps first, because readers of a long log see only its end.
 pub(crate) fn conclude(done: &[Done]) -> Result<(), String> {
     for step in done.iter().rev().skip(1).rev() {
         match &step.result {
@@ -213,7 +213,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Whether this is the whole test command, so that its record counts.
+    /// Returns whether this is the whole test command, so that its record counts.
     fn complete(&self) -> bool {
         !self.named && !self.quick
     }

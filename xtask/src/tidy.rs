@@ -1,6 +1,6 @@
 //! `cargo xtask tidy`: rules that the compiler does not know. Each rule is one module; this file runs them and prints.
 //!
-//! A finding names the place, what is wrong there and what to do. Must not do: change a file.
+//! A finding names a place, the problem and the remedy. No rule changes a file.
 
 mod accepted;
 mod citations;
@@ -30,7 +30,7 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
-    /// Place, what is wrong, what to do.
+    /// Returns a finding with its place, problem and remedy.
     fn new(
         place: impl Into<String>,
         what: impl Into<String>,
@@ -50,7 +50,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What rules look at.
+/// The files and metadata that the rules inspect.
 struct Tree<'a> {
     root: &'a Path,
     files: Vec<String>,
@@ -58,14 +58,14 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    /// A file's text; an unreadable or missing one is a finding of its own for the rule that needs it.
+    /// Returns a file's text. An error becomes a finding of the rule that needs the file.
     fn read(&self, file: &str) -> Result<String, String> {
         let bytes = fs::read(self.root.join(file))
             .map_err(|error| format!("cannot read {file}: {error}"))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// The files whose name ends so.
+    /// Returns the files whose names have this suffix.
     fn ending<'t>(&'t self, end: &'t str) -> impl Iterator<Item = &'t str> {
         self.files
             .iter()
@@ -110,19 +110,19 @@ const RULES: &[(&str, Check)] = &[
     ),
 ];
 
-/// The rules and what they found.
+/// The findings of each rule.
 pub(crate) struct Report {
     results: Vec<(&'static str, Vec<Finding>)>,
     notes: String,
 }
 
 impl Report {
-    /// How many rules were looked at.
+    /// Returns the number of rules that were checked.
     pub(crate) fn rules(&self) -> u64 {
         self.results.len() as u64
     }
 
-    /// How many are broken.
+    /// Returns the number of rules that are broken.
     pub(crate) fn failed(&self) -> u64 {
         self.results
             .iter()
@@ -168,7 +168,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Report, String> 
     })
 }
 
-/// The task: all rules, and the last complete test run if there was one.
+/// Checks all rules, and the last complete test run if there was one.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     if let Some(argument) = arguments.first() {
         return Err(format!("tidy takes no argument, not `{argument}`"));

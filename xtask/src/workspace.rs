@@ -1,4 +1,4 @@
-//! Where things are: the repository's root, the target folder, the files that git knows, and what `cargo metadata` says.
+//! Locates the repository's root, the target folder and the files that git tracks, and reads `cargo metadata`.
 //!
 //! Must not do: judge. Rules are in `tidy`.
 
@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The repository's root: the folder above this crate. `cargo run` says where that is; what was compiled in may be another working tree's
-/// with the same target folder.
+/// Returns the repository's root, which is the parent of this crate. Prefers the path from `cargo run`, because the
+/// compiled-in one may belong to another working tree with the same target folder.
 pub(crate) fn root() -> PathBuf {
     root_from(std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from))
 }
 
-/// `told`: a crate's folder, as cargo says; of another crate than this it counts for nothing.
+/// Returns the root, given the crate folder that cargo has reported. The folder of any other crate is ignored.
 fn root_from(told: Option<PathBuf>) -> PathBuf {
     let compiled = Path::new(env!("CARGO_MANIFEST_DIR"));
     let here = told
@@ -44,7 +44,7 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
         .to_owned())
 }
 
-/// Every file that git tracks or would track, as paths from the root with `/`.
+/// Returns every file that git tracks or would track, as a path from the root with `/`.
 pub(crate) fn files(root: &Path) -> Result<Vec<String>, String> {
     let mut files: Vec<String> = git(
         root,
@@ -77,7 +77,7 @@ pub(crate) struct Dependency {
 /// One package of the dependency graph.
 #[derive(Clone, Debug)]
 pub(crate) struct Package {
-    /// What cargo calls it in its messages.
+    /// The id in cargo's messages.
     pub(crate) id: String,
     /// Its name.
     pub(crate) name: String,
@@ -89,7 +89,7 @@ pub(crate) struct Package {
     pub(crate) license: Option<String>,
     /// Its manifest does not forbid `cargo publish`.
     pub(crate) is_publishable: bool,
-    /// What it declares.
+    /// The dependencies that the package declares.
     pub(crate) dependencies: Vec<Dependency>,
     /// Ids of the packages that are compiled into it, tests apart.
     pub(crate) linked: Vec<String>,
@@ -142,7 +142,7 @@ fn is_linked(edge: &NodeDep) -> bool {
         .any(|info| info.kind != DependencyKind::Development)
 }
 
-/// What `cargo metadata` says of the workspace.
+/// The workspace as `cargo metadata` describes it.
 #[derive(Clone, Debug)]
 pub(crate) struct Metadata {
     /// All packages that the lock file resolves to.
@@ -152,7 +152,7 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
-    /// Asks cargo.
+    /// Runs `cargo metadata`.
     pub(crate) fn read(root: &Path) -> Result<Metadata, String> {
         let workspace = MetadataCommand::new()
             .current_dir(root)
@@ -192,7 +192,7 @@ impl Metadata {
         names
     }
 
-    /// The members of the workspace.
+    /// Returns the members of the workspace.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Package> {
         self.packages.iter().filter(|package| package.member)
     }

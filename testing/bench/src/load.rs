@@ -16,7 +16,7 @@ pub(crate) struct Load {
 
 /// How a load process ended.
 pub(crate) struct Ended {
-    /// What it measured.
+    /// The measurements that the load has reported.
     pub(crate) figures: Value,
     /// It found something wrong with the messages.
     pub(crate) violated: bool,
@@ -80,7 +80,7 @@ impl Load {
         Ok(Ended { figures, violated })
     }
 
-    /// Its process.
+    /// Returns the id of the load's process.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -95,7 +95,7 @@ impl Load {
         self.order(&format!("expect {count}"))
     }
 
-    /// Messages confirmed, or received, so far.
+    /// Returns the number of messages that were confirmed, or received, so far.
     pub(crate) fn count(&mut self) -> Result<u64, String> {
         self.order("count")?;
         let line = self.line()?;
@@ -143,7 +143,7 @@ impl Load {
     }
 }
 
-/// `packhorse bench` with what every load is told.
+/// Returns a `packhorse bench` command with the arguments that all loads share.
 fn told(binary: &Path, broker: &Running, addresses: &[String], arguments: &[String]) -> Command {
     let mut command = Command::new(binary);
     command.args(["bench", "--json", "--quiet", "--amqp", &broker.amqp]);

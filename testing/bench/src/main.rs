@@ -1,7 +1,7 @@
 //! Benchmark driver: `packhorse-bench quick` for a first figure, `packhorse-bench run B1 B2 …` for scenarios beside other
 //! brokers. The load comes from `packhorse bench`, in processes of its own.
 //!
-//! A driver only: it knows a broker as any client does, by AMQP, HTTP, and what the system says of its processes.
+//! This is only a driver. It observes a broker through AMQP, HTTP and the operating system's process statistics.
 //!
 //! A [`scenario::Case`] describes a load, [`system::Running`] is a broker under test, and a
 //! [`row::Row`] is one measurement. [`Verb`] lists the commands. Start reading at `run.rs`, which

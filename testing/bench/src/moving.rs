@@ -1,6 +1,7 @@
-//! Measurements in which workers move messages, with and without transactions, and the one of what a killed broker knows.
+//! Measures workers that move messages, with and without transactions, and the recovery of prepared branches after a
+//! kill.
 //!
-//! One process of the load has all workers: nobody else sends or takes, so a message that is moved is one received and one sent.
+//! One load process runs all workers and there are no other clients, so each move is one message received and one sent.
 
 use crate::load::{Ended, Load};
 use crate::row::Row;
@@ -11,7 +12,7 @@ use crate::{monotonic_ns, usage};
 use serde_json::Value;
 use std::path::Path;
 
-/// The figures by which the load tells that something is wrong.
+/// The counters in which the load reports violations.
 const WRONG: [&str; 6] = [
     "lost",
     "duplicated",
@@ -93,8 +94,8 @@ fn set_wrong(row: &mut Row, figures: &Value, violated: bool) {
     }
 }
 
-/// Prepares branches, kills the broker, starts it again and asks for them. What others use of the machine is not judged: this
-/// takes too short a time to tell, and they can only make it longer.
+/// Prepares branches, kills the broker, restarts it and lists the branches. CPU use by other processes is not judged:
+/// the measurement is too short to show it, and it can only make the result worse.
 pub(crate) fn recover(
     settings: &Settings<'_>,
     system: &System,

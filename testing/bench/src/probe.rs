@@ -1,4 +1,4 @@
-//! What the machine can do at best, right before and after a measurement: the figures beside which others are read.
+//! Measures the raw speed of the machine just before and after a measurement, as a reference for its results.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,7 +16,7 @@ pub(crate) struct Flushes {
     pub(crate) p50_us: f64,
     /// Its 99th percentile.
     pub(crate) p99_us: f64,
-    /// Of all in flight together.
+    /// Flushes per second, over all threads.
     pub(crate) per_second: f64,
 }
 

@@ -1,7 +1,8 @@
 //! The first figure: one producer with many unconfirmed, one consumer, persistent messages, separate processes over TCP.
 //!
-//! The broker is a real process on a fresh data directory. What it used is read from the system, what it flushed from
-//! its own status; the clients check every message, and a run that loses, doubles or reorders one fails.
+//! The broker is a real process on a fresh data directory. Its resource use comes from the operating system, and its
+//! flush count from its own status. The clients check every message, and a run fails if one is lost, duplicated or
+//! reordered.
 
 use crate::load::Load;
 use crate::monotonic_ns;
@@ -46,11 +47,11 @@ pub(crate) struct Options {
     retention: bool,
 }
 
-/// Where a round's messages go.
+/// The route of a round's messages.
 #[derive(Clone, Copy, PartialEq)]
 enum Route {
     Plain,
-    /// Also to a second queue, which has no consumer, so that the clients do the same work.
+    /// A rule copies them to a second queue. That has no consumer, so the clients do the same work.
     CopyingRule,
     /// After the acknowledgement, to the retained messages of the queue.
     Retention,

@@ -12,7 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What a report stands between, and where its measurements are.
+/// The markers around a report in its page, and the file with its measurements.
 pub(crate) struct Place<'a> {
     begin: &'a str,
     end: &'a str,
@@ -78,13 +78,13 @@ impl Place<'_> {
     }
 }
 
-/// What a run has to tell.
+/// The results of a run, with everything that its report needs.
 pub(crate) struct Run<'a> {
     pub(crate) rows: &'a [Row],
     pub(crate) cases: &'a [Case],
     /// Ours first.
     pub(crate) systems: Vec<String>,
-    /// What each says of itself.
+    /// The facts that each system reports about itself.
     pub(crate) facts: Vec<(String, Vec<(String, String)>)>,
     pub(crate) rounds: u32,
     /// The client was Qpid Proton C.
@@ -141,7 +141,7 @@ pub(crate) fn write(run: &Run<'_>) -> Result<(), String> {
     place(run.cases, run.proton).replace(&render(run)?)
 }
 
-/// Replaces what stands between the markers of this name.
+/// Replaces the text between the markers of this name.
 pub(crate) fn write_section(name: &str, report: &str) -> Result<(), String> {
     Place {
         begin: &format!("<!-- {name}: begin -->"),
@@ -151,7 +151,7 @@ pub(crate) fn write_section(name: &str, report: &str) -> Result<(), String> {
     .replace(report)
 }
 
-/// The text with what is between the markers replaced.
+/// Returns `text` with `report` between the markers.
 fn put(text: &str, place: &Place<'_>, report: &str) -> Result<String, String> {
     let Place {
         begin: first,
@@ -193,7 +193,7 @@ fn render(run: &Run<'_>) -> Result<String, String> {
     Ok(out)
 }
 
-/// Says when, how and on what this run was measured.
+/// Describes when, how and on which machine this run was measured.
 pub(crate) fn provenance(dir: &Path) -> Result<String, String> {
     let told =
         |program: &str, arguments: &[&str]| system::text(Command::new(program).args(arguments));
@@ -320,7 +320,7 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
     voids(run, case, out);
 }
 
-/// What was to be reached with transactions.
+/// Writes the targets for transactions, and whether they were met.
 fn reached(run: &Run<'_>, out: &mut String) {
     let targets = targets::targets(run.rows);
     if targets.is_empty() {
@@ -341,7 +341,7 @@ fn reached(run: &Run<'_>, out: &mut String) {
     out.push('\n');
 }
 
-/// A case in which workers move messages.
+/// Writes the results of a case in which workers move messages.
 fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
     if !run.rows.iter().any(|row| row.case == case.name) {
         return;
@@ -393,7 +393,7 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
     voids(run, case, out);
 }
 
-/// What a killed broker knew.
+/// Writes the table of the branches that were recovered after a kill.
 fn recovered(run: &Run<'_>, case: &Case, out: &mut String) {
     if !run.rows.iter().any(|row| row.case == case.name) {
         return;
@@ -421,7 +421,7 @@ fn recovered(run: &Run<'_>, case: &Case, out: &mut String) {
     voids(run, case, out);
 }
 
-/// How many rounds of a system count.
+/// Returns how many of a system's rounds count, in the form `2 of 3`.
 fn counting(run: &Run<'_>, case: &Case, system: &str) -> String {
     let all = run.rows.iter().filter(|row| row.is(case, system));
     let (good, total) = all.fold((0, 0), |(good, total), row| {
@@ -449,7 +449,7 @@ fn ratios(run: &Run<'_>, case: &Case, out: &mut String) {
     out.push('\n');
 }
 
-/// The machine's own limits, from the probes around our measurements.
+/// Writes the machine's own limits, from the probes around our measurements.
 fn beside(run: &Run<'_>, case: &Case, out: &mut String) {
     let figure = |name, digits| {
         cell(
@@ -499,7 +499,7 @@ fn voids(run: &Run<'_>, case: &Case, out: &mut String) {
     }
 }
 
-/// What a confirm means on each, as its script says, and the flushes that were counted.
+/// Writes what a confirm means on each system, according to its script, and the flushes that were counted.
 fn durability(run: &Run<'_>, out: &mut String) {
     out.push_str("### Durability settings\n\n| system | version | a confirm means | settings | flushes seen per 1,000 messages, 1 in flight |\n|---|---|---|---|---|\n");
     for (system, facts) in &run.facts {
@@ -547,7 +547,7 @@ pub(crate) fn rounded(value: f64) -> String {
     number(value, digits(value))
 }
 
-/// A number with a comma between thousands.
+/// Formats a number with commas between thousands.
 fn number(value: f64, digits: usize) -> String {
     let text = format!("{value:.digits$}");
     let (whole, rest) = text.split_at(text.find('.').unwrap_or(text.len()));

@@ -51,7 +51,7 @@ impl RoundTrips {
         })
     }
 
-    /// For a client in this process, which must end when its sender is disconnected.
+    /// Collects the round trips of a client in this process. The client must end when its sender is disconnected.
     pub(crate) fn of_thread(receiver: Receiver<RoundTrip>) -> RoundTrips {
         RoundTrips {
             receiver,

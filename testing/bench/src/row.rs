@@ -69,13 +69,13 @@ pub(crate) struct Row {
     pub(crate) round: u32,
     pub(crate) case: String,
     pub(crate) system: String,
-    /// Why it does not count.
+    /// The reason why the measurement does not count, if there is one.
     pub(crate) void: Option<String>,
     figures: BTreeMap<&'static str, f64>,
 }
 
 impl Row {
-    /// No figures yet.
+    /// Returns a row without figures.
     pub(crate) fn new(round: u32, case: &str, system: &str) -> Row {
         Row {
             round,
@@ -86,7 +86,7 @@ impl Row {
         }
     }
 
-    /// Whether it is of this case and system.
+    /// Returns whether the row belongs to this case and system.
     pub(crate) fn is(&self, case: &Case, system: &str) -> bool {
         self.case == case.name && self.system == system
     }
@@ -100,12 +100,12 @@ impl Row {
         }
     }
 
-    /// A figure, if it was measured.
+    /// Returns a figure, if it was measured.
     pub(crate) fn get(&self, name: &str) -> Option<f64> {
         self.figures.get(name).copied()
     }
 
-    /// The row does not count, for this reason too.
+    /// Adds a reason why the row does not count.
     pub(crate) fn make_void(&mut self, why: &str) {
         match &mut self.void {
             None => self.void = Some(why.into()),
@@ -116,7 +116,7 @@ impl Row {
         }
     }
 
-    /// The line of CSV.
+    /// Formats the row as a line of CSV.
     pub(crate) fn csv(&self) -> String {
         let void = self.void.as_deref().unwrap_or("").replace('"', "'");
         let mut line = format!("{},{},{},\"{void}\"", self.round, self.case, self.system);
@@ -129,7 +129,7 @@ impl Row {
         line
     }
 
-    /// The line for people.
+    /// Formats the row for the terminal.
     pub(crate) fn line(&self) -> String {
         let mut line = format!("{:>2}  {:<8} {:<10}", self.round, self.case, self.system);
         let mut figure = |name: &str, unit: &str, digits: usize| {
@@ -148,7 +148,7 @@ impl Row {
         figure("confirm_p99_9_us", "µs p99.9", 0);
         figure("raw_4k_p50_us", "µs raw", 0);
 
-        // Of peers only those counted in the slice after the measured time are known.
+        // For a peer, only the flushes that were traced after the measured time are known.
         let flushes = if self.get("flushes_per_1000").is_some() {
             "flushes_per_1000"
         } else {
@@ -165,7 +165,7 @@ impl Row {
     }
 }
 
-/// The first line of the CSV.
+/// Returns the header line of the CSV file.
 pub(crate) fn csv_head() -> String {
     format!("round,case,system,void,{}", FIGURES.join(","))
 }

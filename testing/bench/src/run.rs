@@ -257,7 +257,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
     Ok(systems)
 }
 
-/// One measurement, taken again if it is void.
+/// Takes one measurement, and repeats it if it is void.
 fn measure_case(
     options: &Options,
     settings: &Settings<'_>,
@@ -290,7 +290,8 @@ fn measure_case(
     }
 }
 
-/// A JVM compiles a method after a number of calls, which one message at a time reaches late.
+/// Returns the seconds of warm-up. A JVM compiles a method after a number of calls, which takes long at one message at
+/// a time.
 fn default_warm_up(system: &System, case: &Case) -> f64 {
     if case.max_in_flight() == 1 {
         2.0 * system.warm_up_seconds()
@@ -299,7 +300,7 @@ fn default_warm_up(system: &System, case: &Case) -> f64 {
     }
 }
 
-/// Whether the history of a row is wrong: no reason to try again.
+/// Returns whether a row's history has a violation. Such a measurement is not repeated.
 fn broken(row: &Row) -> bool {
     [
         "lost",
@@ -360,7 +361,7 @@ impl Order {
         self.0
     }
 
-    /// Two systems alternate, which is fairer than chance over a few rounds. More are shuffled.
+    /// Orders the systems for a round. Two alternate, which is fairer than chance over a few rounds. More are shuffled.
     pub(crate) fn arrange<T>(&mut self, all: &mut [T], round: u32) {
         if all.len() == 2 {
             all.rotate_left(round as usize % 2)
@@ -376,7 +377,7 @@ impl Order {
     }
 }
 
-/// Where measurements go as they are taken: a run of hours that is stopped leaves what it has.
+/// The files that get each measurement at once, so that an interrupted run keeps its results.
 struct Csv {
     files: Vec<fs::File>,
 }
@@ -411,7 +412,7 @@ impl Csv {
     }
 }
 
-/// Whether the run says anything, and whether ours kept its promises.
+/// Fails if no measurement counts, or if our broker broke a guarantee.
 fn verdict(rows: &[Row], cases: &[Case]) -> Result<(), String> {
     let ours = || rows.iter().filter(|row| row.system == "packhorse");
     if let Some(row) = ours().find(|row| broken(row)) {

@@ -1,24 +1,24 @@
-//! The scenarios: what is sent how, and what is looked at. Numbers and names are those of the report.
+//! The scenarios, each with its load and the figures that it measures. Their numbers and names match the report.
 
 /// How fast producers send.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Rate {
-    /// As fast as their windows allow.
+    /// Producers send as fast as their windows allow.
     Window,
-    /// So many a second, on schedule.
+    /// Producers send this many messages per second, on a schedule.
     Fixed(f64),
-    /// This share of what the best peer reached in B2 with 1 KiB in the same run; of ours if there is no peer.
+    /// This share of the best peer's rate in B2 with 1 KiB, in the same run. Without a peer, of our own rate.
     ShareOfBest(f64),
 }
 
-/// Who does what to messages.
+/// The kind of load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Work {
     /// Producers send them, consumers take them.
     Pipe,
-    /// Workers take them from one queue and send them to another, `batch` at a time; `scenario` is the load generator's word for how.
+    /// Workers move messages from one queue to another, `batch` at a time. `scenario` is the load generator's mode.
     Move { scenario: &'static str, batch: u32 },
-    /// As many branches are prepared, the broker is killed, and asked for them after its start.
+    /// The load prepares this many branches, and lists them after the broker is killed and restarted.
     Recover { branches: u32, batch: u32 },
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum Work {
 pub(crate) struct Case {
     /// B1 to B6.
     pub(crate) scenario: &'static str,
-    /// Its own name: scenario and what differs.
+    /// The name of the case: its scenario, followed by its variant.
     pub(crate) name: &'static str,
     /// For people.
     pub(crate) what: &'static str,
@@ -55,7 +55,7 @@ pub(crate) const MOVE_TX: &str = "B5-tx";
 pub(crate) const BRANCHES: &str = "B6-xa";
 pub(crate) const RECOVER: &str = "B6-recover";
 
-/// The word for B5 and B6 together.
+/// The name that selects both B5 and B6.
 const TX: &str = "tx";
 
 /// The case whose rate B4 takes as its measure.
@@ -218,7 +218,7 @@ const CASES: &[Case] = &[
     },
 ];
 
-/// The cases of these scenarios, or single ones by name, in the order of the report.
+/// Returns the cases that these scenario or case names select, in the order of the report.
 pub(crate) fn cases(wanted: &[String]) -> Result<Vec<Case>, String> {
     let known = |word: &String| CASES.iter().any(|case| names(case, word));
     if let Some(unknown) = wanted.iter().find(|word| !known(word)) {
@@ -250,7 +250,7 @@ fn names(case: &Case, word: &str) -> bool {
 }
 
 impl Case {
-    /// Whether it is about transactions, which have a report of their own.
+    /// Returns whether the case uses transactions. Those cases have a report of their own.
     pub(crate) fn transacted(&self) -> bool {
         self.work != Work::Pipe
     }
@@ -270,7 +270,7 @@ impl Case {
         }
     }
 
-    /// Whether no peer can take part: XA is not in the standard's transactions.
+    /// Returns whether the case needs XA, which peers do not offer over AMQP.
     pub(crate) fn ours_only(&self) -> bool {
         matches!(
             self.work,
@@ -278,7 +278,7 @@ impl Case {
         )
     }
 
-    /// What `packhorse bench` is told where workers move messages.
+    /// Returns the arguments of `packhorse bench` for workers that move messages.
     pub(crate) fn moving(&self, scenario: &str, batch: u32, run: u64) -> Vec<String> {
         let credit = if batch < 100 { BRANCH_CREDIT } else { CREDIT };
         vec![
@@ -292,7 +292,7 @@ impl Case {
         ]
     }
 
-    /// What `packhorse bench` is told on both sides.
+    /// Returns the arguments of `packhorse bench` that the producer and the consumer share.
     pub(crate) fn arguments(&self, rate: Option<f64>, run: u64, times: &Times) -> Vec<String> {
         if let Work::Move { scenario, batch } = self.work {
             let mut words = self.moving(scenario, batch, run);

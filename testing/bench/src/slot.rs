@@ -25,12 +25,12 @@ pub(crate) struct Noise {
 /// From the order to begin to the beginning: time for both sides to hear of it.
 pub(crate) const LEAD: Duration = Duration::from_millis(300);
 
-/// What all measurements of a run share.
+/// The settings that all measurements of a run share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings<'a> {
     /// The load generator's binary.
     pub(crate) binary: &'a Path,
-    /// Where fresh folders are made.
+    /// The parent of the temporary directories.
     pub(crate) dir: &'a Path,
     /// Seconds of each probe of the disk.
     pub(crate) probe: f64,
@@ -73,7 +73,7 @@ impl<'a> Settings<'a> {
     }
 }
 
-/// What is read at the beginning and at the end of the measured span.
+/// The counters that are read at the beginning and at the end of the measured time.
 pub(crate) struct Reading {
     at_ns: u64,
     pub(crate) cpu: Snapshot,
@@ -383,7 +383,7 @@ fn set_probes(row: &mut Row, before: &Probe, after: &Probe) {
     }
 }
 
-/// What makes a measurement void beside a wrong history.
+/// Makes a row void if it measured nothing, saw no flush, or ran on a noisy machine.
 fn judge(row: &mut Row, noise: Noise) {
     let figure = |row: &Row, name| row.get(name).unwrap_or(0.0);
     if figure(row, "messages") == 0.0 {

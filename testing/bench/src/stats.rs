@@ -13,7 +13,7 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Of these values, if there are any.
+    /// Returns the range of these values, or `None` if there are none.
     pub(crate) fn of(mut values: Vec<f64>) -> Option<Range> {
         values.retain(|value| value.is_finite());
         values.sort_by(f64::total_cmp);
@@ -34,7 +34,7 @@ impl Range {
         })
     }
 
-    /// The same in another unit; `to` must ascend.
+    /// Converts the range to another unit. `to` must be an increasing function.
     pub(crate) fn map(self, to: impl Fn(f64) -> f64) -> Range {
         Range {
             median: to(self.median),
@@ -45,7 +45,7 @@ impl Range {
     }
 }
 
-/// A figure of a system in a case, over the rounds that count.
+/// Returns a figure of a system in a case, over the rounds that count.
 pub(crate) fn figure(rows: &[Row], case: &str, system: &str, name: &str) -> Option<Range> {
     Range::of(
         good(rows, case, system)
@@ -54,7 +54,7 @@ pub(crate) fn figure(rows: &[Row], case: &str, system: &str, name: &str) -> Opti
     )
 }
 
-/// How much of a figure one system has for each of the other's: ratios of the rounds in which both count.
+/// Returns the ratios of a figure between two systems, over the rounds in which both count.
 pub(crate) fn ratio(
     rows: &[Row],
     case: &str,
@@ -69,7 +69,7 @@ pub(crate) fn ratio(
     Range::of(ratios.collect())
 }
 
-/// How much of a figure a system has in one case for each of another case's: ratios of the rounds in which both count.
+/// Returns the ratios of a figure between two cases of one system, over the rounds in which both count.
 pub(crate) fn between(
     rows: &[Row],
     system: &str,

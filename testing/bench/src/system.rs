@@ -1,6 +1,7 @@
 //! A broker under test: ours, or a peer behind its script. Started on a fresh folder, ended with us.
 //!
-//! Must not do: load or measure it. What a peer needs to be told is in its script (`testing/bench/peers/README.md`).
+//! This module does not load or measure a broker. A peer's configuration is in its script
+//! (`testing/bench/peers/README.md`).
 
 use packhorse_test_support::{
     BrokerProcess, HANG_TIMEOUT, Log, free_ports, read_ready_file, serve_with,
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// What our broker is called among the others.
+/// The name of our broker in results.
 pub(crate) const OURS: &str = "packhorse";
 
 /// The name of the other build of Packhorse.
@@ -34,7 +35,7 @@ const READY: Duration = Duration::from_secs(120);
 /// A peer may also listen on the ports that follow its first one.
 const PEER_PORTS: u16 = 10;
 
-/// What can be started.
+/// A broker that can be started.
 #[derive(Clone, Debug)]
 pub(crate) enum System {
     /// Packhorse, with further arguments of `serve`.
@@ -85,7 +86,7 @@ enum End {
 }
 
 impl System {
-    /// The peer of this name in a folder of scripts.
+    /// Returns the peer whose script in `folder` has this name.
     pub(crate) fn peer(folder: &Path, name: &str) -> Result<System, String> {
         let script = folder.join(name);
         if !script.is_file() || name.contains(['.', '/']) {
@@ -101,7 +102,7 @@ impl System {
         })
     }
 
-    /// `packhorse`, or the peer's name.
+    /// Returns `packhorse`, or the peer's name.
     pub(crate) fn name(&self) -> &str {
         match self {
             System::Ours { .. } => OURS,
@@ -110,12 +111,12 @@ impl System {
         }
     }
 
-    /// Whether this is a broker other than Packhorse.
+    /// Returns whether this is a broker other than Packhorse.
     pub(crate) fn is_peer(&self) -> bool {
         matches!(self, System::Peer { .. })
     }
 
-    /// Seconds of load before it runs as fast as it can: virtual machines compile as they go.
+    /// Returns the seconds of load that the broker needs to reach full speed. Virtual machines compile as they run.
     pub(crate) fn warm_up_seconds(&self) -> f64 {
         match self.name() {
             "artemis" | "artemis-embedded" | "classic" | "brokerj" => 20.0,
@@ -124,7 +125,7 @@ impl System {
         }
     }
 
-    /// Version, what a confirm means, settings: what the report says of it.
+    /// Returns the facts for the report: the version, the meaning of a confirm, and the settings.
     pub(crate) fn facts(&self) -> Result<Vec<(String, String)>, String> {
         match self {
             System::Ours { binary, arguments } | System::Baseline { binary, arguments } => {
@@ -280,7 +281,7 @@ impl Running {
         }
     }
 
-    /// What our broker says of itself: `/api/v1/status`. `None`: a peer.
+    /// Returns `/api/v1/status` of our broker, or `None` for a peer.
     pub(crate) fn status(&self) -> Result<Option<Value>, String> {
         self.http().map(|_| self.get("status")).transpose()
     }
@@ -308,7 +309,7 @@ impl Running {
 
     /// Kills it with SIGKILL and waits until it is gone; its folder stays. A peer is killed by its script.
     pub(crate) fn kill(self) {
-        // That is how each of them ends.
+        // Dropping a broker kills it.
         drop(self);
     }
 }
@@ -353,7 +354,7 @@ fn start_ours(
     })
 }
 
-/// Runs a command to its end; what it printed.
+/// Runs a command to its end, and returns its output.
 pub(crate) fn text(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let words: Vec<_> = command
@@ -376,7 +377,7 @@ pub(crate) fn text(command: &mut Command) -> Result<String, String> {
     String::from_utf8(output.stdout).map_err(|_| format!("{name} printed no text"))
 }
 
-/// `amqp://NAME:PASSWORD@HOST:PORT` in its parts.
+/// Splits `amqp://NAME:PASSWORD@HOST:PORT` into the address and the login.
 fn url_parts(url: &str) -> Result<(String, Option<(String, String)>), String> {
     let wrong = || {
         format!(

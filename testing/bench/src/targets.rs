@@ -1,4 +1,4 @@
-//! What is to be reached with transactions, and what was.
+//! The performance targets for transactions, and whether a run has met them.
 
 use crate::row::Row;
 use crate::scenario::{BRANCHES, MOVE_PLAIN, MOVE_TX, RECOVER};
@@ -10,9 +10,9 @@ use crate::system::OURS;
 pub(crate) struct Target {
     /// For people.
     pub(crate) what: &'static str,
-    /// What is to be reached, in words.
+    /// The description of the target.
     pub(crate) wanted: &'static str,
-    /// What was, over the rounds that count; `None`: nothing counts.
+    /// The result over the rounds that count, or `None` if none counts.
     pub(crate) reached: Option<Range>,
     /// Digits behind the point.
     pub(crate) digits: usize,
@@ -20,7 +20,7 @@ pub(crate) struct Target {
     pub(crate) met: bool,
 }
 
-/// The targets of the cases that were measured.
+/// Returns the targets of the cases that were measured.
 pub(crate) fn targets(rows: &[Row]) -> Vec<Target> {
     let measured = |case: &str| rows.iter().any(|row| row.case == case);
     let mut all = Vec::new();

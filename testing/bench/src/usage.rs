@@ -1,4 +1,4 @@
-//! What processes use: CPU time and memory as the system counts them, system calls as its tracer does.
+//! Measures the CPU time, memory and system calls of processes.
 
 use crate::{pause, system};
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ impl Stat {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     processes: BTreeMap<u32, Stat>,
-    /// Ticks of all CPUs in user and system mode, stolen ones included; interrupts left out, which belong to nobody.
+    /// Ticks of all CPUs in user and system mode. Includes stolen time, but not interrupts, which belong to no process.
     busy: u64,
 }
 
@@ -62,7 +62,7 @@ impl Snapshot {
         })
     }
 
-    /// The process and all its descendants.
+    /// Returns the process and all its descendants.
     pub(crate) fn family(&self, pid: u32) -> Vec<u32> {
         let mut family = vec![pid];
         let mut at = 0;
@@ -78,12 +78,12 @@ impl Snapshot {
         family
     }
 
-    /// CPU time of the process and its descendants since `before`, µs.
+    /// Returns the CPU time in µs of the process and its descendants since `before`.
     pub(crate) fn cpu_us(&self, before: &Snapshot, pid: u32) -> f64 {
         us(self.ticks(before, &self.family(pid)))
     }
 
-    /// CPU time since `before` of what is neither the kernel's nor of one of these families, µs.
+    /// Returns the CPU time in µs since `before` of all processes except the kernel's and the `known` families.
     pub(crate) fn foreign_us(&self, before: &Snapshot, known: &[u32]) -> f64 {
         // Families overlap, because the driver is the parent of the clients and of our broker.
         let mut families: Vec<u32> = known.iter().flat_map(|pid| self.family(*pid)).collect();
@@ -117,7 +117,7 @@ fn us(ticks: u64) -> f64 {
     ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// user, nice, system and steal of the line of all CPUs.
+/// Returns the sum of the user, nice, system and steal ticks of all CPUs.
 fn busy(text: &str) -> u64 {
     let line = text.lines().next().unwrap_or_default();
     let fields: Vec<u64> = line
@@ -128,7 +128,7 @@ fn busy(text: &str) -> u64 {
     [0, 1, 2, 7].iter().filter_map(|at| fields.get(*at)).sum()
 }
 
-/// Resident memory of these processes, MiB.
+/// Returns the resident memory of these processes, in MiB.
 pub(crate) fn rss_mib(pids: &[u32]) -> f64 {
     memory_mib(pids, "VmRSS:")
 }
@@ -174,7 +174,7 @@ pub(crate) fn calls(pids: &[u32], time: Duration) -> Result<Option<Calls>, Strin
         &time.as_secs_f64().to_string(),
     ]);
 
-    // perf counts on standard error, and what `sleep` says is of no use.
+    // perf prints its counts to standard error, and `sleep` prints nothing useful.
     if let Ok(output) = perf
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -212,7 +212,7 @@ fn strace(pids: &[u32], time: Duration) -> Result<Option<Calls>, String> {
     Ok(parse_strace(&table))
 }
 
-/// perf's lines `COUNT;;EVENT;…`.
+/// Parses perf's lines of the form `COUNT;;EVENT;…`.
 fn parse_perf(text: &str) -> Option<Calls> {
     let count = |event: &str| {
         let line = text
@@ -229,7 +229,7 @@ fn parse_perf(text: &str) -> Option<Calls> {
     })
 }
 
-/// strace's table: percent, seconds, µs a call, calls, sometimes errors, name.
+/// Parses strace's table. Its columns are percent, seconds, µs per call, calls, optional errors, and name.
 fn parse_strace(table: &str) -> Option<Calls> {
     let mut calls = Calls { flushes: 0, all: 0 };
     let mut any = false;

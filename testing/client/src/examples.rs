@@ -30,7 +30,7 @@ pub fn example(example: impl AsyncFnOnce(&str) -> Result<()>) {
     });
 }
 
-/// As [`example`], for code that blocks.
+/// Like [`example`], for code that blocks.
 pub fn blocking_example(blocking: fn(&str) -> Result<()>) {
     example(async |url| {
         let url = url.to_owned();

@@ -91,7 +91,7 @@ impl Network {
         self.observe(direction, true)
     }
 
-    /// As [`Network::record`], but drops those frames. Heartbeats still pass.
+    /// Like [`Network::record`], but drops those frames. Heartbeats still pass.
     pub fn swallow(&self, direction: Direction) -> Rc<RefCell<Vec<&'static str>>> {
         self.observe(direction, false)
     }
@@ -117,7 +117,7 @@ impl Network {
         self.cuts.send_replace(false);
     }
 
-    /// As [`Network::cut`], but the broker does not notice.
+    /// Like [`Network::cut`], but the broker does not notice.
     pub fn cut_half_open(&self) {
         self.filters.take();
         self.cuts.send_replace(true);

@@ -1,5 +1,5 @@
-//! The broker under test: starts the real binary, kills it, reads its counters over HTTP. A broker that already runs
-//! (somebody else's too) can stand in for it; then there may be no counters to read.
+//! The broker under test: starts the real binary, kills it, and reads its counters over HTTP. A running broker of any
+//! vendor can take its place, in which case there may be no counters.
 
 use std::{
     net::{SocketAddr, ToSocketAddrs},
@@ -16,7 +16,7 @@ use packhorse_test_support::{
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-/// Where the broker comes from.
+/// The origin of the broker under test.
 #[derive(Clone)]
 pub(crate) enum Source {
     /// The binary to start.
@@ -60,7 +60,7 @@ impl Broker {
         Broker::start_with(source, Vec::new())
     }
 
-    /// As [`Broker::start`], with variables that configure the process.
+    /// Like [`Broker::start`], with environment variables that configure the process.
     pub(crate) fn start_with(
         source: &Source,
         environment: Vec<(&'static str, String)>,
@@ -204,7 +204,7 @@ impl Broker {
         endpoint(&facts[scheme]).ok_or_else(|| format!("no {scheme} endpoint in {facts}"))
     }
 
-    /// One more, where this one came from; an error where this one was running already.
+    /// Starts another broker from the same source. Fails if this broker was started elsewhere.
     pub(crate) fn another(&self) -> Result<Broker, String> {
         match &self.source {
             Source::Binary(_) | Source::Cluster(..) => Broker::start(&self.source),
@@ -212,7 +212,7 @@ impl Broker {
         }
     }
 
-    /// What an operator does on the command line.
+    /// Runs an operator's command on the command line.
     pub(crate) fn operate(&self, arguments: &[&str]) -> Result<(), String> {
         let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) =
             (&self.source, self.http)
@@ -273,24 +273,24 @@ impl Broker {
         Ok(())
     }
 
-    /// The same running broker, without the right to stop it.
+    /// Returns a handle to the same broker that cannot stop it.
     pub(crate) fn view(&self) -> Broker {
         let mut view = Broker::at(&self.source, self.amqp, self.http);
         view.nodes = self.nodes.iter().map(Broker::view).collect();
         view
     }
 
-    /// Where clients connect to.
+    /// Returns the address that clients connect to.
     pub(crate) fn amqp(&self) -> SocketAddr {
         self.amqp
     }
 
-    /// Whether this is our broker: with counters, and held to our own choices beyond the standard.
+    /// Returns whether this is Packhorse, which has counters and must keep its guarantees beyond the standard.
     pub(crate) fn is_ours(&self) -> bool {
         self.http.is_some()
     }
 
-    /// Whether it can be killed.
+    /// Returns whether a broker from this source can be killed and restarted.
     pub(crate) fn can_restart(source: &Source) -> bool {
         !matches!(source, Source::Running { restart: None, .. })
     }
@@ -334,7 +334,7 @@ impl Broker {
         self.nodes.remove(0).stop()
     }
 
-    /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
+    /// Sends SIGKILL and waits for the exit. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {
             process.kill()?;
@@ -359,7 +359,7 @@ impl Broker {
         }
     }
 
-    /// `GET path`: status and JSON body. `None` where there is no HTTP.
+    /// Returns the status and JSON body of `GET path`, or `None` if the broker has no HTTP API.
     pub(crate) fn get(&self, path: &str) -> Result<Option<(u16, Json)>, String> {
         let Some(address) = self.http else {
             return Ok(None);
@@ -391,7 +391,7 @@ impl Broker {
         )))
     }
 
-    /// As [`Broker::get`] for a queue, with the counters of a cluster's nodes added up.
+    /// Like [`Broker::get`] for a queue, but adds up the counters of a cluster's nodes.
     pub(crate) fn queue(&self, name: &str) -> Result<Option<(u16, Json)>, String> {
         let mut total: Option<(u16, Json)> = None;
         for node in self.nodes() {
@@ -412,13 +412,13 @@ impl Broker {
         Ok(total)
     }
 
-    /// The last lines of the broker's log, for a failure's report.
+    /// Returns the last lines of the broker's log, for the report of a failure.
     pub(crate) fn log_tail(&self) -> String {
         let folders = self.nodes().iter().filter_map(|node| node.folder.as_ref());
         Vec::from_iter(folders.map(|folder| log_tail(&folder.path().join("log")))).join("\n\n")
     }
 
-    /// Whether the process still runs; always true for one we did not start.
+    /// Returns whether the process still runs. Always true for a broker that was started elsewhere.
     pub(crate) fn is_alive(&mut self) -> bool {
         self.nodes.iter_mut().all(Broker::is_alive)
             && self
@@ -441,7 +441,7 @@ fn shell(command: &str) -> Result<(), String> {
     }
 }
 
-/// `"127.0.0.1:5672"`, or the first of a list of such, or of a text with several.
+/// Parses an address such as `"127.0.0.1:5672"`. Of a list, or a text with several, takes the first.
 fn endpoint(told: &Json) -> Option<SocketAddr> {
     let text = match told {
         Json::Array(list) => list.first()?.as_str()?,

@@ -40,7 +40,7 @@ pub(crate) fn session(
     Ok(recording.from_client.len() + recording.from_broker.len())
 }
 
-/// Login, links, messages of different kinds, each outcome, a drain, and an orderly end.
+/// Runs a session with a login, links, several kinds of message, each outcome, a drain and a graceful close.
 fn talk(kind: Kind, client: &mut Client, port: u16) -> Result<(), String> {
     let mut call = |command: Json| client.call(&command);
     let queue = format!("vectors.{}", kind.name());
@@ -79,7 +79,7 @@ fn talk(kind: Kind, client: &mut Client, port: u16) -> Result<(), String> {
     Ok(())
 }
 
-/// One of every third kind that this client can say, and the one with most sections.
+/// Returns every third kind of message that this client can express, and the one with the most sections.
 fn messages(kind: Kind) -> Vec<Json> {
     let all: Vec<Spec> = specs::sections()
         .into_iter()

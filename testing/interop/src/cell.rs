@@ -16,20 +16,19 @@ use crate::{
     table::Kind,
 };
 
-/// What a row's function ends with: `Err` says what was wanted and what came.
+/// The result of a row's function. An error states the expected and the actual behavior.
 pub(crate) type Check<T = ()> = Result<T, String>;
 
 /// The number of messages of a cell, unless their bodies are 1 MiB and more.
 pub(crate) const MANY: u64 = 500;
 
-/// How long counters may take to show what was done, and a receive may wait while there should be messages: bounds a
-/// fault, measures nothing.
+/// How long to wait for counters to change or for expected messages to arrive. It only bounds a failing test.
 pub(crate) const PATIENCE_MS: u64 = 20_000;
 
 /// How long a receive waits where nothing may come: the longer, the surer, and every cell that does so pays it.
 pub(crate) const QUIET_MS: u64 = 250;
 
-/// A message as the client told it.
+/// A message as the client reported it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Arrived {
     pub(crate) number: i64,
@@ -38,7 +37,7 @@ pub(crate) struct Arrived {
     pub(crate) durable: bool,
     /// Delivery-count, 0 the first time.
     pub(crate) count: u64,
-    /// Whether the client calls it redelivered, where it has a word for that beside the count.
+    /// The client's redelivered flag, if it has one besides the delivery count.
     pub(crate) redelivered: Option<bool>,
 }
 
@@ -57,7 +56,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// `count` durable messages of 1 KiB, numbered from 0.
+    /// Returns a batch of `count` durable messages of 1 KiB, numbered from 0.
     pub(crate) fn of(count: u64) -> Batch {
         Batch {
             from: 0,
@@ -116,7 +115,7 @@ impl Cell<'_> {
         self.receiver_of(&queue, link, settle, prefetch)
     }
 
-    /// As [`Cell::receiver`], of any queue.
+    /// Like [`Cell::receiver`], for any queue.
     pub(crate) fn receiver_of(
         &mut self,
         queue: &str,
@@ -128,7 +127,7 @@ impl Cell<'_> {
         self.call(command).map(|_| ())
     }
 
-    /// As [`Cell::receiver`], one that only looks: its source asks for copies, and the broker's answer agrees.
+    /// Like [`Cell::receiver`], but browses: the source asks for copies, and the broker's attach must agree.
     pub(crate) fn browser(&mut self, link: &str, prefetch: u64) -> Check {
         let command = json!({"do": "receiver", "session": "s", "link": link, "address": self.queue, "prefetch": prefetch, "browse": true});
         match self.call(command)?["distribution_mode"].as_str() {
@@ -138,7 +137,7 @@ impl Cell<'_> {
         }
     }
 
-    /// A receiver with exactly `credit`, where the client lets credit be given by hand, and with that prefetch where not.
+    /// Attaches a receiver with exactly `credit`. A client that cannot grant credit uses it as its prefetch.
     pub(crate) fn receiver_with_credit(&mut self, link: &str, credit: u64) -> Check {
         if self.kind.grants_credit() {
             self.receiver(link, "", 0)?;
@@ -187,7 +186,7 @@ impl Cell<'_> {
         )
     }
 
-    /// As a `receive` command says.
+    /// Runs a `receive` command, and returns its messages.
     pub(crate) fn receive_so(&mut self, command: Json) -> Check<Vec<Arrived>> {
         self.call(command)?["messages"]
             .as_array()
@@ -219,12 +218,12 @@ impl Cell<'_> {
         }
     }
 
-    /// Waits until the queue's counters are as told; without HTTP there are none to compare.
+    /// Waits until the queue's counters have the wanted values. Does nothing if the broker has no HTTP API.
     pub(crate) fn counters(&self, wanted: &[(&str, u64)]) -> Check {
         self.counters_of(&self.queue, wanted)
     }
 
-    /// As [`Cell::counters`], of any queue.
+    /// Like [`Cell::counters`], for any queue.
     pub(crate) fn counters_of(&self, queue: &str, wanted: &[(&str, u64)]) -> Check {
         let end = Instant::now() + Duration::from_millis(PATIENCE_MS);
         let mut pause = Duration::from_millis(2);
@@ -254,13 +253,13 @@ impl Cell<'_> {
                 ));
             }
 
-            // Settlements without a reply show up when the broker has read them; it tells nobody.
+            // The broker sends no reply to these settlements, so poll until it has read them.
             packhorse_test_support::pause(pause);
             pause = (pause * 2).min(Duration::from_millis(100));
         }
     }
 
-    /// The depth of a queue; 0 of one that is not there.
+    /// Returns the depth of a queue, or 0 if it does not exist.
     pub(crate) fn depth_of(&self, queue: &str) -> Check<u64> {
         match self.broker.queue(queue)? {
             Some((200, facts)) => facts["depth"]
@@ -271,7 +270,7 @@ impl Cell<'_> {
         }
     }
 
-    /// Kills the broker `delay_ms` after the client was told to do something, and answers what the client says of it.
+    /// Sends a command to the client and kills the broker `delay_ms` later. Returns the client's answer.
     pub(crate) fn killed_amid(&mut self, command: &Json, delay_ms: u64) -> Check<Check<Json>> {
         let client = &mut *self.client;
         let broker = &mut *self.broker;
@@ -289,7 +288,7 @@ impl Cell<'_> {
         })
     }
 
-    /// After all were sent and acknowledged: nothing left, everything counted once.
+    /// Checks that the queue is empty and has counted each message once as sent and as acknowledged.
     pub(crate) fn counters_at_rest(&self, messages: u64) -> Check {
         self.counters(&[
             ("ready", 0),
@@ -325,12 +324,12 @@ impl Cell<'_> {
     }
 }
 
-/// The `send` command for a batch.
+/// Returns the `send` command for a batch.
 pub(crate) fn send_command(link: &str, batch: Batch) -> Json {
     json!({"do": "send", "link": link, "from": batch.from, "count": batch.count, "size": batch.size, "durable": batch.durable, "window": batch.window, "ids": batch.ids})
 }
 
-/// A message as a client tells it.
+/// Parses a message that a client has reported.
 pub(crate) fn arrived(told: &Json) -> Check<Arrived> {
     let (Some(number), Some(size), Some(sha), Some(durable), Some(count)) = (
         told["n"].as_i64(),
@@ -406,7 +405,7 @@ pub(crate) fn all_counted(messages: &[Arrived], count: u64) -> Check {
     }
 }
 
-/// SHA-256 of the body that every client fills for `number`: byte j of each block of 251 is ((j + 31 n) * 7 + 13) mod 251.
+/// Returns the SHA-256 of the body of message `number`. Byte j of each block of 251 is ((j + 31 n) * 7 + 13) mod 251.
 fn body_sha(number: u64, size: u64) -> String {
     static KNOWN: Mutex<Option<HashMap<(u64, u64), String>>> = Mutex::new(None);
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -93,7 +93,7 @@ impl Client {
         self.call_with(command, &mut |_| Ok(()))
     }
 
-    /// As [`Client::call`], and hands each event that comes before the answer to `on_event`.
+    /// Like [`Client::call`], but passes each event that precedes the answer to `on_event`.
     pub(crate) fn call_with(
         &mut self,
         command: &Json,
@@ -146,7 +146,7 @@ impl Client {
         self.call(&json!({"do": "reset"})).map(|_| ())
     }
 
-    /// SIGKILL: its sockets are closed by the kernel, nothing is said to the broker.
+    /// Sends SIGKILL. The kernel closes the client's sockets, and the broker gets no close frame.
     pub(crate) fn kill(mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();

@@ -84,7 +84,7 @@ impl Slowness {
     }
 }
 
-/// What surrounds the nodes, and stays the same when one restarts.
+/// The infrastructure around the nodes, which outlives their restarts.
 pub(crate) struct Cluster {
     balancers: Vec<(&'static str, Balancer)>,
     _ports: [[ReservedPort; LISTENERS.len()]; NODES.len()],

@@ -14,7 +14,7 @@ use crate::{client::Recipe, table::Kind};
 /// In a short run, the optimizing compiler of the JVM takes more processor time than it saves.
 const QUICK_JVM: &str = "-XX:TieredStopAtLevel=1";
 
-/// Why a column cannot run.
+/// The reason why a client cannot run.
 pub(crate) enum Missing {
     /// The machine lacks this tool.
     Tool(&'static str),

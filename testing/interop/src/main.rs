@@ -1,6 +1,6 @@
-//! The matrix of foreign AMQP 1.0 clients and features against the real binary: installs the clients, starts the broker,
-//! runs every cell, prints the table. It judges by what clients saw, by bytes on the wire, and by the broker's counters;
-//! the matrix uses none of the broker's own code.
+//! Runs a matrix of third-party AMQP 1.0 clients and features against the real binary: installs the clients, starts the
+//! broker, runs every cell and prints the table. It judges by the clients' reports, the bytes on the wire and the
+//! broker's counters, and uses none of the broker's own code.
 //!
 //! A [`table::Feature`] is a row of the matrix, a [`client::Client`] is a foreign client's process,
 //! and a [`cell::Cell`] tests one feature with one client. Start reading at `table.rs`, and go on
@@ -253,7 +253,7 @@ fn run_openwire(arguments: &Arguments, java: Recipe, cache: &Path) -> Result<boo
     .run(&checks))
 }
 
-/// A client that must run.
+/// Installs a client, and fails if it cannot run.
 fn prepared(kind: Kind, cache: &Path, sources: &Path) -> Result<Recipe, String> {
     install::prepare(kind, cache, sources).map_err(|missing| describe(kind, missing))
 }
@@ -326,7 +326,7 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
     }
 }
 
-/// The items the user named, all if none; a name that fits nothing is an error.
+/// Returns the named items, or all if there are no names. A name that matches nothing is an error.
 fn chosen<T: Copy>(
     all: &[T],
     names: &[String],

@@ -1,4 +1,4 @@
-//! Runs the cells and prints what came of them.
+//! Runs the cells and prints their results.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +19,7 @@ use crate::{
     table::{self, Feature, Kind},
 };
 
-/// What became of one cell.
+/// The result of one cell.
 #[derive(Debug, Clone, PartialEq)]
 enum Verdict {
     Passed,
@@ -38,7 +38,7 @@ pub(crate) struct Report {
     slowest: Vec<(f64, Kind, &'static str)>,
 }
 
-/// What to run.
+/// The clients and features to run.
 pub(crate) struct Plan<'a> {
     pub(crate) source: Source,
     pub(crate) kinds: Vec<Kind>,
@@ -52,7 +52,7 @@ pub(crate) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// The rows to run for a client.
+    /// Returns the rows to run for a client.
     fn rows(&self, kind: Kind) -> impl Iterator<Item = &'static Feature> {
         self.features
             .iter()
@@ -218,7 +218,7 @@ fn cell(
     let outcome = (feature.run)(&mut cell);
     match outcome {
         Ok(()) => {
-            // What could not be closed in order is no fault of the feature; a new process then serves the next cell.
+            // A failure to close gracefully does not fail the feature. The next cell then gets a new process.
             if client.reset().is_ok() {
                 *slot = Some(client);
             }
@@ -321,7 +321,7 @@ impl Report {
         );
     }
 
-    /// What became of each column, by the folder of its program: `run`, or why not.
+    /// Returns the status of each client, by the folder of its program: `run`, or the reason why it was not.
     pub(crate) fn clients(&self, plan: &Plan<'_>) -> Json {
         let told = |kind: &Kind| {
             let whole: Vec<&Verdict> = self
@@ -373,7 +373,7 @@ impl Report {
             println!("n/a {} {}: {reason}", kind.name(), features.join(", "));
         }
 
-        // What the content rows leave out of a client's list of messages is told too.
+        // Also list the messages that the content rows leave out for a client.
         if plan
             .features
             .iter()

@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-/// The bytes of one connection: what the client sent, what the broker sent.
+/// The bytes that the client and the broker have sent on one connection.
 #[derive(Default, Clone)]
 pub(crate) struct Recording {
     pub(crate) from_client: Vec<u8>,
@@ -57,7 +57,7 @@ impl Recorder {
         })
     }
 
-    /// The port clients connect to.
+    /// Returns the port that clients connect to.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
@@ -67,7 +67,7 @@ impl Recorder {
         *lock(&self.broker) = broker;
     }
 
-    /// What was recorded so far, a connection each.
+    /// Returns the recording of each connection so far.
     pub(crate) fn recordings(&self) -> Vec<Recording> {
         lock(&self.connections).clone()
     }

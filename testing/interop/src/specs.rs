@@ -1,5 +1,5 @@
-//! The messages of the content rows: every section and every type, what of it a client cannot say, and the comparison of
-//! what a client sees with what was sent.
+//! The messages of the content rows, with every section and type. Also lists those that a client cannot express, and
+//! compares what a client sees with what was sent.
 //!
 //! A typed value is a one-key object: `{"int": "-5"}`; numbers, timestamps (ms) and char (code point) in decimal, float
 //! and double as the hex of their bits, decimals and binary in hex; `{"list": [v…]}`, `{"map": [[k, v]…]}`,
@@ -43,7 +43,7 @@ const SIMPLE: &[(&str, &[&str])] = &[
     ("symbol", &["x", "a.symbol-with:marks"]),
 ];
 
-/// 260 bytes, past what a one-byte length can say.
+/// 260 bytes, which is too long for a one-byte length.
 const LONG_HEX: &str = concat!(
     "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff",
     "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff",
@@ -315,7 +315,7 @@ pub(crate) fn cannot(kind: Kind) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// Exceptions to [`cannot`], for the client that cannot say most.
+/// Returns whether a need is an exception to [`cannot`], for the client that can express the least.
 fn can(kind: Kind, need: &str) -> bool {
     let jms_bodies = [
         "body data",
@@ -336,7 +336,7 @@ fn can(kind: Kind, need: &str) -> bool {
                 .is_some_and(|of| jms_properties.contains(&of)))
 }
 
-/// Whether this client can send, and read back, this message.
+/// Returns whether this client can send this message and read it back.
 pub(crate) fn expressible(kind: Kind, spec: &Spec) -> bool {
     let barred = |need: &String| {
         !can(kind, need)

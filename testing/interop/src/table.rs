@@ -1,5 +1,5 @@
-//! The table itself: which clients, which features, and what a client's interface cannot express, with the reason.
-//! A new feature is a row here and a function in `rows/`; a new client is a variant of `Kind` and a program in `clients/`.
+//! The clients, the features, and the cells that a client's API cannot express. To add a feature, add a row here and a
+//! function in `rows/`. To add a client, add a variant of `Kind` and a program in `clients/`.
 
 use crate::{
     cell::{Cell, Check},
@@ -29,7 +29,7 @@ pub(crate) const CLIENTS: [Kind; 5] = [
 ];
 
 impl Kind {
-    /// The column's name, on the command line and in the output.
+    /// Returns the client's name on the command line and in the output.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Proton => "proton",
@@ -40,7 +40,7 @@ impl Kind {
         }
     }
 
-    /// The folder of its program below `clients/`.
+    /// Returns the folder of the client's program below `clients/`.
     pub(crate) fn folder(self) -> &'static str {
         match self {
             Kind::Proton => "python",
@@ -51,7 +51,7 @@ impl Kind {
         }
     }
 
-    /// The tools it needs on the machine.
+    /// Returns the tools that the client needs on the machine.
     pub(crate) fn tools(self) -> &'static [&'static str] {
         match self {
             Kind::Proton => &["python3"],
@@ -62,49 +62,50 @@ impl Kind {
         }
     }
 
-    /// Whether the application says how much credit the link gets; JMS only knows a prefetch.
+    /// Returns whether the application controls the link's credit. JMS has only a prefetch.
     pub(crate) fn grants_credit(self) -> bool {
         self != Kind::QpidJms
     }
 
-    /// Whether it writes `durable` false; otherwise it leaves the field out, for that is its default.
+    /// Returns whether the client encodes `durable` as false, instead of omitting the default.
     pub(crate) fn says_not_durable(self) -> bool {
         !matches!(self, Kind::Proton | Kind::Fe2o3)
     }
 
-    /// Whether its drain also sets the credit to 0, so that what is not on the way yet does not come.
+    /// Returns whether the client's drain also sets the credit to 0, which stops messages that are not yet in transit.
     pub(crate) fn takes_credit_back_to_drain(self) -> bool {
         self == Kind::GoAmqp
     }
 
-    /// Whether the application can look at the source that the broker answered with; JMS hides the protocol,
-    /// and go-amqp tells of it the address and the filters.
+    /// Returns whether the application can see the source in the broker's attach. JMS hides the protocol, and go-amqp
+    /// shows only the address and the filters.
     pub(crate) fn shows_the_answer_to_an_attach(self) -> bool {
         !matches!(self, Kind::QpidJms | Kind::GoAmqp)
     }
 
-    /// Whether messages can be sent in a transaction; rhea writes no state on a transfer.
+    /// Returns whether the client can send in a transaction. rhea writes no state on a transfer.
     pub(crate) fn sends_in_transactions(self) -> bool {
         self != Kind::Rhea
     }
 
-    /// Whether any id can be discharged, or only one that was declared and not discharged yet.
+    /// Returns whether the client can discharge any id, and not only that of an open transaction.
     pub(crate) fn discharges_any_id(self) -> bool {
         self != Kind::Fe2o3
     }
 
-    /// What it says of a message that was posted in a transaction when its outcome comes outside of it, as the refusal of one that
-    /// does not exist must; `None`: that outcome.
+    /// Returns the client's error for a transactional send whose outcome is not transactional, as when the transaction
+    /// does not exist. `None` means that the client reports the outcome itself.
     pub(crate) fn reads_no_outcome_outside_a_transaction(self) -> Option<&'static str> {
         (self == Kind::Fe2o3).then_some("IllegalDeliveryState")
     }
 
-    /// Whether a transaction is a session's, one at a time.
+    /// Returns whether transactions belong to a session, one at a time.
     pub(crate) fn transactions_are_of_one_session(self) -> bool {
         self == Kind::QpidJms
     }
 
-    /// Whether messages the application has not asked for yet use up the prefetch; rhea hands each over at once.
+    /// Returns whether messages that the application has not asked for use up the prefetch. rhea hands each over at
+    /// once.
     pub(crate) fn prefetch_waits_for_the_application(self) -> bool {
         self != Kind::Rhea
     }
@@ -246,8 +247,8 @@ const ONE_RESOURCE: &str = "XA is our extension of AMQP: one resource for it is 
 const ONLY_ACCEPTED: &str = "what a transacted session of JMS receives is accepted";
 const NO_FAILOVER: &str = "its transactions end with their connection: that is row tx-kill";
 
-/// Cells that the client's interface cannot express, with the reason that is printed; a name that ends with `*` is that of all
-/// rows that begin so. Not for what is only laborious.
+/// The cells that a client's API cannot express, each with the reason to print. A name that ends in `*` matches all
+/// rows with that prefix. A cell that is merely laborious does not belong here.
 pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     (
         Kind::QpidJms,
@@ -328,7 +329,7 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     ),
 ];
 
-/// The reason, if the cell is not applicable.
+/// Returns the reason why a cell is not applicable, if it is not.
 pub(crate) fn not_applicable(kind: Kind, feature: &str) -> Option<&'static str> {
     let fits = |name: &str| {
         name.strip_suffix('*')
@@ -340,7 +341,7 @@ pub(crate) fn not_applicable(kind: Kind, feature: &str) -> Option<&'static str> 
         .map(|(_, _, reason)| *reason)
 }
 
-/// Whether a cell belongs to the sample. Each row runs with two of the clients that support it, in rotation.
+/// Returns whether a cell belongs to the sample. Each row runs with two of the clients that support it, in rotation.
 pub(crate) fn in_sample(kind: Kind, feature: &str) -> bool {
     // The slowest row by far runs only with the fastest client.
     if feature == "body-100MiB" {

@@ -1,6 +1,6 @@
-//! Just enough of AMQP 1.0's frames and types to compare what went into the broker with what came out, byte by byte.
-//! Written apart from `core/amqp10` on purpose: a judge that shares the codec under test would share its errors.
-//! Reads complete recordings of our own clients; it is no parser for hostile input.
+//! Decodes enough of AMQP 1.0 to compare the broker's input and output byte by byte. It is independent of
+//! `core/amqp10`, because a checker that shared the codec under test would share its errors. It reads only complete
+//! recordings of our own clients, and is not safe for hostile input.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +136,7 @@ pub(crate) fn value(bytes: &[u8], at: &mut usize) -> Parsed<Value> {
 }
 
 impl Value {
-    /// Field `index` of a performative or composite section; null where it was left out.
+    /// Returns field `index` of a performative or composite section, or null if it was omitted.
     pub(crate) fn field(&self, index: usize) -> &Value {
         match self {
             Value::Described(_, inner) => inner.field(index),
@@ -145,7 +145,7 @@ impl Value {
         }
     }
 
-    /// The numeric descriptor of a described value.
+    /// Returns the numeric descriptor of a described value.
     pub(crate) fn code(&self) -> Option<u64> {
         match self {
             Value::Described(descriptor, _) => match descriptor.as_ref() {
@@ -156,7 +156,7 @@ impl Value {
         }
     }
 
-    /// The entry of a (described) map under a text key.
+    /// Returns the value of a text key in a map, which may be described.
     pub(crate) fn entry(&self, key: &str) -> Option<&Value> {
         match self {
             Value::Described(_, inner) => inner.entry(key),
@@ -176,7 +176,7 @@ impl Value {
     }
 }
 
-/// A message's payload, cut into what is compared apart.
+/// A message's payload, split into the parts that are compared separately.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct Sections {
     /// The header section, decoded: the broker rebuilds it, only its meaning must stay.
@@ -210,7 +210,7 @@ pub(crate) fn sections(payload: &[u8]) -> Parsed<Sections> {
     Ok(out)
 }
 
-/// The payloads of all whole deliveries in one direction of a recording, in order of their last frame.
+/// Returns the payloads of the complete deliveries in one direction of a recording, ordered by their last frame.
 pub(crate) fn payloads(stream: &[u8]) -> Parsed<Vec<Vec<u8>>> {
     let mut open: BTreeMap<(u16, u64), Vec<u8>> = BTreeMap::new();
     let mut out = Vec::new();
@@ -264,7 +264,7 @@ mod tests {
         out
     }
 
-    /// A transfer on handle 1 with id, tag, format, settled and `more`.
+    /// Encodes a transfer on handle 1 with id, tag, format, settled and `more`.
     fn transfer(more: bool, payload: &[u8]) -> Vec<u8> {
         let more = if more { 0x41 } else { 0x42 };
         let mut body = vec![

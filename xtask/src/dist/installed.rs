@@ -56,7 +56,7 @@ pub(super) struct Installed<'a> {
 }
 
 impl Installed<'_> {
-    /// The caller's `PACKHORSE_` variables could point at real data, so the program gets none.
+    /// Returns a command for the program without the caller's `PACKHORSE_` variables, which could point at real data.
     pub(super) fn command(&self) -> Command {
         let mut command = (self.program)();
         command

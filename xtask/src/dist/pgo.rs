@@ -95,7 +95,7 @@ pub(super) fn build(root: &Path, dir: &Path, profile: &str) -> io::Result<PathBu
     compiler.build(&[&apply], &["-Cllvm-args=-no-pgo-warn-mismatch"])
 }
 
-/// What both builds must share, so that their functions have the same symbols.
+/// The settings that both builds must share, so that their functions have the same symbols.
 struct Compiler<'a> {
     root: &'a Path,
     dir: &'a Path,

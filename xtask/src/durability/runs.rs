@@ -34,7 +34,7 @@ pub(crate) struct Run {
     pub(crate) faults: Vec<(String, u64)>,
     /// Broken invariants, and whatever else was broken.
     pub(crate) violations: u64,
-    /// What was found, a sentence each.
+    /// The findings, one sentence each.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) found: Vec<String>,
 }
@@ -44,7 +44,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Run {
-    /// A run of this kind that ends today, on the commit that is checked out; all else is to be filled in.
+    /// Returns a run of this kind with today's date and the current commit, but no results yet.
     pub(crate) fn of(kind: &str) -> Run {
         let root = crate::workspace::root();
         let git = |arguments: &[&str]| crate::workspace::git(&root, arguments).ok();
@@ -57,14 +57,14 @@ impl Run {
             date: date(seconds),
             commit: git(&["rev-parse", "--short=7", "HEAD"])
                 .unwrap_or_else(|| "unknown".to_owned()),
-            // The figures themselves are no change of what was run.
+            // Changes to the recorded results do not affect the code that was run.
             dirty: git(&["status", "--porcelain", "--", ".", ":!docs"])
                 .is_none_or(|changes| !changes.is_empty()),
             ..Run::default()
         }
     }
 
-    /// When and on which commit the run was made.
+    /// Describes when and on which commit the run was made.
     pub(crate) fn provenance(&self) -> String {
         format!(
             "Run on {} at commit {}{}",
@@ -79,7 +79,7 @@ impl Run {
     }
 }
 
-/// The UTC date of a Unix time.
+/// Formats a Unix time as a UTC date.
 fn date(seconds: u64) -> String {
     format!(
         "{:.10}",
@@ -94,7 +94,7 @@ struct File {
     run: Vec<Run>,
 }
 
-/// All stored results.
+/// Reads all stored results.
 pub(super) fn read(root: &Path) -> Result<Vec<Run>, String> {
     let file: File =
         toml::from_str(&super::read(root, DATA)?).map_err(|error| format!("{DATA}: {error}"))?;
@@ -159,7 +159,7 @@ fn describe_size(run: &Run) -> String {
     parts.join(", ")
 }
 
-/// A number with commas between thousands.
+/// Formats a number with commas between thousands.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> = digits

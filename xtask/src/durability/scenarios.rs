@@ -1,6 +1,6 @@
 //! The table of fault scenarios: which are proved, and where, according to the comments of tests.
 //!
-//! Titles and what is missing come from `xtask/scenarios.toml`. Must not do: believe that file about what is there.
+//! Titles and known gaps come from `xtask/scenarios.toml`. The tests that exist are always found in the sources.
 
 use super::{header, row};
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use std::path::Path;
 const TITLES: &str = "xtask/scenarios.toml";
 /// Scenarios are numbered from 1 to this.
 const LAST: u32 = 100;
-/// Folders with sources, and what their tests prove something about.
+/// The source folders, each with the component that its tests cover.
 const PLACES: &[(&str, &str)] = &[
     ("core/model", "model"),
     ("core/store", "store"),
@@ -66,7 +66,7 @@ enum Scenario {
 /// Tests by scenario and place.
 type Tests = BTreeMap<u32, BTreeMap<&'static str, u64>>;
 
-/// The table, from titles and sources.
+/// Generates the table from the titles and the sources.
 pub(super) fn render(root: &Path) -> Result<String, String> {
     let titles = super::read(root, TITLES)?;
     let titles: Titles = toml::from_str(&titles).map_err(|error| format!("{TITLES}: {error}"))?;

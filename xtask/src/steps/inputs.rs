@@ -76,7 +76,7 @@ pub(super) fn record_pass(root: &Path, step: &str, digest: String) -> Result<(),
         .map_err(|error| format!("cannot write {FILE}: {error}"))
 }
 
-/// A file that is missing or damaged makes all steps run.
+/// Reads the digests of the passed steps. If the file is missing or damaged, all steps run.
 fn read(root: &Path) -> BTreeMap<String, String> {
     let text = fs::read_to_string(root.join(FILE)).unwrap_or_default();
     toml::from_str(&text).unwrap_or_default()

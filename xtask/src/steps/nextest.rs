@@ -48,7 +48,7 @@ pub(super) fn command(
     Ok(nextest)
 }
 
-/// Nextest keeps its reports here, whatever cargo's target directory is.
+/// Returns the path of nextest's report, which does not depend on cargo's target directory.
 fn report_path(context: &Context, profile: &str) -> PathBuf {
     context
         .root

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FILE: &str = "xtask/accepted.toml";
 
-/// What the file says.
+/// The accepted licenses and duplicate crates.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Accepted {
     licenses: BTreeSet<String>,
@@ -35,7 +35,7 @@ impl Accepted {
         Ok(accepted)
     }
 
-    /// Whether a license expression can be met with accepted licenses.
+    /// Returns whether a license expression can be met with accepted licenses.
     fn allows(&self, expression: &str) -> bool {
         let spaced = expression
             .replace('(', " ( ")

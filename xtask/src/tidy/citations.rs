@@ -36,7 +36,7 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     Ok(findings)
 }
 
-/// The citations in `text` that match none of `pages`. Web addresses are allowed.
+/// Returns the citations in `text` that match none of `pages`. Web addresses are allowed.
 fn outside<'a>(text: &'a str, pages: &[&str]) -> Vec<&'a str> {
     let exists = |cited: &str| {
         pages

@@ -21,7 +21,7 @@ struct Rule {
     not: Vec<String>,
 }
 
-/// What a word of the last column stands for.
+/// The packages and paths that a word in the `must not know` column stands for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Word {
     packages: Vec<String>,
@@ -93,7 +93,7 @@ impl Rules {
         Ok(())
     }
 
-    /// The row of a crate: its own, or one for its whole folder.
+    /// Returns a crate's own rule, or else the rule for its parent folder.
     fn rule(&self, folder: &str) -> Option<&Rule> {
         let wide = || {
             self.crates
@@ -105,7 +105,7 @@ impl Rules {
     }
 }
 
-/// Whether the pattern (`core/model`, `core/*`, `*`) names the folder.
+/// Returns whether a pattern (`core/model`, `core/*`, `*`) matches the folder.
 fn named(pattern: &str, folder: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => folder.starts_with(prefix),
@@ -113,7 +113,7 @@ fn named(pattern: &str, folder: &str) -> bool {
     }
 }
 
-/// Whether one of the patterns does.
+/// Returns whether any of the patterns matches the folder.
 fn names(patterns: &[String], folder: &str) -> bool {
     patterns.iter().any(|pattern| named(pattern, folder))
 }
@@ -249,7 +249,7 @@ fn paths_known(
     Ok(findings)
 }
 
-/// Whether the line has the path as a whole: `.await` is not in `.awaiting`.
+/// Returns whether the line contains the whole path. For example, `.awaiting` does not contain `.await`.
 fn mentions(line: &str, path: &str) -> bool {
     line.match_indices(path).any(|(at, _)| {
         let part_of_a_word = |c: char| c.is_alphanumeric() || c == '_';
@@ -258,7 +258,7 @@ fn mentions(line: &str, path: &str) -> bool {
     })
 }
 
-/// The lines that are neither comments nor the test module at the end of the file, with their numbers.
+/// Returns the numbered lines that are neither comments nor in the test module at the end of the file.
 fn shipped(text: &str) -> Vec<(usize, &str)> {
     let lines = text
         .lines()

@@ -9,7 +9,7 @@ pub(super) struct Table {
     pub(super) rows: Vec<(usize, Vec<String>)>,
 }
 
-/// All tables of a text, outside of fenced code.
+/// Returns the tables of a text, outside fenced code.
 pub(super) fn tables(text: &str) -> Vec<Table> {
     let mut tables = Vec::new();
     let mut current: Option<Table> = None;
@@ -40,7 +40,7 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
     tables
 }
 
-/// The lines outside of fenced code, with their numbers (from 1).
+/// Returns the lines outside fenced code, numbered from 1.
 pub(super) fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
     text.lines().enumerate().filter_map(move |(index, line)| {
@@ -60,12 +60,12 @@ fn cells(line: &str) -> Vec<String> {
         .collect()
 }
 
-/// The code spans of a line, without their backticks.
+/// Returns the code spans of a line, without their backticks.
 pub(super) fn spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
-/// The targets of the links of a line: what stands in `](…)`.
+/// Returns the targets of a line's links: the text in each `](…)`.
 pub(super) fn targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](")
         .skip(1)

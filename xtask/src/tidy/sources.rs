@@ -2,7 +2,7 @@
 
 use super::{Finding, Tree};
 
-/// Every Rust file opens with `//!`: what it owns and must not do.
+/// Checks that every Rust file begins with a `//!` header.
 pub(super) fn headers(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let mut findings = Vec::new();
     for file in tree.ending(".rs") {
@@ -33,7 +33,7 @@ const WITHOUT_STD: &[&str] = &[
     "core/amqp10",
 ];
 
-/// These crates stay `no_std`.
+/// Checks that the crates in `WITHOUT_STD` stay `no_std`.
 pub(super) fn without_std(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let mut findings = Vec::new();
     for folder in WITHOUT_STD {
@@ -49,7 +49,7 @@ pub(super) fn without_std(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     Ok(findings)
 }
 
-/// A test may be ignored only because it needs a tool or root, and it must say which.
+/// Checks that a test is ignored only because it needs a tool or root, and that it says which.
 pub(super) fn ignored_tests(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let mark = concat!("#[", "ignore");
     let mut findings = Vec::new();
@@ -83,7 +83,7 @@ const REGISTRIES: &[&str] = &[
     concat!("index.", "crates.io"),
 ];
 
-/// No registry's host and no path of this checkout: both belong into the settings of a machine.
+/// Checks that no file names a registry's host or this checkout's path. Both belong in a machine's settings.
 pub(super) fn hosts(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     let here = format!("{}/", tree.root.display());
     let mut findings = Vec::new();

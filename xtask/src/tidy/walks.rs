@@ -80,7 +80,7 @@ fn check_step(tree: &Tree<'_>, place: &str, cells: &[String]) -> Result<Vec<Find
     Ok(findings)
 }
 
-/// Whether a formatted source defines `function` or `Type::function`.
+/// Returns whether a formatted source defines `function` or `Type::function`.
 fn defines(source: &str, function: &str) -> bool {
     let (owner, name) = match function.rsplit_once("::") {
         Some((owner, name)) => (Some(owner), name),

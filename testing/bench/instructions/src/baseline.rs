@@ -11,14 +11,14 @@ pub(crate) struct Baseline {
     counts: BTreeMap<String, u64>,
 }
 
-/// What a count is beside its baseline.
+/// The result of comparing a count with its baseline.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Verdict {
     /// Within the tolerance.
     Same,
-    /// So many percent more.
+    /// The count is higher by this percentage.
     More(f64),
-    /// So many percent fewer.
+    /// The count is lower by this percentage.
     Fewer(f64),
     /// There is no baseline.
     New,
@@ -50,7 +50,7 @@ impl Baseline {
         Ok(Baseline { counts })
     }
 
-    /// The file.
+    /// Formats the baseline file.
     pub(crate) fn render(&self) -> String {
         let lines = self
             .counts
@@ -64,7 +64,7 @@ impl Baseline {
         self.counts.insert(name.to_owned(), count);
     }
 
-    /// Compares a count with what is kept.
+    /// Compares a count with its baseline.
     pub(crate) fn judge(&self, name: &str, count: u64, tolerance_percent: f64) -> Verdict {
         let Some(before) = self.counts.get(name).filter(|before| **before > 0) else {
             return Verdict::New;

@@ -1,5 +1,5 @@
-//! A shard over the journal and one client on one connection: what it takes from a queue is sent there again, with and without
-//! transactions. Both ends are counted, and what the disk would do is not.
+//! A shard over the journal, and one client that sends each message it receives back to the queue, with and without
+//! transactions. The instructions of both ends are counted, but not those of the disk.
 
 use crate::journal::{self, Nowhere};
 use packhorse_broker::{Config, Effect, Endpoint, Input, Shard};
@@ -27,7 +27,7 @@ const START: Now = Now {
 };
 const QUEUE: &str = "bench";
 
-/// Messages through a queue without transactions.
+/// Passes messages through a queue without transactions.
 pub(crate) fn plain(messages: u64) {
     let mut world = World::new();
     for _ in 0..messages / ROUND {
@@ -36,7 +36,7 @@ pub(crate) fn plain(messages: u64) {
     }
 }
 
-/// The same messages in transactions, one after the other.
+/// Passes the same messages through a queue in consecutive transactions.
 pub(crate) fn transactions(messages: u64) {
     let mut world = World::new();
     for _ in 0..messages / ROUND {
@@ -50,7 +50,7 @@ pub(crate) fn transactions(messages: u64) {
     }
 }
 
-/// The journal; what it wants of the disk is done when it is polled.
+/// A journal whose disk operations complete when it is polled.
 struct Journal {
     log: Log,
     disk: Nowhere,
@@ -326,7 +326,7 @@ impl World {
             .expect("the link stands");
     }
 
-    /// Until what was sent is confirmed and has come.
+    /// Runs turns until every message that was sent is confirmed and delivered.
     fn settle_down(&mut self) {
         self.turns_until(|world| {
             world.client.confirmed == world.sent && world.client.came.len() as u64 == 2 * ROUND
@@ -353,7 +353,7 @@ impl World {
         panic!("what was waited for does not come");
     }
 
-    /// What the client has said goes in, a turn ends, and it hears what comes of it.
+    /// Passes the client's output to the broker, runs a turn, and passes the broker's output back.
     fn turn(&mut self) {
         self.now.mono_us += 100;
         let World {
@@ -386,7 +386,7 @@ impl World {
     }
 }
 
-/// What a socket does: the bytes of one end become those of the other.
+/// Copies one end's output to the other end's input, as a socket would.
 pub(crate) fn carry<'a>(wire: &mut Vec<u8>, chunks: impl Iterator<Item = &'a [u8]>) {
     wire.clear();
     for chunk in chunks {

@@ -36,7 +36,7 @@ pub(crate) fn message(messages: u64) {
     }
 }
 
-/// The broker's end of the connection: accepts what comes.
+/// The broker's end of the connection, which accepts every message.
 struct Broker {
     connection: Connection,
     held: Vec<u8>,

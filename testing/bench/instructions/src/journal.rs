@@ -16,7 +16,7 @@ const BATCH: u64 = 32;
 const BODY: [u8; 1024] = [0x5a; 1024];
 const QUEUE: QueueId = QueueId(1);
 
-/// A disk that takes everything and keeps only what a start reads back: small files.
+/// A disk that accepts every write, but keeps only the small files that a start reads back.
 #[derive(Default)]
 pub(crate) struct Nowhere {
     files: BTreeMap<String, Vec<u8>>,
@@ -60,10 +60,10 @@ impl BlockingDisk for Nowhere {
     }
 }
 
-/// A new journal for one shard, and the disk that it is on.
+/// Returns a new journal for one shard, and its disk.
 pub(crate) fn open(now: Now) -> (Log, Nowhere) {
     let mut disk = Nowhere::default();
-    // One segment and no spare: writing ahead is not what is counted.
+    // Use one segment and no spare, so that preallocation is not counted.
     let options = Options {
         segment_bytes: 1 << 30,
         spare_segments: 0,
@@ -134,7 +134,7 @@ pub(crate) fn append(messages: u64) {
     }
 }
 
-/// Does what the journal wants of the disk.
+/// Executes the journal's pending disk operations.
 pub(crate) fn write(log: &mut Log, disk: &mut Nowhere, now: Now) {
     for lane in [Lane::Side, Lane::Flush, Lane::Side] {
         while let Some((id, op)) = log.next_io(lane, now) {

@@ -30,7 +30,7 @@ packhorse-instructions [--update]
 Counts instructions a message and compares them with testing/bench/instructions/baseline.txt; with --update it writes that file.
 ";
 
-/// A piece of work: its name, what it is, and the function that does it for so many messages.
+/// A workload: its name, its description, and the function that runs it for a number of messages.
 struct Work {
     name: &'static str,
     what: &'static str,
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Does a piece of work: what callgrind watches.
+/// Runs a workload. This is the process that callgrind measures.
 fn work(name: &str, messages: &str) -> Result<(), String> {
     let work = WORKS
         .iter()
@@ -169,14 +169,14 @@ fn has_valgrind() -> bool {
     version.is_ok_and(|status| status.success())
 }
 
-/// Instructions a message of a piece of work.
+/// Returns a workload's instructions per message.
 fn count(name: &str) -> Result<u64, String> {
     let short = total(name, MESSAGES)?;
     let long = total(name, 2 * MESSAGES)?;
     Ok(long.saturating_sub(short).div_ceil(MESSAGES))
 }
 
-/// Instructions of the whole program with so many messages.
+/// Returns the instructions of the whole program for this number of messages.
 fn total(name: &str, messages: u64) -> Result<u64, String> {
     let me = std::env::current_exe().map_err(|error| error.to_string())?;
     let out = std::env::temp_dir().join(format!(
@@ -203,7 +203,7 @@ fn total(name: &str, messages: u64) -> Result<u64, String> {
     collected(&text).ok_or_else(|| format!("callgrind said no count:\n{text}"))
 }
 
-/// The number in callgrind's line `==PID== Collected : N`.
+/// Returns the number in callgrind's line `==PID== Collected : N`.
 fn collected(text: &str) -> Option<u64> {
     let line = text.lines().find(|line| line.contains("Collected :"))?;
     line.rsplit_once(':')?.1.trim().parse().ok()

@@ -11,7 +11,7 @@ use packhorse_store::{Batch, Body, Stored, Ticket};
 const ROUND: u64 = 32;
 const CONSUMER: ConsumerId = ConsumerId(1);
 
-/// Persistent messages through one queue with one consumer, three turns a round.
+/// Passes persistent messages through one queue to one consumer, in rounds.
 pub(crate) fn flow(messages: u64) {
     let name = QueueName::new("bench").expect("a valid name");
     let mut queue = Queue::new(

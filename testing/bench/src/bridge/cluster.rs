@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Where RabbitMQ listens for its nodes when a relay has the same port on 127.0.0.1.
+/// The address on which RabbitMQ listens for its nodes while a relay has the same port on 127.0.0.1.
 const BEHIND_RELAY: &str = "127.0.0.2";
 
 #[derive(Default)]

@@ -142,7 +142,7 @@ fn allocated_bytes(dir: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// The body repeats the number, so that a changed byte shows.
+/// Returns a message whose body repeats its number, so that a changed byte shows.
 pub(super) fn numbered(number: u32, size: u32) -> Message {
     Message::new(number.to_be_bytes().repeat(size as usize / 4))
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const MESSAGES: usize = 8;
 const BODY_BYTES: usize = 100 << 20;
-/// So many zeros take about 250 KB when compressed.
+/// This many zeros take about 250 KB when compressed.
 const INFLATED_BYTES: usize = 250 << 20;
 const MAX_MIB: f64 = 384.0;
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -130,7 +130,7 @@ fn random_letters(length: usize) -> Arc<[u8]> {
     (0..length).map(|_| next_letter()).collect()
 }
 
-/// Each message starts at another letter, so that a misplaced chunk shows.
+/// Returns a message's body. Each starts at another letter, so that a misplaced chunk shows.
 fn body_of(letters: &[u8], number: usize) -> &[u8] {
     &letters[number..number + BODY_BYTES]
 }

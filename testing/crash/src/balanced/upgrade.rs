@@ -102,7 +102,7 @@ pub fn upgrade(dir: &Path, old: &Path, count: u64, seed: u64) -> Figures {
     })
 }
 
-/// As [`upgrade`], for nodes that share a database.
+/// Like [`upgrade`], for nodes that share a database.
 ///
 /// # Panics
 /// Also if PostgreSQL's server programs are missing.

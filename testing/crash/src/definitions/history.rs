@@ -6,10 +6,10 @@ use todc_utils::{Action, History, Specification, WGLChecker};
 const UNANSWERED_MS: u64 = 30_000;
 /// How long one node can show a change that another ready node does not: a lease.
 pub(super) const LEASE_MS: u64 = 2_500;
-/// What a lease can grow to on slow disks and links.
+/// The longest that a lease can become on slow disks and links.
 pub(super) const LONGEST_LEASE_MS: u64 = 10_000;
 
-/// What a request did, as its answer tells. A definition without settings has the value 1.
+/// The effect of a request, according to its response. A definition without settings has the value 1.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     Created(u64),

@@ -27,7 +27,7 @@ impl Process {
         process
     }
 
-    /// As [`Process::new`], without `--advertise`.
+    /// Like [`Process::new`], without `--advertise`.
     pub fn unadvertised(parent: &Path, url: &str, node: &str, lease_ms: u64) -> Process {
         let amqp = ReservedPort::any();
         let http = ReservedPort::any();

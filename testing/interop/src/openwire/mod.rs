@@ -138,7 +138,7 @@ impl Rig<'_> {
         }
     }
 
-    /// For the checks of what one broker stores, which a cluster cannot stand in for.
+    /// Starts a single broker, for checks of its storage that do not apply to a cluster.
     fn single_broker(&self, settings: &[(&'static str, String)]) -> Result<Broker> {
         let source = match &self.source {
             Source::Cluster(binary, _) => Source::Binary(binary.clone()),

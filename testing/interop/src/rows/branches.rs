@@ -1,5 +1,5 @@
-//! XA branches, driven by a resource that was written from `docs/formats/amqp-xa.md` in another language. The row plays the
-//! transaction manager; what it compares with is its own log of answers, the broker's counters, and a JMS consumer.
+//! XA branches, driven by a resource that was written in another language from `docs/formats/amqp-xa.md`. Each row acts
+//! as the transaction manager, and checks against its own log of answers, the broker's counters and a JMS consumer.
 
 use serde_json::{Value as Json, json};
 
@@ -8,7 +8,7 @@ use crate::{
     cell::{Arrived, Batch, Cell, Check, all_counted, arrived, in_order},
 };
 
-/// Messages that are there, at most, and those that one branch takes and adds.
+/// The most messages in the queue, and the number that one branch receives and sends.
 const ALL: u64 = 30;
 const SOME: u64 = 10;
 
@@ -35,7 +35,7 @@ const END_SCAN: u64 = 0x0080_0000;
 struct Xid(i64, String, String);
 
 impl Xid {
-    /// A branch of the cell's own global transaction.
+    /// Returns a branch of the cell's own global transaction.
     fn of(cell: &Cell<'_>, qualifier: u8) -> Xid {
         let global: String = cell
             .queue
@@ -51,14 +51,14 @@ impl Xid {
         json!([self.0, self.1, self.2])
     }
 
-    /// As the command line takes it.
+    /// Formats the XID for the command line.
     fn text(&self) -> String {
         format!("{}:{}:{}", self.0, self.1, self.2)
     }
 }
 
-/// Two queues each, three branches: two are prepared, then the broker is killed. After it `recover` names just those that the
-/// manager has an answer for; one is committed, one rolled back.
+/// Starts three branches over two queues each, prepares two and kills the broker. `recover` must list exactly the
+/// prepared ones. One is then committed, and the other rolled back.
 pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "before", 100)?;
@@ -102,7 +102,7 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     says(cell, "after", "commit", &names[0], OK)?;
     says(cell, "after", "rollback", &names[1], OK)?;
 
-    // As a manager asks again whose connection broke before the answer came.
+    // Repeat the commit, as a manager does whose connection broke before the answer.
     says(cell, "after", "commit", &names[0], OK)?;
     says(cell, "after", "rollback", &names[1], OK)?;
     if !recovered(cell, "after")?.is_empty() {
@@ -131,8 +131,9 @@ pub(crate) fn two_phase(cell: &mut Cell<'_>) -> Check {
     Ok(())
 }
 
-/// Killed amid a prepare or a commit. A prepare that was answered is recovered, one that was not may be; then all of the branch
-/// can be committed, or nothing is there. A commit that is asked for again is answered as done, however far the first one came.
+/// Kills the broker during a prepare or a commit. A confirmed prepare must be recovered, and an unconfirmed one may be.
+/// Either the whole branch can then be committed, or nothing of it exists. A repeated commit succeeds, however far the
+/// first one got.
 pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
     let name = cell.queue.clone();
     for (round, (verb, delay_ms)) in [
@@ -194,7 +195,7 @@ pub(crate) fn kill_deciding(cell: &mut Cell<'_>) -> Check {
     Ok(())
 }
 
-/// A commit without a prepare; and a branch without work, whose prepare is its end.
+/// Commits a branch without a prepare, and checks that the prepare of a branch without work completes it.
 pub(crate) fn one_phase(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "r", 100)?;
@@ -218,7 +219,8 @@ pub(crate) fn one_phase(cell: &mut Cell<'_>) -> Check {
     close(cell, "r")
 }
 
-/// Before and after the prepare, and by an end that says that the work has failed: each takes one more delivery, none a message.
+/// Rolls back before the prepare, after it, and by ending the branch as failed. Each adds one to the delivery count and
+/// consumes no message.
 pub(crate) fn rollback(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "r", 100)?;
@@ -251,8 +253,8 @@ pub(crate) fn rollback(cell: &mut Cell<'_>) -> Check {
     )
 }
 
-/// One branch on two connections to one broker, and suspended in between; a third connection, to another broker, is another
-/// resource.
+/// Works in one branch on two connections to one broker, with a suspension in between. A connection to another broker
+/// is another resource.
 pub(crate) fn join(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     let elsewhere = cell.broker.another()?;
@@ -343,8 +345,8 @@ pub(crate) fn names(cell: &mut Cell<'_>) -> Check {
     close(cell, "r")
 }
 
-/// A branch that is not prepared in time is rolled back, its messages are there for others at once, and whoever asks is told; one
-/// that is prepared has all the time in the world.
+/// A branch that is not prepared in time is rolled back: its messages return at once, and later requests get an error.
+/// A prepared branch never times out.
 pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "prepared", 100)?;
@@ -366,7 +368,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
         ("removing", 2 * SOME),
     ])?;
 
-    // The second is over when these are there again.
+    // The timeout has expired once these messages are ready again.
     cell.counters(&[("ready", ALL - SOME), ("removing", SOME)])?;
     ends(cell, "late", &late, SUCCESS, ROLLED_BACK_TIMEOUT)?;
     says(cell, "late", "prepare", &late, ROLLED_BACK_TIMEOUT)?;
@@ -385,7 +387,7 @@ pub(crate) fn timeout(cell: &mut Cell<'_>) -> Check {
         .try_for_each(|name| close(cell, name))
 }
 
-/// An operator decides by the command line: the manager is told what, until it forgets.
+/// An operator decides a branch on the command line. The manager is told the decision until it forgets the branch.
 pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
     let to = filled(cell)?;
     open(cell, "r", 100)?;
@@ -407,7 +409,7 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
             "ann",
         ])?;
 
-        // Decided is decided, before the manager has said a word.
+        // The decision takes effect before the manager sends anything.
         cell.counters(&[("prepared_out", 0), ("acknowledged_total", SOME)])?;
         cell.counters_of(&to, &[("prepared_in", 0), ("depth", SOME)])?;
         if recovered(cell, "r")? != [xid.clone()] {
@@ -435,7 +437,7 @@ pub(crate) fn heuristic(cell: &mut Cell<'_>) -> Check {
     close(cell, "r")
 }
 
-/// The cell's queue with its messages; answers the name of another.
+/// Fills the cell's queue, and returns the name of a second queue.
 fn filled(cell: &mut Cell<'_>) -> Check<String> {
     cell.open()?;
     cell.fill(Batch::of(ALL))?;
@@ -447,7 +449,7 @@ fn open(cell: &mut Cell<'_>, name: &str, page: u64) -> Check {
     open_at(cell, name, &at, page)
 }
 
-/// A resource on a connection of its own, that asks for `page` names of branches at a time.
+/// Opens a resource on its own connection. It recovers `page` branches at a time.
 fn open_at(cell: &mut Cell<'_>, name: &str, broker: &Broker, page: u64) -> Check {
     let host = broker.amqp().ip().to_string();
     let port = broker.amqp().port();
@@ -460,7 +462,7 @@ fn close(cell: &mut Cell<'_>, name: &str) -> Check {
         .map(|_| ())
 }
 
-/// A verb of XA; the answer has a `code`.
+/// Sends an XA verb, and returns the answer with its `code`.
 fn xa(
     cell: &mut Cell<'_>,
     resource: &str,
@@ -522,7 +524,7 @@ fn ends(cell: &mut Cell<'_>, resource: &str, xid: &Xid, flags: u64, wanted: i64)
     says_with(cell, resource, "end", xid, json!({"flags": flags}), wanted)
 }
 
-/// A branch that takes the messages `from..` of the cell's queue, adds as many with the same numbers to another, and ends.
+/// Runs a branch that moves the messages `from..` of the cell's queue to the queue `to`, and ends it.
 fn works(cell: &mut Cell<'_>, resource: &str, xid: &Xid, from: u64, to: &str) -> Check {
     starts(cell, resource, xid, 0, OK)?;
     in_order(&takes(cell, resource, SOME)?, from, 1024)?;
@@ -570,7 +572,7 @@ fn xids(answer: &Json) -> Check<Vec<Xid>> {
         .collect()
 }
 
-/// All that `recover` has.
+/// Returns all the branches that `recover` lists.
 fn recovered(cell: &mut Cell<'_>, resource: &str) -> Check<Vec<Xid>> {
     xids(&xa(
         cell,
@@ -581,7 +583,8 @@ fn recovered(cell: &mut Cell<'_>, resource: &str) -> Check<Vec<Xid>> {
     )?)
 }
 
-/// A consumer on another connection gets just these: number, count and delivery-count of each run of them.
+/// Checks that a new consumer gets exactly these runs of messages, each given as first number, count and delivery
+/// count.
 fn consumes(cell: &mut Cell<'_>, queue: &str, runs: &[(u64, u64, u64)]) -> Check {
     let at = cell.broker.amqp();
     let name = format!("of.{queue}");

@@ -8,8 +8,8 @@ use crate::cell::{
     Arrived, Batch, Cell, Check, MANY, PATIENCE_MS, QUIET_MS, all_counted, in_order,
 };
 
-/// Everything comes once and in order, whatever is said of it has no effect, what somebody holds is shown too; then a
-/// consumer gets all of it as if nobody had looked.
+/// A browser sees every message once and in order, including those that a consumer holds. Its outcomes have no effect,
+/// so a consumer then receives every message unchanged.
 pub(crate) fn browse(cell: &mut Cell<'_>) -> Check {
     const HELD: u64 = 100;
     cell.open()?;
@@ -21,7 +21,7 @@ pub(crate) fn browse(cell: &mut Cell<'_>) -> Check {
     in_order(&messages, 0, 1024)?;
     all_counted(&messages, 0)?;
     at_once(|| cell.receive_nothing("look"))?;
-    // Once the link is closed the broker has read what was said of the messages.
+    // Once the link is closed, the broker has read the browser's outcomes.
     cell.detach("look")?;
     untouched(cell, 0)?;
 
@@ -35,7 +35,7 @@ pub(crate) fn browse(cell: &mut Cell<'_>) -> Check {
     all_counted(&messages, 0)?;
     untouched(cell, HELD)?;
 
-    // Now with a drain: its answer is the end of what there is to see.
+    // Browse again with a drain, whose answer marks the end of the queue.
     cell.browser("again", 0)?;
     let messages = at_once(|| drained(cell, "again", MANY))?;
     if messages.len() as u64 != MANY {
@@ -58,7 +58,7 @@ pub(crate) fn browse(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// All that a drain of a browser brings where `available` can be seen.
+/// Drains a browser that can see `available` messages, and returns them.
 fn drained(cell: &mut Cell<'_>, link: &str, available: u64) -> Check<Vec<Arrived>> {
     let mut messages = Vec::new();
     if cell.kind.grants_credit() {
@@ -76,8 +76,8 @@ fn drained(cell: &mut Cell<'_>, link: &str, available: u64) -> Check<Vec<Arrived
     Ok(messages)
 }
 
-/// The end of a browse is silence, for JMS the broker's answer to a drain. That client also ends it when it gives the
-/// broker up after a minute, which is no answer.
+/// Checks that a browse ends promptly. Its end is silence, or for JMS the broker's answer to a drain. The JMS client
+/// also ends it by timing out after a minute, which must not pass.
 fn at_once<T>(end: impl FnOnce() -> Check<T>) -> Check<T> {
     let begin = Instant::now();
     let told = end()?;
@@ -92,7 +92,7 @@ fn at_once<T>(end: impl FnOnce() -> Check<T>) -> Check<T> {
     }
 }
 
-/// All are in the queue and none is acknowledged, `held` by a consumer.
+/// Checks that all messages are still queued and none is acknowledged. A consumer holds `held` of them.
 fn untouched(cell: &Cell<'_>, held: u64) -> Check {
     cell.counters(&[
         ("ready", MANY - held),

@@ -1,5 +1,5 @@
-//! Every section and every type, out as sent: seen with the client's own eyes, and compared byte by byte in what went
-//! over its sockets.
+//! Checks that every section and type is delivered as it was sent, both as the client decodes it and byte by byte on
+//! its sockets.
 
 use serde_json::{Value as Json, json};
 
@@ -10,12 +10,12 @@ use crate::{
     wire::{self, Sections, Value},
 };
 
-/// Header, both annotations, properties, application properties, the body kinds, footer.
+/// Checks the header, both annotations, the properties, the application properties, each kind of body and the footer.
 pub(crate) fn sections(cell: &mut Cell<'_>) -> Check {
     unchanged(cell, specs::sections())
 }
 
-/// Every type of AMQP as body, application property and message annotation.
+/// Checks every AMQP type as a body, an application property and a message annotation.
 pub(crate) fn types(cell: &mut Cell<'_>) -> Check {
     unchanged(cell, specs::types())
 }
@@ -84,7 +84,8 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
     cell.counters_at_rest(count)
 }
 
-/// Bare message, footer and message annotations to the bit; the header in its meaning; no delivery annotations.
+/// Compares the bare message, footer and message annotations byte by byte, and the header by meaning. Delivery
+/// annotations must be gone.
 fn same_bytes(sent: &[u8], came: &[u8], ours: bool) -> Check {
     let sent = wire::sections(sent)?;
     let came = wire::sections(came)?;

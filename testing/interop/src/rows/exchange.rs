@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::cell::{Batch, Cell, Check, MANY, all_counted, in_order};
 
-/// The attach makes the queue; it is there afterwards, and was not before.
+/// An attach creates a queue that did not exist before.
 pub(crate) fn auto_created(cell: &mut Cell<'_>) -> Check {
     let path = format!("/api/v1/queues/{}", cell.queue);
     if let Some((status, _)) = cell.broker.get(&path)?
@@ -27,12 +27,12 @@ pub(crate) fn auto_created(cell: &mut Cell<'_>) -> Check {
     take_all(cell, MANY, 1024).map(|_| ())
 }
 
-/// What says durable says so on arrival.
+/// A message that is sent as durable arrives as durable.
 pub(crate) fn durable(cell: &mut Cell<'_>) -> Check {
     durability(cell, true)
 }
 
-/// What says it is not durable does not on arrival.
+/// A message that is sent as non-durable arrives as non-durable.
 pub(crate) fn non_durable(cell: &mut Cell<'_>) -> Check {
     durability(cell, false)
 }
@@ -55,7 +55,7 @@ fn durability(cell: &mut Cell<'_>, durable: bool) -> Check {
     Ok(())
 }
 
-/// Nobody answers these; the closing of the link says that all were read.
+/// Pre-settled sends get no outcome. Closing the link shows that the broker has read them all.
 pub(crate) fn pre_settled_send(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.sender("out", "settled")?;
@@ -65,7 +65,7 @@ pub(crate) fn pre_settled_send(cell: &mut Cell<'_>) -> Check {
     take_all(cell, MANY, 1024).map(|_| ())
 }
 
-/// The broker forgets each message as it sends it; the client says nothing about them.
+/// The broker removes each message as it delivers it, and the client sends no outcome.
 pub(crate) fn pre_settled_receive(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
@@ -75,7 +75,7 @@ pub(crate) fn pre_settled_receive(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// Both sides unsettled: acquired while held, gone once accepted.
+/// With both links unsettled, a message counts as acquired while it is held, and is gone once it is accepted.
 pub(crate) fn unsettled(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.sender("out", "unsettled")?;
@@ -94,7 +94,7 @@ pub(crate) fn unsettled(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// Thousands of sends nobody waits for, then thousands of deliveries held at once.
+/// Pipelines thousands of sends, and then holds thousands of unsettled deliveries.
 pub(crate) fn in_flight(cell: &mut Cell<'_>) -> Check {
     const COUNT: u64 = 5_000;
     cell.open()?;
@@ -113,12 +113,12 @@ pub(crate) fn in_flight(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(COUNT)
 }
 
-/// SASL ANONYMOUS.
+/// Logs in with SASL ANONYMOUS.
 pub(crate) fn login_anonymous(cell: &mut Cell<'_>) -> Check {
     login(cell, None)
 }
 
-/// SASL PLAIN.
+/// Logs in with SASL PLAIN.
 pub(crate) fn login_plain(cell: &mut Cell<'_>) -> Check {
     login(cell, Some("guest"))
 }

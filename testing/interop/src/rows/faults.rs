@@ -24,7 +24,7 @@ pub(crate) fn detach_unseen(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// The client dies with all messages unacknowledged: all are back, in order, delivery-count raised.
+/// Kills a client that holds all messages. They return in order, with a higher delivery count.
 pub(crate) fn disconnect(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
@@ -45,8 +45,8 @@ pub(crate) fn disconnect(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// Everything confirmed, broker killed: the durable messages are there in order, the others are not. (A message that does
-/// not say is as durable as its queue.)
+/// Kills the broker after all sends are confirmed. The durable messages survive in order, and the others are gone. A
+/// message without the `durable` field is as durable as its queue.
 pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
@@ -73,7 +73,8 @@ pub(crate) fn kill_confirmed(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("ready", 0), ("acquired", 0), ("depth", 0)])
 }
 
-/// Everything confirmed, broker killed, and all of it sent again under the same duplicate ids, with more behind: each is there once.
+/// Kills the broker after all sends are confirmed, resends them with the same duplicate ids, and sends some more. Each
+/// message must be stored once.
 pub(crate) fn kill_duplicate_id(cell: &mut Cell<'_>) -> Check {
     let all = Batch {
         ids: true,
@@ -176,7 +177,7 @@ fn receive_confirmed(cell: &mut Cell<'_>, confirmed: &BTreeSet<i64>) -> Check {
     }
 }
 
-/// Killed while a consumer holds deliveries: they are back, in order, and say that they may have been seen.
+/// Kills the broker while a consumer holds deliveries. They return in order, flagged as possibly seen.
 pub(crate) fn kill_unsettled(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;

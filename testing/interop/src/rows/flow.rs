@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::cell::{Batch, Cell, Check, MANY, QUIET_MS, in_order};
 
-/// Exactly as many come as were granted.
+/// The broker delivers exactly as many messages as the credit allows.
 pub(crate) fn credit(cell: &mut Cell<'_>) -> Check {
     const FIRST: u64 = 100;
     cell.open()?;
@@ -24,7 +24,7 @@ pub(crate) fn credit(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// What is there comes, the rest of the credit is gone: a message sent later waits for new credit.
+/// A drain delivers the available messages and uses up the remaining credit, so a later message waits for new credit.
 pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.sender("out", "")?;
@@ -81,7 +81,7 @@ pub(crate) fn drain(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY + 1)
 }
 
-/// As many are with the client as it lets come ahead; then all arrive through that window.
+/// The client holds as many messages as its prefetch allows, and then receives all of them through that window.
 pub(crate) fn prefetch(cell: &mut Cell<'_>) -> Check {
     const AHEAD: u64 = 100;
     cell.open()?;
@@ -99,7 +99,7 @@ pub(crate) fn prefetch(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// A receive on an empty queue comes back without a message, and the link is as good as before.
+/// A receive on an empty queue returns no message, and the link stays usable.
 pub(crate) fn receive_timeout(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.receiver("in", "", 10)?;
@@ -113,14 +113,14 @@ pub(crate) fn receive_timeout(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// 50 senders and 50 receivers on one session, each pair with a queue of its own.
+/// Uses 50 senders and 50 receivers on one session, each pair with its own queue.
 pub(crate) fn many_links(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     let sessions = vec!["s".to_owned(); 50];
     many(cell, &sessions)
 }
 
-/// 50 sessions on one connection, each with a sender and a receiver.
+/// Uses 50 sessions on one connection, each with a sender and a receiver.
 pub(crate) fn many_sessions(cell: &mut Cell<'_>) -> Check {
     cell.connect(cell.broker.amqp(), None)?;
     let sessions: Vec<String> = (0..50).map(|number| format!("s{number}")).collect();

@@ -1,5 +1,5 @@
-//! The rows' functions, by subject. Each says in steps what a client does, and checks what came of it; none knows a
-//! client's interface.
+//! The functions of the rows, by subject. Each gives a client commands and checks the results, without knowing the
+//! client's API.
 
 pub(crate) mod branches;
 pub(crate) mod browse;

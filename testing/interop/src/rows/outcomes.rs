@@ -1,4 +1,4 @@
-//! What a receiver may say of a delivery, and what becomes of the message.
+//! The outcomes that a receiver can give a delivery, and their effect on the message.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::{
     wire::{self, Value},
 };
 
-/// Gone, each once.
+/// An accepted message is removed, and counted once.
 pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;
@@ -19,7 +19,7 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// To the dead-letter queue at once, content unchanged, with the reason and where it came from.
+/// A rejected message goes to the dead-letter queue at once, unchanged, with its reason and origin.
 pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
     const DEAD_LETTERS: &str = "DLQ";
     let lock = cell.dead_letters;
@@ -80,7 +80,7 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
     cell.counters_of(DEAD_LETTERS, &[("ready", 0), ("depth", 0)])
 }
 
-/// The payloads the broker has delivered through the recorder.
+/// Returns the payloads that the broker has delivered through the recorder.
 fn delivered(recorder: &Recorder) -> Check<Vec<Vec<u8>>> {
     recorder
         .recordings()
@@ -91,12 +91,12 @@ fn delivered(recorder: &Recorder) -> Check<Vec<Vec<u8>>> {
         })
 }
 
-/// Back in its place, as if it had not been delivered.
+/// A released message returns to its position, as if it had not been delivered.
 pub(crate) fn release(cell: &mut Cell<'_>) -> Check {
     given_back(cell, "release", 0)
 }
 
-/// Back in its place, delivery-count raised.
+/// A failed message returns to its position, with a higher delivery count.
 pub(crate) fn modify_failed(cell: &mut Cell<'_>) -> Check {
     given_back(cell, "fail", 1)
 }
@@ -124,7 +124,8 @@ fn given_back(cell: &mut Cell<'_>, outcome: &str, count: u64) -> Check {
     cell.counters_at_rest(MANY)
 }
 
-/// Never again to this link, to any other at once. (The clients say delivery-failed too: JMS cannot say one alone.)
+/// The message is never redelivered to this link, but at once to any other. The clients also set delivery-failed,
+/// because JMS cannot set one flag alone.
 pub(crate) fn modify_undeliverable(cell: &mut Cell<'_>) -> Check {
     cell.open()?;
     cell.fill(Batch::of(MANY))?;

@@ -10,12 +10,12 @@ use crate::{
     table::Kind,
 };
 
-/// PLAIN over TLS.
+/// Logs in with PLAIN over TLS.
 pub(crate) fn tls_password(cell: &mut Cell<'_>) -> Check {
     with_password(cell, "amqps", "PLAIN")
 }
 
-/// SCRAM over TLS.
+/// Logs in with SCRAM over TLS.
 pub(crate) fn tls_scram(cell: &mut Cell<'_>) -> Check {
     with_password(cell, "amqps", "SCRAM-SHA-256")
 }
@@ -44,12 +44,12 @@ pub(crate) fn tls_external(cell: &mut Cell<'_>) -> Check {
     exchange(cell, right)
 }
 
-/// WebSocket without TLS.
+/// Connects over WebSocket without TLS.
 pub(crate) fn websocket(cell: &mut Cell<'_>) -> Check {
     with_password(cell, "ws", "PLAIN")
 }
 
-/// WebSocket over TLS.
+/// Connects over WebSocket with TLS.
 pub(crate) fn websocket_tls(cell: &mut Cell<'_>) -> Check {
     with_password(cell, "wss", "PLAIN")
 }

@@ -11,7 +11,7 @@ use crate::{
 /// Messages of one transaction.
 const SOME: u64 = 100;
 
-/// Not there before the commit, all there after it; the coordinator's link is good for the next transaction.
+/// Messages appear only at the commit, and the coordinator link can then serve another transaction.
 pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let queue = cell.queue.clone();
@@ -45,7 +45,7 @@ pub(crate) fn send(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("staged", 0)])
 }
 
-/// What an aborted transaction sent never comes, and is not in the next one.
+/// The messages of an aborted transaction are never delivered, and do not leak into the next transaction.
 pub(crate) fn send_abort(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let queue = cell.queue.clone();
@@ -116,7 +116,7 @@ pub(crate) fn send_large(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(5)
 }
 
-/// Settled when they are sent, and in the transaction all the same: its end is the only answer.
+/// Pre-settled sends still belong to the transaction, whose discharge is their only confirmation.
 pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let queue = cell.queue.clone();
@@ -143,7 +143,7 @@ pub(crate) fn send_pre_settled(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(SOME)
 }
 
-/// What is said otherwise than *accepted* in a transaction happens at its commit, and not after an abort.
+/// An outcome other than *accepted* in a transaction takes effect at the commit, and not after an abort.
 pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
     const EACH: u64 = 10;
     let lock = cell.dead_letters;
@@ -177,7 +177,7 @@ pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
 
     let messages = cell.receive("in", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
-    // What an abort gives back was seen.
+    // An abort returns messages as already seen.
     let seen = u64::from(cell.broker.is_ours());
     all_counted(&messages[..EACH as usize], seen)?;
     all_counted(&messages[EACH as usize..], seen + 1)?;
@@ -190,7 +190,8 @@ pub(crate) fn outcomes(cell: &mut Cell<'_>) -> Check {
     ])
 }
 
-/// Credit for a transaction: what it brings is held under that, and goes back when it is rolled back, said of or not.
+/// Deliveries on a transaction's credit belong to that transaction. A rollback returns them, with or without an
+/// outcome.
 pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
     const TAKEN: u64 = 20;
     transacted(cell)?;
@@ -216,7 +217,7 @@ pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
         }
     }
 
-    // The commit leaves with the link what was not decided.
+    // After the commit, deliveries without an outcome stay with the link.
     cell.counters(&[
         ("ready", SOME - TAKEN),
         ("removing", 0),
@@ -235,8 +236,9 @@ pub(crate) fn acquire(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(SOME)
 }
 
-/// Accepted in a transaction: nobody else gets it, and it counts until the commit. After an abort all come again, in order,
-/// with one more delivery; so whether the client settles with the outcome or leaves that to the end of the transaction.
+/// A message that is accepted in a transaction goes to no other consumer, and stays counted until the commit. After an
+/// abort all return in order, with a higher delivery count. This holds whether the client settles at once or at the end
+/// of the transaction.
 pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let queue = cell.queue.clone();
@@ -283,7 +285,7 @@ pub(crate) fn accept(cell: &mut Cell<'_>) -> Check {
     cell.receive_nothing("in")
 }
 
-/// A rollback amid what is prefetched: all come again in the queue's order, also those that the application has not seen yet.
+/// After a rollback all messages return in queue order, including prefetched ones that the application has not seen.
 pub(crate) fn rollback_order(cell: &mut Cell<'_>) -> Check {
     const SEEN: u64 = 30;
     transacted(cell)?;
@@ -310,7 +312,7 @@ pub(crate) fn rollback_order(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(SOME)
 }
 
-/// From one queue to another, on two sessions where the client can: an abort moves nothing, a commit everything.
+/// Moves messages between two queues, on two sessions if the client can. An abort moves none, and a commit all.
 pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let from = cell.queue.clone();
@@ -362,7 +364,7 @@ pub(crate) fn both(cell: &mut Cell<'_>) -> Check {
     )
 }
 
-/// Two transactions at once on one session, of one coordinator: what is in one is not in the other.
+/// Two concurrent transactions on one session and coordinator are independent of each other.
 pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
     const EACH: u64 = 5;
     transacted(cell)?;
@@ -416,7 +418,7 @@ pub(crate) fn two(cell: &mut Cell<'_>) -> Check {
     Ok(())
 }
 
-/// A coordinator's link that is closed rolls back what began on it; the next one works.
+/// Closing a coordinator link rolls back its transactions, and a new coordinator link works.
 pub(crate) fn link_closed(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     rolled_back_by(cell, |cell| cell.detach("coordinator"))?;
@@ -430,7 +432,7 @@ pub(crate) fn link_closed(cell: &mut Cell<'_>) -> Check {
     cell.counters_at_rest(SOME)
 }
 
-/// A session that ends rolls back what it did in a transaction that nobody committed.
+/// Ending a session rolls back its uncommitted transaction.
 pub(crate) fn session_closed(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     rolled_back_by(cell, |cell| {
@@ -474,7 +476,8 @@ fn rolled_back_by(cell: &mut Cell<'_>, end: impl FnOnce(&mut Cell<'_>) -> Check)
     cell.counters_of(&to, &[("staged", 0), ("depth", 0), ("enqueued_total", 0)])
 }
 
-/// Work and ends that name a transaction which does not exist, or no longer, are refused by name, and join no other.
+/// Work or a discharge for an unknown or finished transaction is refused with the right error, and joins no other
+/// transaction.
 pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     cell.fill(Batch::of(SOME))?;
@@ -538,7 +541,8 @@ pub(crate) fn unknown_id(cell: &mut Cell<'_>) -> Check {
 
 const UNKNOWN: &str = "amqp:transaction:unknown-id";
 
-/// Killed amid a transaction: what was committed before is there, nothing of what was not, and the client is told no commit.
+/// Kills the broker during a transaction. Earlier commits survive, the open transaction does not, and the client sees
+/// no successful commit.
 pub(crate) fn kill(cell: &mut Cell<'_>) -> Check {
     transacted(cell)?;
     let to = half_way(cell)?;
@@ -573,7 +577,7 @@ pub(crate) fn kill(cell: &mut Cell<'_>) -> Check {
     cell.counters(&[("depth", 0)])
 }
 
-/// Killed amid the commit: either all of it happened or nothing, and all of it if the commit was answered.
+/// Kills the broker during a commit. The transaction is atomic, and has happened if the commit was confirmed.
 pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
     let name = cell.queue.clone();
     for (round, delay_ms) in [0, 1, 3, 9].into_iter().enumerate() {
@@ -626,7 +630,7 @@ pub(crate) fn kill_committing(cell: &mut Cell<'_>) -> Check {
     Ok(())
 }
 
-/// Killed right behind the commit: what was rejected, given back as failed and released in it is as the commit made it.
+/// Kills the broker just after a commit. The transaction's rejected, failed and released outcomes must survive.
 pub(crate) fn kill_outcomes(cell: &mut Cell<'_>) -> Check {
     const EACH: u64 = 10;
     transacted(cell)?;
@@ -643,7 +647,7 @@ pub(crate) fn kill_outcomes(cell: &mut Cell<'_>) -> Check {
 
     let messages = cell.receive("again", 2 * EACH, "accept")?;
     in_order(&messages, EACH, 1024)?;
-    // What was released comes first; both may have been given out once more, behind the commit.
+    // The released messages come first. Both kinds may have been delivered once more after the commit.
     if let Some(wrong) = messages[EACH as usize..]
         .iter()
         .find(|message| message.count == 0)
@@ -668,8 +672,8 @@ fn said(cell: &mut Cell<'_>, each: u64) -> Check {
     Ok(())
 }
 
-/// As [`kill`], by a client that finds its broker again by itself: the commit says that the transaction was rolled back, and
-/// on the same session the work is done again.
+/// Like [`kill`], with a client that reconnects by itself. The commit reports a rollback, and the work is repeated on
+/// the same session.
 pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
     // The broker's port is another after its restart; the proxy's is not.
     let proxy = Recorder::start(cell.broker.amqp())?;
@@ -687,7 +691,8 @@ pub(crate) fn kill_failover(cell: &mut Cell<'_>) -> Check {
         "TransactionRolledBackException",
     )?;
 
-    // The witness sees the broker without what the client believes; its own connection does not come back by itself.
+    // The witness observes the broker independently of the client's state. Its own connection does not reconnect by
+    // itself.
     witness_as(cell, "after", &to)?;
     in_order(&cell.receive("after", SOME / 2, "accept")?, 0, 1024)?;
     cell.receive_nothing("after")?;
@@ -752,7 +757,7 @@ fn transacted(cell: &mut Cell<'_>) -> Check {
         .map(|_| ())
 }
 
-/// A consumer `seen` of a queue on a connection of its own.
+/// Attaches the consumer `seen` to a queue, on its own connection.
 fn witness(cell: &mut Cell<'_>, queue: &str) -> Check {
     witness_as(cell, "seen", queue)
 }
@@ -768,7 +773,8 @@ fn declare(cell: &mut Cell<'_>, txn: &str) -> Check {
     declare_so(cell, txn, true)
 }
 
-/// `settled`: what is accepted in it is settled at once; otherwise that is left to its end, where the client can.
+/// Declares a transaction. With `settled`, accepted deliveries are settled at once; otherwise at the end of the
+/// transaction, if the client supports that.
 fn declare_so(cell: &mut Cell<'_>, txn: &str, settled: bool) -> Check {
     cell.call(json!({"do": "declare", "link": "coordinator", "txn": txn, "settle": settled}))
         .map(|_| ())
@@ -823,7 +829,7 @@ fn receive_in(cell: &mut Cell<'_>, link: &str, txn: &str, count: u64) -> Check<V
     }
 }
 
-/// Expects an error that says `what`.
+/// Expects an error that contains `what`.
 fn refused(cell: &mut Cell<'_>, command: serde_json::Value, what: &str) -> Check {
     let said = command.to_string();
     match cell.call(command) {

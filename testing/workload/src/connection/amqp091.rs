@@ -18,7 +18,7 @@ const TRANSACTED: u16 = 2;
 const EXCHANGE: &str = "amq.topic";
 const NO_ARGUMENTS: Table<'_> = Table(&[]);
 
-/// What follows from a reply.
+/// The action to take when a reply arrives.
 enum Then {
     Report(Event),
     Confirm {
@@ -553,7 +553,8 @@ impl Connection for Amqp091 {
         Ok(())
     }
 
-    /// Only the end of its channel returns a consumer's messages, so those that share one end together.
+    /// Closes a consumer. Only closing its channel returns its messages, so consumers that share a channel end
+    /// together.
     fn close_receiver(&mut self, link: u64, _last_seen: Option<u32>) -> Result<(), Lost> {
         let consumer = self
             .consumers
