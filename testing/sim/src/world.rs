@@ -1,9 +1,11 @@
 //! The event loop of a simulation. It runs brokers, clients and the streams between them in virtual time, one event at
 //! a time, in an order that depends only on the seed.
 //!
-//! This file handles time and traffic. `world/faults.rs` injects faults, and `world/phases.rs` brings a run to its end.
+//! This file handles time and traffic. `world/turn.rs` runs the brokers and `world/clients.rs` the clients.
+//! `world/faults.rs` injects faults, and `world/phases.rs` brings a run to its end.
 
 mod bounds;
+mod clients;
 mod cluster;
 mod faults;
 mod history;
@@ -14,9 +16,10 @@ mod phases;
 mod power;
 pub(crate) mod retention;
 pub(crate) mod script;
+mod turn;
 
 use crate::books::{Books, SHARED_PREFIX};
-use crate::client::{Around, Person, Role, Stage};
+use crate::client::{Person, Role};
 use crate::coverage::Coverage;
 use crate::digest::Digest;
 use crate::draw::Draw;
@@ -33,19 +36,16 @@ use crate::verdict::{Breach, Occurred, Totals, Verdict};
 use cluster::Director;
 use faults::ActiveFault;
 use operators::Operators;
-use packhorse_broker::{Effect, Endpoint, Input, Lost, Reply, Security};
+use packhorse_broker::{Effect, Reply};
 use packhorse_catalog::model::ModelLog;
 use packhorse_history::{Event, Spread};
 use packhorse_journal::sim::FaultHit;
-use packhorse_model::{ConnectionId, ShardId};
+use packhorse_model::ShardId;
 use packhorse_workload::Protocol;
 use phases::Phase;
 use retention::Retention;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-
-/// Input bytes that a broker reads in one turn, over all its connections.
-const TURN_BYTES: usize = 256 << 10;
 
 /// The redeliveries after which activemq-client dead-letters a message.
 const CLIENT_LIMIT: u32 = 6;
@@ -145,50 +145,6 @@ pub(crate) struct World {
 /// Runs the world of these settings to its end.
 pub fn run(settings: &Settings) -> Verdict {
     World::new(settings).run()
-}
-
-/// Returns the connection properties that a listener for `protocol` passes to the broker.
-fn listener(protocol: Protocol) -> Security {
-    let mut security = Security::default();
-    security.protocol = match protocol {
-        Protocol::Amqp | Protocol::Amqp091 => packhorse_broker::Protocol::Amqp10,
-        Protocol::OpenWire { .. } | Protocol::Core => packhorse_broker::Protocol::OpenWire,
-        Protocol::Stomp => packhorse_broker::Protocol::Stomp,
-    };
-    security
-}
-
-/// Returns the input that announces a new stream to its broker.
-fn connection_input(id: usize, stream: &Stream, people: &[Person]) -> Input<'static> {
-    let connection = ConnectionId(id as u64);
-    let peer = match stream.client() {
-        Some(client) => format!("client:{client}"),
-        None => format!("peer:{id}"),
-    };
-    let endpoint = Endpoint {
-        peer,
-        local: "sim:0".into(),
-        loopback: true,
-    };
-
-    match stream.remote {
-        Remote::Broker {
-            token: Some(token), ..
-        } => Input::Connected {
-            token,
-            connection,
-            endpoint,
-        },
-        Remote::Client(client) => Input::Established {
-            connection,
-            endpoint,
-            security: listener(people[client].protocol),
-        },
-        _ => Input::Accepted {
-            connection,
-            endpoint,
-        },
-    }
 }
 
 /// Returns empty histories that know what the planned brokers and operators may do to a message.
@@ -631,248 +587,6 @@ impl World {
         }
     }
 
-    /// Runs a broker's turn: passes it the pending input, and applies its effects.
-    fn turn(&mut self, host: usize) {
-        self.turns += 1;
-        self.hosts[host].catch_up(self.now_us);
-        let now = self.hosts[host].now(self.now_us);
-
-        let mut effects = std::mem::take(&mut self.effects);
-        let mut read_streams = Vec::new();
-        let mut deferred_streams = Vec::new();
-        {
-            let Host {
-                process, starts, ..
-            } = &mut self.hosts[host];
-            let Some(process) = process else { return };
-            process.turn_at = None;
-            let ready = std::mem::take(&mut process.ready);
-            let mut inputs: Vec<(ShardId, Input<'_>)> = std::mem::take(&mut process.shell_inputs);
-
-            let mut bytes = 0;
-            for stream in ready {
-                let socket = self.net.get(stream);
-                if socket.forgotten
-                    || socket.generation != *starts
-                    || read_streams.contains(&stream)
-                {
-                    continue;
-                }
-
-                if bytes >= TURN_BYTES {
-                    deferred_streams.push(stream);
-                    continue;
-                }
-
-                let shard = ShardId(socket.shard);
-                let connection = ConnectionId(stream as u64);
-                if !socket.accepted {
-                    inputs.push((shard, connection_input(stream, socket, &self.people)));
-                }
-
-                read_streams.push(stream);
-                if socket.stopped {
-                    continue;
-                }
-
-                let inbox = self.net.inbox(stream, Way::ToBroker);
-                bytes += inbox.len();
-                if !inbox.is_empty() {
-                    self.digest.number(self.now_us << 20 | stream as u64);
-                    self.digest.add(inbox);
-                    inputs.push((
-                        shard,
-                        Input::Received {
-                            connection,
-                            bytes: inbox,
-                        },
-                    ));
-                }
-
-                if self.net.is_ended(stream, Way::ToBroker) {
-                    inputs.push((
-                        shard,
-                        Input::Lost {
-                            connection,
-                            how: Lost::Eof,
-                        },
-                    ));
-                }
-            }
-
-            for (shard, id, command) in std::mem::take(&mut process.commands) {
-                inputs.push((shard, Input::Admin { id, command }));
-                self.operators.asking.push(id);
-            }
-
-            process.node.turn(inputs, now, &mut effects);
-            process.ready.extend(&deferred_streams);
-        }
-
-        for stream in read_streams {
-            self.finish_reading(stream);
-        }
-
-        self.apply_effects(host, &mut effects);
-        self.exchange_with_log(host);
-        self.operators.asking.clear();
-        effects.clear();
-        self.effects = effects;
-
-        if !deferred_streams.is_empty() {
-            self.want_turn(host, 1);
-        }
-        self.advance(host);
-    }
-
-    /// Consumes the input of a stream that a turn has passed to the broker.
-    fn finish_reading(&mut self, stream: usize) {
-        let socket = self.net.get_mut(stream);
-        socket.accepted = true;
-        if socket.stopped {
-            return;
-        }
-
-        if self.net.is_ended(stream, Way::ToBroker) {
-            self.forget(stream);
-            // The shell closes a connection when it reads the end of the stream.
-            let at = self.net.end(self.now_us, stream, Way::ToClient);
-            self.arm_net(at, stream, Way::ToClient);
-        }
-        if self.net.read(stream, Way::ToBroker) {
-            self.wake_sender(stream);
-        }
-    }
-
-    fn apply_effects(&mut self, host: usize, effects: &mut Vec<(ShardId, Effect)>) {
-        if let Some(death) = self.hosts[host].seam.take_termination() {
-            self.die(host, death);
-            return;
-        }
-
-        for (_, effect) in effects.iter() {
-            if let Effect::StoreFailed { what } = effect {
-                // The process exits before any other effect of this turn is applied.
-                self.exit_failed(host, what);
-                return;
-            }
-        }
-
-        if let Some(process) = &mut self.hosts[host].process {
-            for moved in process.node.take_moves() {
-                self.net.get_mut(moved.connection.0 as usize).shard = moved.to.0;
-            }
-        }
-
-        for (shard, effect) in effects.drain(..) {
-            self.apply_effect(host, shard, effect);
-        }
-    }
-
-    fn apply_effect(&mut self, host: usize, shard: ShardId, effect: Effect) {
-        match effect {
-            Effect::Output { connection } => self.write(host, shard, connection.0 as usize),
-            Effect::Close { connection } => {
-                let stream = connection.0 as usize;
-                self.net.get_mut(stream).closing = true;
-                self.write(host, shard, stream);
-            }
-            Effect::Reading { connection, paused } => {
-                let stream = connection.0 as usize;
-                self.net.get_mut(stream).stopped = paused;
-                if !paused && let Some(process) = &mut self.hosts[host].process {
-                    process.ready.push(stream);
-                    self.want_turn(host, 1);
-                }
-            }
-            Effect::AdminReply { id, reply } => {
-                if !self.operator_answered(id, &reply) {
-                    self.replies.push((id, *reply));
-                }
-            }
-            // Only nodes log in. Their shard has checked the proof, and waits for the throttle.
-            Effect::CheckLogin(check) => {
-                if let Some(process) = &mut self.hosts[host].process {
-                    let answer = check.answer(packhorse_broker::Verdict::Right);
-                    process.shell_inputs.push((shard, Input::Mail(answer)));
-                }
-                self.want_turn(host, 100);
-            }
-            Effect::ShutdownProgress => {}
-            Effect::Stopped => self.stopped(host),
-            Effect::Log {
-                level,
-                connection,
-                text,
-            } => self.note(|world| {
-                let client = connection.and_then(|id| world.net.get(id.0 as usize).client());
-                let client = client.map_or("-".into(), |client| client.to_string());
-                format!(
-                    "{} shard {} {level:?}, client {client}: {text}",
-                    world.hosts[host].name, shard.0
-                )
-            }),
-            Effect::Connect { token, address, .. } => self.dial(host, shard, token, &address),
-            Effect::Forward(_) => unreachable!("simulated nodes share no database"),
-            Effect::StoreFailed { .. } | Effect::Mail { .. } => {}
-        }
-    }
-
-    /// Writes as much of a broker's output for a connection as the stream has space for.
-    fn write(&mut self, host: usize, shard: ShardId, stream: usize) {
-        if self.net.get(stream).forgotten
-            || self.net.get(stream).generation != self.hosts[host].starts
-        {
-            return;
-        }
-
-        let closing = self.net.get(stream).closing;
-        // On a close, write all remaining output even if the peer is not reading. A real socket would eventually time
-        // out.
-        let capacity = if closing {
-            usize::MAX
-        } else {
-            self.net.free_bytes(stream, Way::ToClient)
-        };
-
-        let mut bytes = self.net.buffer();
-        let Some(process) = &mut self.hosts[host].process else {
-            return;
-        };
-        let node = process.node.shard_mut(shard);
-        let connection = ConnectionId(stream as u64);
-
-        let mut is_stream_full = false;
-        for chunk in node.output(connection) {
-            let count = chunk.len().min(capacity.saturating_sub(bytes.len()));
-            bytes.extend_from_slice(&chunk[..count]);
-            if count < chunk.len() {
-                is_stream_full = true;
-                break;
-            }
-        }
-        if !bytes.is_empty() {
-            node.written(connection, bytes.len());
-        }
-
-        self.digest.number(self.now_us << 20 | stream as u64);
-        self.digest.add(&bytes);
-        let at = self.net.send(self.now_us, stream, Way::ToClient, bytes);
-        self.arm_net(at, stream, Way::ToClient);
-        if is_stream_full {
-            self.net.wait(stream, Way::ToClient);
-        }
-
-        if closing {
-            let at = self.net.end(self.now_us, stream, Way::ToClient);
-            self.arm_net(at, stream, Way::ToClient);
-            self.forget(stream);
-        }
-        if let Some(at) = self.hosts[host].turn_next() {
-            self.want_turn(host, at.saturating_sub(self.now_us).max(1));
-        }
-    }
-
     /// Records that the broker has dropped a stream.
     fn forget(&mut self, stream: usize) {
         self.net.get_mut(stream).forgotten = true;
@@ -892,180 +606,6 @@ impl World {
     }
 
     // ---- clients ----
-
-    /// Schedules a client's next step for the time that the client asks for.
-    fn schedule_client(&mut self, client: usize) {
-        let person = &mut self.people[client];
-        let Some(at) = person.next_at(self.now_us) else {
-            return;
-        };
-        let at = at.max(self.now_us + 1);
-        if person.alarm_at.is_none_or(|known| known > at) {
-            person.alarm_at = Some(at);
-            self.at(at, Due::Client(client));
-        }
-    }
-
-    fn wake_client(&mut self, client: usize) {
-        let at = self.now_us + 1;
-        if self.people[client].alarm_at.is_none_or(|known| known > at) {
-            self.people[client].alarm_at = Some(at);
-            self.at(at, Due::Client(client));
-        }
-    }
-
-    /// Runs one step of a client: it reads, acts and writes.
-    fn step(&mut self, client: usize) {
-        if self.people[client].stage == Stage::Gone {
-            return;
-        }
-        if !self.people[client].is_connected() {
-            self.connect(client);
-        }
-
-        let World {
-            now_us,
-            net,
-            people,
-            books,
-            press,
-            wrong,
-            ..
-        } = self;
-
-        let person = &mut people[client];
-        let mut around = Around {
-            now_us: *now_us,
-            books,
-            book: person.book,
-            press,
-            wrong,
-        };
-
-        // Why the connection ends, if it does.
-        let mut end_reason = None;
-        let mut wake_broker = false;
-        if let Some(stream) = person.stream
-            && person.asleep_until <= *now_us
-        {
-            let bytes = net.inbox(stream, Way::ToClient);
-            if !bytes.is_empty() {
-                if let Err(why) = person.receive(bytes, &mut around) {
-                    end_reason = Some(why);
-                }
-                wake_broker = net.read(stream, Way::ToClient);
-            }
-            if end_reason.is_none() && net.is_ended(stream, Way::ToClient) {
-                end_reason = Some("the stream has ended".into());
-            }
-        }
-
-        if end_reason.is_none()
-            && let Err(why) = person.act(&mut around)
-        {
-            end_reason = Some(why);
-        }
-
-        if let Some(stream) = person.stream {
-            let mut bytes = net.buffer();
-            person.take_output(&mut bytes, net.free_bytes(stream, Way::ToBroker));
-            if person.has_output() {
-                net.wait(stream, Way::ToBroker);
-            }
-            let at = net.send(*now_us, stream, Way::ToBroker, bytes);
-            if end_reason.is_none() && person.wants_close() {
-                end_reason = Some("closed".into());
-            }
-            self.arm_net(at, stream, Way::ToBroker);
-
-            cluster::note_trace(self, client);
-            if wake_broker {
-                self.resume_writing(stream);
-            }
-            if let Some(why) = end_reason {
-                self.note(|_| format!("client {client} ends its connection: {why}"));
-                self.hang_up(client, stream);
-            }
-        }
-        self.schedule_client(client);
-    }
-
-    /// Closes the client's end of a stream, on its own initiative or after the broker closed it.
-    fn hang_up(&mut self, client: usize, stream: usize) {
-        let at = self.net.end(self.now_us, stream, Way::ToBroker);
-        self.arm_net(at, stream, Way::ToBroker);
-        self.leave(client, stream);
-    }
-
-    /// Records that the client has dropped a stream, and notifies the client's state machine.
-    fn leave(&mut self, client: usize, stream: usize) {
-        self.net.get_mut(stream).left = true;
-        self.net.read(stream, Way::ToClient);
-
-        let World {
-            now_us,
-            people,
-            books,
-            press,
-            wrong,
-            ..
-        } = self;
-
-        let person = &mut people[client];
-        let mut around = Around {
-            now_us: *now_us,
-            books,
-            book: person.book,
-            press,
-            wrong,
-        };
-
-        person.lost(&mut around);
-        self.end_stream_faults(stream);
-    }
-
-    fn connect(&mut self, client: usize) {
-        let person = &mut self.people[client];
-        let due = person.connects_at.is_some_and(|at| at <= self.now_us);
-        if !due {
-            return;
-        }
-
-        // The final consumers inspect particular nodes.
-        let is_final_consumer = matches!(person.role, Role::Consume(_)) && !person.roams();
-        let is_balanced = self.director.is_some() && !is_final_consumer;
-        if is_balanced || person.roams() {
-            person.host = self.draw.below(self.hosts.len());
-        }
-
-        let host = person.host;
-        let is_held_back = matches!(person.role, Role::Consume(_))
-            && self.hosts[host]
-                .sole_consumer
-                .is_some_and(|sole| sole != client);
-        let is_refused = is_held_back || (is_balanced && !Director::admits(self, host, client));
-        let process = self.hosts[host].process.as_ref();
-        let is_listening = process.is_some_and(|process| process.stopping.is_none());
-
-        let person = &mut self.people[client];
-        if is_refused || !is_listening {
-            // The connection is refused, so the client retries later.
-            person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
-            return;
-        }
-
-        let shard = (self.net.count() % usize::from(self.hosts[host].setup.shards)) as u16;
-        let stream = self.net.open(client, host, shard, self.hosts[host].starts);
-        person.connect(self.now_us, stream);
-        for name in std::mem::take(&mut person.missing_queues) {
-            self.create_queue(host, name, &mut Draw::new(self.seed, stream as u64));
-        }
-
-        if let Some(process) = &mut self.hosts[host].process {
-            process.ready.push(stream);
-        }
-        self.want_turn(host, 30);
-    }
 
     /// Counts the unconfirmed messages and unsettled deliveries at the clients of a broker and of the brokers linked to
     /// it.
