@@ -83,16 +83,18 @@ pub(crate) fn run(rustc: &str, arguments: &[String]) -> Result<(), String> {
             .flatten()
             .any(|name| OPTIMIZED.contains(&name.as_str()));
 
-    // A lint fails the step `clippy`, and must not keep the tests from running.
-    let (program, linting) = if is_named(LINTING) {
-        ("clippy-driver", &[rustc, "--cap-lints=warn"][..])
-    } else {
-        (rustc, &[][..])
-    };
-    let error = Command::new(program)
-        .args(linting)
-        .args(arguments)
-        .args((!optimized).then_some("-Copt-level=0"))
-        .exec();
+    let is_linting = is_named(LINTING);
+    let program = if is_linting { "clippy-driver" } else { rustc };
+    let mut compiler = Command::new(program);
+    if is_linting {
+        // A lint fails the step `clippy`, and must not keep the tests from running.
+        compiler.args([rustc, "--cap-lints=warn"]);
+    }
+    compiler.args(arguments);
+    if !optimized {
+        compiler.arg("-Copt-level=0");
+    }
+
+    let error = compiler.exec();
     Err(format!("cannot start {program}: {error}"))
 }

@@ -409,31 +409,30 @@ pub(crate) fn all_counted(messages: &[Arrived], count: u64) -> Check {
 fn body_sha(number: u64, size: u64) -> String {
     static KNOWN: Mutex<Option<HashMap<(u64, u64), String>>> = Mutex::new(None);
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    known
-        .get_or_insert_default()
-        .entry((number, size))
-        .or_insert_with(|| {
-            let block: Vec<u8> = (0..251)
-                .map(|j| (((j + 31 * number) * 7 + 13) % 251) as u8)
-                .collect();
 
-            // Hashed in strides of whole blocks, for 100 MiB of blocks of 251 bytes would be slow.
-            let stride = block.repeat(64);
-            let mut hash = Sha256::new();
-            let mut left = size as usize;
+    let entry = known.get_or_insert_default().entry((number, size));
+    entry.or_insert_with(|| hash_body(number, size)).clone()
+}
 
-            while left > 0 {
-                let part = left.min(stride.len());
-                hash.update(&stride[..part]);
-                left -= part;
-            }
+fn hash_body(number: u64, size: u64) -> String {
+    let block: Vec<u8> = (0..251)
+        .map(|j| (((j + 31 * number) * 7 + 13) % 251) as u8)
+        .collect();
 
-            hash.finalize()
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect()
-        })
-        .clone()
+    // Hash many blocks at once, because 100 MiB in steps of 251 bytes would be slow.
+    let stride = block.repeat(64);
+    let mut hash = Sha256::new();
+    let mut left = size as usize;
+    while left > 0 {
+        let part = left.min(stride.len());
+        hash.update(&stride[..part]);
+        left -= part;
+    }
+
+    hash.finalize()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 #[cfg(test)]

@@ -68,10 +68,10 @@ impl Patroni {
         } else {
             "ME=$HOST"
         };
-        let script = [block("Describe the site"), own, commands].join("\n");
-        let mut script = (0..4).fold(script, |text, n| {
-            text.replace(&format!("10.0.0.{}", n + 1), &self.host(n))
-        });
+        let mut script = [block("Describe the site"), own, commands].join("\n");
+        for index in 0..4 {
+            script = script.replace(&format!("10.0.0.{}", index + 1), &self.host(index));
+        }
         let sandbox = &self.machines[machine].0;
 
         // The database's user may be unable to reach the broker's binary.
@@ -104,10 +104,10 @@ impl Patroni {
             .stderr(self.log_file(machine))
             .output()
             .unwrap();
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8_lossy(&output.stdout).trim().into())
+        if !output.status.success() {
+            return None;
+        }
+        Some(String::from_utf8_lossy(&output.stdout).trim().into())
     }
 
     /// Runs the commands under a heading of the guide.

@@ -101,44 +101,57 @@ fn read(stream: &mut TcpStream) -> Option<Vec<u8>> {
 }
 
 fn carry(mut client: TcpStream, mut server: TcpStream, state: &Mutex<State>) -> io::Result<()> {
-    client.set_nodelay(true).and(server.set_nodelay(true))?;
-    let muted = Arc::new(AtomicBool::new(false));
-    let mut from = server.try_clone()?;
-    let mut to = client.try_clone()?;
-    let is_muted = Arc::clone(&muted);
-    std::thread::spawn(move || {
-        while read(&mut from)
-            .is_some_and(|reply| is_muted.load(SeqCst) || to.write_all(&reply).is_ok())
-        {}
-        to.shutdown(Shutdown::Both)
-    });
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let muted = forward_replies(server.try_clone()?, client.try_clone()?);
 
     while let Some(mut request) = read(&mut client) {
         let mut state = state.lock().unwrap();
-        let matches = |text: &str| {
+        if state.is_cut {
+            return Ok(());
+        }
+
+        let contains = |text: &str| {
             request
                 .windows(text.len())
                 .any(|window| window == text.as_bytes())
         };
-        if state.is_cut {
-            return Ok(());
-        } else if let Some((_, part)) = state.armed.take_if(|(text, _)| matches(text)) {
-            while !request.ends_with(SYNC) {
-                request.extend(read(&mut client).ok_or(io::ErrorKind::UnexpectedEof)?);
-            }
-            muted.store(true, SeqCst);
-            let rest = request.split_off(match part {
-                Withheld::Request => 0,
-                Withheld::Sync => request.len() - SYNC.len(),
-                Withheld::Reply => request.len(),
-            });
+        let Some((_, part)) = state.armed.take_if(|(text, _)| contains(text)) else {
+            drop(state);
             server.write_all(&request)?;
-            state.withheld.push((server, rest));
-            return Ok(());
-        }
+            continue;
+        };
 
-        drop(state);
+        while !request.ends_with(SYNC) {
+            request.extend(read(&mut client).ok_or(io::ErrorKind::UnexpectedEof)?);
+        }
+        muted.store(true, SeqCst);
+
+        let forwarded = match part {
+            Withheld::Request => 0,
+            Withheld::Sync => request.len() - SYNC.len(),
+            Withheld::Reply => request.len(),
+        };
+        let rest = request.split_off(forwarded);
         server.write_all(&request)?;
+        state.withheld.push((server, rest));
+        return Ok(());
     }
     server.shutdown(Shutdown::Both)
+}
+
+/// Starts a thread that passes the server's replies to the client. Setting the returned flag makes it drop them.
+fn forward_replies(mut server: TcpStream, mut client: TcpStream) -> Arc<AtomicBool> {
+    let muted = Arc::new(AtomicBool::new(false));
+    let is_muted = Arc::clone(&muted);
+
+    std::thread::spawn(move || {
+        while let Some(reply) = read(&mut server) {
+            if !is_muted.load(SeqCst) && client.write_all(&reply).is_err() {
+                break;
+            }
+        }
+        client.shutdown(Shutdown::Both)
+    });
+    muted
 }

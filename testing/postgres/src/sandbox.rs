@@ -87,16 +87,15 @@ impl Sandbox {
 /// Returns the directory of a program. A missing one skips the test, except in CI.
 pub fn find(program: &str) -> Option<PathBuf> {
     // Debian keeps the server's programs out of `PATH`.
-    let debian = fs::read_dir("/usr/lib/postgresql")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path().join("bin"));
+    let mut dirs = Vec::new();
+    if let Ok(versions) = fs::read_dir("/usr/lib/postgresql") {
+        dirs.extend(versions.flatten().map(|version| version.path().join("bin")));
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = debian
-        .chain(std::env::split_paths(&path))
-        .chain(["/usr/sbin".into()])
-        .find(|dir| dir.join(program).exists());
+    dirs.extend(std::env::split_paths(&path));
+    dirs.push("/usr/sbin".into());
+
+    let found = dirs.into_iter().find(|dir| dir.join(program).exists());
     if found.is_none() {
         assert!(
             !std::env::var("CI").is_ok_and(|value| value == "true"),

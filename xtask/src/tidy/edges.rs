@@ -95,13 +95,15 @@ impl Rules {
 
     /// Returns a crate's own rule, or else the rule for its parent folder.
     fn rule(&self, folder: &str) -> Option<&Rule> {
-        let wide = || {
-            self.crates
-                .iter()
-                .find(|(pattern, _)| named(pattern, folder))
-                .map(|(_, rule)| rule)
-        };
-        self.crates.get(folder).or_else(wide)
+        if let Some(rule) = self.crates.get(folder) {
+            return Some(rule);
+        }
+
+        let (_, rule) = self
+            .crates
+            .iter()
+            .find(|(pattern, _)| named(pattern, folder))?;
+        Some(rule)
     }
 }
 
@@ -251,10 +253,12 @@ fn paths_known(
 
 /// Returns whether the line contains the whole path. For example, `.awaiting` does not contain `.await`.
 fn mentions(line: &str, path: &str) -> bool {
+    let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+
     line.match_indices(path).any(|(at, _)| {
-        let part_of_a_word = |c: char| c.is_alphanumeric() || c == '_';
-        let before = path.starts_with(part_of_a_word) && line[..at].ends_with(part_of_a_word);
-        !before && !line[at + path.len()..].starts_with(part_of_a_word)
+        let extends_left = path.starts_with(is_in_word) && line[..at].ends_with(is_in_word);
+        let extends_right = line[at + path.len()..].starts_with(is_in_word);
+        !extends_left && !extends_right
     })
 }
 

@@ -24,17 +24,21 @@ pub(super) fn check(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
     Ok(compare(&declared, &listed(&text)))
 }
 
-/// Names in the first column of the tables that begin with `crate`.
+/// Returns the names in the first column of the tables whose header begins with `crate`.
 fn listed(text: &str) -> BTreeSet<String> {
-    let tables = tables(text)
-        .into_iter()
-        .filter(|table| table.header.first().is_some_and(|cell| cell == "crate"));
-    let first = tables
-        .flat_map(|table| table.rows)
-        .filter_map(|(_, cells)| cells.into_iter().next());
-    first
-        .flat_map(|cell| spans(&cell).map(str::to_owned).collect::<Vec<_>>())
-        .collect()
+    let mut names = BTreeSet::new();
+    for table in tables(text) {
+        if table.header.first().is_none_or(|title| title != "crate") {
+            continue;
+        }
+
+        for (_, cells) in &table.rows {
+            if let Some(cell) = cells.first() {
+                names.extend(spans(cell).map(str::to_owned));
+            }
+        }
+    }
+    names
 }
 
 fn compare(declared: &BTreeSet<&str>, listed: &BTreeSet<String>) -> Vec<Finding> {

@@ -20,6 +20,9 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
         }
 
         let cells = cells(line);
+        let is_separator = cells
+            .iter()
+            .all(|cell| !cell.is_empty() && cell.chars().all(|c| c == '-' || c == ':'));
         match &mut current {
             None => {
                 current = Some(Table {
@@ -27,11 +30,7 @@ pub(super) fn tables(text: &str) -> Vec<Table> {
                     rows: Vec::new(),
                 })
             }
-            Some(_)
-                if cells
-                    .iter()
-                    .all(|cell| !cell.is_empty() && cell.chars().all(|c| c == '-' || c == ':')) => {
-            }
+            Some(_) if is_separator => {}
             Some(table) => table.rows.push((number, cells)),
         }
     }

@@ -37,6 +37,19 @@ fn read(tree: &Tree<'_>) -> Result<Sources, String> {
         .collect()
 }
 
+/// Returns whether a line destructures `owner`, or reads one of its `fields` through `variable`.
+fn uses_field(line: &str, owner: &str, variable: &str, fields: &[&str]) -> bool {
+    if line.contains(&format!("let {owner} {{")) {
+        return true;
+    }
+
+    line.split(&format!("{variable}.")).skip(1).any(|rest| {
+        let name = identifier(rest);
+        let is_method = rest[name.len()..].starts_with('(');
+        !is_method && fields.iter().any(|field| identifier(field) == name)
+    })
+}
+
 /// Rust lets child modules use private fields, so this also looks for an `impl` or a pattern in another file.
 fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) -> Vec<Finding> {
     let remedy = "Give the state an owner, and let that borrow what it needs.";
@@ -56,40 +69,35 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
         .take_while(|line| *line != "}")
         .map(str::trim_start)
         .collect();
-    let visible = fields.iter().filter(|field| field.starts_with("pub"));
-    let mut findings: Vec<_> = visible
-        .map(|field| Finding::new(home, format!("`{owner}` has `{field}`"), remedy))
-        .collect();
-    let sources_folder = &home[..home.rfind('/').unwrap_or(0)];
 
-    for (file, text) in sources
-        .iter()
-        .filter(|(file, _)| file != home && file.starts_with(sources_folder))
-    {
+    let mut findings = Vec::new();
+    for field in &fields {
+        if field.starts_with("pub") {
+            findings.push(Finding::new(
+                home,
+                format!("`{owner}` has `{field}`"),
+                remedy,
+            ));
+        }
+    }
+
+    let sources_folder = &home[..home.rfind('/').unwrap_or(0)];
+    let children_folder = home.replace(".rs", "/");
+    for (file, text) in sources {
+        if file == home || !file.starts_with(sources_folder) {
+            continue;
+        }
+
         // The old names of methods call the new ones. Their file is no child, so it sees no field.
         if file.ends_with("/released_names.rs") {
             continue;
         }
 
-        let is_child = file.starts_with(&home.replace(".rs", "/"));
-        let binding = format!("{variable}.");
-        let uses_field = |line: &str| {
-            let accesses = line
-                .split(&binding)
-                .skip(1)
-                .filter(|rest| !rest[identifier(rest).len()..].starts_with('('));
-            line.contains(&format!("let {owner} {{"))
-                || accesses
-                    .map(identifier)
-                    .any(|name| fields.iter().any(|field| identifier(field) == name))
-        };
-
-        if has_inherent_impl(text, owner) || is_child && code_lines(text).any(uses_field) {
-            findings.push(Finding::new(
-                file,
-                format!("can use the fields of `{owner}`"),
-                remedy,
-            ));
+        let child_uses_field = file.starts_with(&children_folder)
+            && code_lines(text).any(|line| uses_field(line, owner, variable, &fields));
+        if has_inherent_impl(text, owner) || child_uses_field {
+            let what = format!("can use the fields of `{owner}`");
+            findings.push(Finding::new(file, what, remedy));
         }
     }
     findings

@@ -103,11 +103,8 @@ pub(super) fn hosts(tree: &Tree<'_>) -> Result<Vec<Finding>, String> {
 }
 
 fn machine_address<'a>(line: &str, here: &'a str) -> Option<&'a str> {
-    REGISTRIES
-        .iter()
-        .copied()
-        .find(|host| line.contains(host))
-        .or_else(|| line.contains(here).then_some(here))
+    let mut addresses = REGISTRIES.iter().copied().chain([here]);
+    addresses.find(|address| line.contains(address))
 }
 
 #[cfg(test)]

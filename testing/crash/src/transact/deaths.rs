@@ -210,9 +210,10 @@ impl Deaths {
     }
 
     fn connect(&self, name: &str) -> Result<Manager, String> {
-        match self.uses_openwire {
-            true => Manager::open_openwire(self.bench.broker().openwire()).map_err(describe),
-            false => Ok(self.bench.client(name)),
+        if self.uses_openwire {
+            Manager::open_openwire(self.bench.broker().openwire()).map_err(describe)
+        } else {
+            Ok(self.bench.client(name))
         }
     }
 

@@ -32,16 +32,26 @@ fn compare_frame(line: &str) -> Result<usize> {
         return Err(format!("{frame:?} is encoded differently").into());
     }
 
+    // Reduce our debug output to the spelling of the other codec's fields.
     let ours = format!("{frame:?}")
         .replace("Some(", "")
         .replace(['_', '"'], "")
         .to_lowercase();
     let has = |name: &str, value: &str| ours.contains(&format!(" {name}: {value}"));
-    let values = values.to_lowercase();
-    let fields = values.split(' ').filter_map(|field| field.split_once('='));
-    let shared = fields.filter(|(name, _)| has(name, "") && !has(name, "secret"));
-    match shared.clone().find(|(name, value)| !has(name, value)) {
-        Some((name, value)) => Err(format!("{name} must be {value} in {frame:?}").into()),
-        None => Ok(shared.count()),
+
+    let mut compared = 0;
+    for field in values.to_lowercase().split(' ') {
+        let Some((name, value)) = field.split_once('=') else {
+            continue;
+        };
+        if !has(name, "") || has(name, "secret") {
+            continue;
+        }
+
+        if !has(name, value) {
+            return Err(format!("{name} must be {value} in {frame:?}").into());
+        }
+        compared += 1;
     }
+    Ok(compared)
 }

@@ -157,9 +157,8 @@ fn work(
     let mut orders = 0;
     let mut in_doubt = 0;
     until("the table", || {
-        application
-            .check_alive()
-            .and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0))
+        application.check_alive()?;
+        Ok(count("pg_tables WHERE tablename = 'orders'")? > 0)
     })?;
 
     let mut random = fastrand::Rng::with_seed(1);
@@ -173,9 +172,8 @@ fn work(
 
         let target = done + random.usize(20..BACKLOG / 4);
         until("progress", || {
-            application
-                .check_alive()
-                .and(Ok(count("orders")? >= target))
+            application.check_alive()?;
+            Ok(count("orders")? >= target)
         })?;
 
         let kills_application = kill % 3 != 1;

@@ -39,10 +39,8 @@ fn travel(rig: &Rig<'_>, mut first: Broker) -> Outcome {
         return Err("the import or the lane has changed a message".into());
     }
 
-    rig.java(
-        &bridge(rig, &second, "amqp", sent.len())?,
-        &["receive", "copies"],
-    )?;
+    let third = bridge(rig, &second, "amqp", sent.len())?;
+    rig.java(&third, &["receive", "copies"])?;
     Ok(Some(format!(
         "{} messages intact after a kill, an export, a lane and a plain bridge",
         sent.len()
@@ -86,12 +84,9 @@ fn check_listing(broker: &Broker) -> Result<()> {
         return Err(format!("unexpected listing {page}").into());
     }
 
-    Ok(broker.operate(&[
-        "message",
-        "show",
-        "sent",
-        short["message_id"].as_str().unwrap_or_default(),
-    ])?)
+    let id = short["message_id"].as_str().unwrap_or_default();
+    broker.operate(&["message", "show", "sent", id])?;
+    Ok(())
 }
 
 fn check_edit(broker: &Broker, original: &Json) -> Result<()> {

@@ -56,7 +56,7 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
         return Err(format!("{} of {count} messages came", seen.len()));
     }
 
-    // All were there before the receiver was: higher priorities come first, otherwise as sent.
+    // All messages were queued before the receiver attached, so they arrive by priority, and then in the order sent.
     let mut order: Vec<usize> = (0..sent.len()).collect();
     order
         .sort_by_key(|at| std::cmp::Reverse(sent[*at]["header"]["priority"].as_u64().unwrap_or(4)));
@@ -65,23 +65,31 @@ fn unchanged(cell: &mut Cell<'_>, specs: Vec<Spec>) -> Check {
             .map_err(|difference| format!("message {at}, as the client sees it: {difference}"))?;
     }
 
+    check_recording(&recorder, &order, cell.broker.is_ours())?;
+    cell.counters_at_rest(count)
+}
+
+/// Compares the bytes of each delivery with those that were sent. `order` has the index of each delivery's message.
+fn check_recording(recorder: &Recorder, order: &[usize], is_ours: bool) -> Check {
     let recordings = recorder.recordings();
     let recording = recordings.first().ok_or("nothing was recorded")?;
-    let into = wire::payloads(&recording.from_client)?;
-    let out = wire::payloads(&recording.from_broker)?;
-    if into.len() as u64 != count || out.len() as u64 != count {
+    let sent = wire::payloads(&recording.from_client)?;
+    let delivered = wire::payloads(&recording.from_broker)?;
+
+    let count = order.len();
+    if sent.len() != count || delivered.len() != count {
         return Err(format!(
             "{} messages went in and {} came out on the wire, {count} were sent",
-            into.len(),
-            out.len()
+            sent.len(),
+            delivered.len()
         ));
     }
 
-    for (at, out) in order.iter().zip(&out) {
-        same_bytes(&into[*at], out, cell.broker.is_ours())
-            .map_err(|difference| format!("message {at}, on the wire: {difference}"))?;
+    for (&index, payload) in order.iter().zip(&delivered) {
+        same_bytes(&sent[index], payload, is_ours)
+            .map_err(|difference| format!("message {index}, on the wire: {difference}"))?;
     }
-    cell.counters_at_rest(count)
+    Ok(())
 }
 
 /// Compares the bare message, footer and message annotations byte by byte, and the header by meaning. Delivery

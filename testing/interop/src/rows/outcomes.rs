@@ -60,24 +60,30 @@ pub(crate) fn reject(cell: &mut Cell<'_>) -> Check {
 
     if cell.broker.is_ours() {
         for payload in delivered(&recorder)?.iter().skip(before) {
-            let annotations = wire::sections(payload)?.message_annotations;
-            let annotations = wire::value(&annotations, &mut 0).unwrap_or(Value::Null);
-            let told = |key: &str| annotations.entry(key).cloned().unwrap_or(Value::Null);
-            let reason = told("x-opt-packhorse-reason");
-            let origin = told("x-opt-packhorse-original-address");
-            if !matches!(&reason, Value::Text(text) if !text.is_empty()) {
-                return Err(format!("a dead letter without its reason: {annotations:?}"));
-            }
-
-            if origin != Value::Text(cell.queue.clone()) {
-                return Err(format!(
-                    "a dead letter says it came from {origin:?}, not {}",
-                    cell.queue
-                ));
-            }
+            check_reason_and_origin(payload, &cell.queue)?;
         }
     }
     cell.counters_of(DEAD_LETTERS, &[("ready", 0), ("depth", 0)])
+}
+
+/// Checks that a dead letter's annotations have a reason, and name `queue` as its origin.
+fn check_reason_and_origin(payload: &[u8], queue: &str) -> Check {
+    let encoded = wire::sections(payload)?.message_annotations;
+    let annotations = wire::value(&encoded, &mut 0).unwrap_or(Value::Null);
+    let annotation = |key: &str| annotations.entry(key).cloned().unwrap_or(Value::Null);
+
+    let reason = annotation("x-opt-packhorse-reason");
+    if !matches!(&reason, Value::Text(text) if !text.is_empty()) {
+        return Err(format!("a dead letter without its reason: {annotations:?}"));
+    }
+
+    let origin = annotation("x-opt-packhorse-original-address");
+    if origin != Value::Text(queue.to_owned()) {
+        return Err(format!(
+            "a dead letter says it came from {origin:?}, not {queue}"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the payloads that the broker has delivered through the recorder.

@@ -143,10 +143,10 @@ impl Generator<'_> {
 
     fn comparison(&self, left: &str, operator: &str, right: &str) -> String {
         let plain = format!("{left} {operator} {right}");
-        match self.explicit.contains(&Rule::NullOperand) {
-            true => format!("({plain} AND {right} IS NOT NULL OR {right} IS NULL AND absent)"),
-            false => plain,
+        if !self.explicit.contains(&Rule::NullOperand) {
+            return plain;
         }
+        format!("({plain} AND {right} IS NOT NULL OR {right} IS NULL AND absent)")
     }
 
     fn predicate(&mut self) -> String {

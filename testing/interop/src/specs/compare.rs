@@ -67,20 +67,15 @@ fn same_entries(section: &str, sent: &Json, seen: &Json) -> Result<(), String> {
 }
 
 fn same_body(sent: &Json, seen: &Json) -> bool {
-    let sequences = |body: &Json| body["sequence"].as_array().cloned();
-    match (sequences(sent), sequences(seen)) {
-        (Some(sent), Some(seen)) => {
-            sent.len() == seen.len()
-                && sent
-                    .iter()
-                    .zip(&seen)
-                    .all(|(sent, seen)| same_value(&json!({"list": sent}), &json!({"list": seen})))
-        }
-        (None, None) => match (sent.get("value"), seen.get("value")) {
-            (Some(sent), Some(seen)) => same_value(sent, seen),
-            _ => sent == seen,
-        },
-        _ => false,
+    if let (Some(sent), Some(seen)) = (sent["sequence"].as_array(), seen["sequence"].as_array()) {
+        let mut sections = sent.iter().zip(seen);
+        return sent.len() == seen.len()
+            && sections.all(|(sent, seen)| same_list(items_of(sent), items_of(seen)));
+    }
+
+    match (sent.get("value"), seen.get("value")) {
+        (Some(sent), Some(seen)) => same_value(sent, seen),
+        _ => sent == seen,
     }
 }
 

@@ -45,16 +45,15 @@ impl Hostile {
         self.next_at = around.now_us + self.draw.range(20_000, 200_000);
         if !std::mem::replace(&mut self.attached, true) {
             let address = &self.queue.name;
-            return match self.draw.chance(50) {
-                true => conn.wire.open_sender(0, address, None),
-                false => conn.wire.open_receiver(
-                    0,
-                    &Receiver {
-                        address,
-                        ..Receiver::default()
-                    },
-                ),
+            if self.draw.chance(50) {
+                return conn.wire.open_sender(0, address, None);
+            }
+
+            let receiver = Receiver {
+                address,
+                ..Receiver::default()
             };
+            return conn.wire.open_receiver(0, &receiver);
         }
 
         self.write_violation(&mut conn.amqp().raw);
