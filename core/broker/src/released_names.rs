@@ -7,6 +7,5 @@ pub type QueueFigures = crate::QueueStatistics;
 // A type alias would lack the constructor.
 pub use crate::TxStatistics as TxFigures;
 
-/// See [`OperatorAction`](crate::OperatorAction).
-#[deprecated(note = "use `OperatorAction`")]
-pub type Act = crate::OperatorAction;
+// Unlike a type alias, this lets a program import the variants.
+pub use crate::OperatorAction as Act;

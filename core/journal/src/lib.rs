@@ -14,8 +14,7 @@
 //!
 //! 1. `record.rs` encodes a batch, and `log/blocks.rs` groups batches into the block that one flush
 //!    writes.
-//! 2. `log.rs` connects all parts. `log/flush_lane.rs` is the path to a
-//!    confirm.
+//! 2. `log.rs` connects all parts. `log/flush_lane.rs` is the path to a confirm.
 //! 3. `index.rs` applies each record, and knows where every body is.
 //! 4. `recover.rs` opens a data directory. `recover/scan.rs` tells a torn tail from damage.
 //! 5. `checkpointer.rs` and `compaction.rs` let segments be freed, and [`repair`] reads a damaged

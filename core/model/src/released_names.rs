@@ -2,9 +2,8 @@
 
 use crate::{QueueId, RetentionQueue};
 
-/// See [`RetentionQueue`](crate::RetentionQueue).
-#[deprecated(note = "use `RetentionQueue`")]
-pub type Companion = crate::RetentionQueue;
+// Unlike a type alias, this lets a program import the variants.
+pub use crate::RetentionQueue as Companion;
 
 impl QueueId {
     /// See [`Self::retention_queue`].

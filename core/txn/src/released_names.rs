@@ -4,6 +4,5 @@
 #[deprecated(note = "use `Coordinator`")]
 pub type Home<P> = crate::Coordinator<P>;
 
-/// See [`OperatorAction`](crate::OperatorAction).
-#[deprecated(note = "use `OperatorAction`")]
-pub type Act = crate::OperatorAction;
+// Unlike a type alias, this lets a program import the variants.
+pub use crate::OperatorAction as Act;

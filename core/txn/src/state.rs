@@ -460,10 +460,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     })
 }
 
-/// See [`CallerAssociation`].
-#[deprecated(note = "use `CallerAssociation`")]
-pub type Mine = CallerAssociation;
+// Unlike a type alias, this lets a program import the variants.
+pub use self::CallerAssociation as Mine;
 
-/// See [`TransitionAction`].
-#[deprecated(note = "use `TransitionAction`")]
-pub type Deed = TransitionAction;
+// Unlike a type alias, this lets a program import the variants.
+pub use self::TransitionAction as Deed;

@@ -7,9 +7,8 @@ use packhorse_model::{BrokerId, QueueId};
 #[deprecated(note = "use `OrderReport`")]
 pub type CustodyReport = super::OrderReport;
 
-/// See [`SubscriberSet`](super::SubscriberSet).
-#[deprecated(note = "use `SubscriberSet`")]
-pub type Audience = super::SubscriberSet;
+// Unlike a type alias, this lets a program import the variants.
+pub use super::SubscriberSet as Audience;
 
 impl Route {
     /// See [`Self::is_origin`].
