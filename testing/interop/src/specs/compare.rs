@@ -73,6 +73,10 @@ fn same_body(sent: &Json, seen: &Json) -> bool {
             && sections.all(|(sent, seen)| same_list(items_of(sent), items_of(seen)));
     }
 
+    if sent["sequence"].is_array() || seen["sequence"].is_array() {
+        return false;
+    }
+
     match (sent.get("value"), seen.get("value")) {
         (Some(sent), Some(seen)) => same_value(sent, seen),
         _ => sent == seen,

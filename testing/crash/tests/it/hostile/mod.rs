@@ -89,8 +89,9 @@ fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     run_attacks(&mut run);
     slow.check();
 
-    // Only the pair's connections and descriptors may remain.
     assert_eq!(run.broker.get("/healthz").0, 200);
+
+    // Only the pair's connections and descriptors may remain.
     run.broker
         .until("connections go back to the pair's two", |broker| {
             broker.status()["connections"] == 2
