@@ -19,7 +19,6 @@ mod cluster;
 mod definitions;
 mod frontend;
 mod node;
-mod released_names;
 mod replay;
 mod shard;
 
@@ -105,7 +104,10 @@ pub use packhorse_session::cluster::fuzz_xa_starts;
 pub use packhorse_session::services::scheduled_message;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Audit, OperatorAction, Part, Stats, View};
-pub use released_names::*;
 #[doc(hidden)]
 pub use replay::fuzz as fuzz_replay;
 pub use shard::{ConnectionMove, Recovery, Shard};
+
+// The names that earlier releases have for renamed types.
+pub use packhorse_engine::command::{QueueStatistics as QueueFigures, TxStatistics as TxFigures};
+pub use packhorse_txn::OperatorAction as Act;
