@@ -80,3 +80,31 @@ impl BodyAssembler {
         Some(std::mem::take(&mut self.body))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn header(length: u64) -> Frame<'static> {
+        Frame::Header(length, Properties::default())
+    }
+
+    #[test]
+    fn a_body_is_complete_at_its_announced_length() {
+        let mut assembler = BodyAssembler::default();
+
+        assert_eq!(assembler.push(&header(6)), None);
+        assert_eq!(assembler.push(&Frame::Body(b"sad")), None);
+        assert_eq!(assembler.push(&Frame::Heartbeat), None);
+
+        let body = assembler.push(&Frame::Body(b"dle"));
+        assert_eq!(body, Some(b"saddle".to_vec()));
+    }
+
+    #[test]
+    fn an_empty_body_has_no_frame() {
+        let mut assembler = BodyAssembler::default();
+
+        assert_eq!(assembler.push(&header(0)), Some(Vec::new()));
+    }
+}
