@@ -4,6 +4,7 @@
 use crate::local::Local;
 use crate::lock;
 use crate::members::Members;
+use crate::relay::Pacer;
 use crate::transport::client::Caller;
 use crate::transport::handshake::Failure;
 use crate::transport::message::{Standing, Status};
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep, sleep_until};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member whose last answer is older is not chosen for anything.
@@ -39,12 +40,14 @@ struct Peer {
     responded_at: Option<Instant>,
     /// Cuts the pause before the next request short.
     wake: Arc<Notify>,
+    pacer: Arc<Pacer>,
     task: JoinHandle<()>,
 }
 
 impl Drop for Peer {
     fn drop(&mut self) {
         self.task.abort();
+        self.pacer.lift_limit();
     }
 }
 
@@ -65,12 +68,19 @@ impl Peers {
             let name = &member.name;
             if *name != local.options.name && !peers.contains_key(name) {
                 let wake = Arc::<Notify>::default();
-                let task = tokio::spawn(poll(Arc::clone(local), name.clone(), Arc::clone(&wake)));
+                let pacer = Arc::<Pacer>::default();
+                let task = tokio::spawn(poll(
+                    Arc::clone(local),
+                    name.clone(),
+                    Arc::clone(&wake),
+                    Arc::clone(&pacer),
+                ));
                 let peer = Peer {
                     contact: Contact::None,
                     asked_at: None,
                     responded_at: None,
                     wake,
+                    pacer,
                     task,
                 };
                 peers.insert(name.clone(), peer);
@@ -182,6 +192,14 @@ impl Peers {
         Arc::clone(lock(&self.windows).entry(name.into()).or_default())
     }
 
+    /// Returns what limits the relayed bytes to a member.
+    pub(crate) fn pacer(&self, name: &str) -> Arc<Pacer> {
+        match lock(&self.by_name).get(name) {
+            Some(peer) => Arc::clone(&peer.pacer),
+            None => Arc::new(Pacer::unlimited()),
+        }
+    }
+
     /// Returns whether the contact has changed in a way that calls for action.
     fn set_contact(&self, name: &str, contact: Contact, asked_at: Instant) -> bool {
         let mut peers = lock(&self.by_name);
@@ -229,11 +247,12 @@ pub(crate) struct OtherMember {
     pub(crate) members: Members,
 }
 
-async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
+async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>, pacer: Arc<Pacer>) {
     let mut connection = None;
     let mut failures = 0u64;
     loop {
         let asked_at = Instant::now();
+        let probe = pacer.begin_probe();
         let mut asking = pin!(ask(&local, &name, connection.take()));
         let answer = tokio::select! {
             biased;
@@ -255,8 +274,10 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
             Err(failure) => Contact::Refused(failure.to_string()),
         };
 
-        // A single failure may be due to an old connection.
         let has_answered = matches!(contact, Contact::Answered(_));
+        pacer.end_probe(probe, has_answered.then(|| asked_at.elapsed()));
+
+        // A single failure may be due to an old connection.
         failures = if has_answered { 0 } else { failures + 1 };
         if failures != 1 {
             local.relays.set_silent(&name, !has_answered);
@@ -265,7 +286,12 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>) {
         if local.peers.set_contact(&name, contact, asked_at) {
             local.changed.notify_one();
         }
-        let _ = timeout(POLL_INTERVAL, wake.notified()).await;
+
+        tokio::select! {
+            () = sleep(POLL_INTERVAL) => {}
+            () = wake.notified() => {}
+            () = pacer.await_demand(), if has_answered => {}
+        }
     }
 }
 

@@ -5,6 +5,9 @@
 //! Relays have their own thread, so that clients delay no heartbeat.
 
 mod framing;
+mod pacing;
+
+pub(crate) use pacing::Pacer;
 
 use crate::local::Local;
 use crate::lock;
@@ -22,7 +25,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -283,10 +286,11 @@ async fn relay_client(
     let (mut from_client, mut to_client) = client.split();
     let (mut from_leader, mut to_leader) = tokio::io::split(leader);
 
+    let pacer = local.peers.pacer(&target.member.name);
     let inbound = async {
-        let _ = framing::send(&mut from_client, &mut to_leader).await;
+        let _ = framing::send(&mut from_client, &mut to_leader, &pacer).await;
     };
-    let outbound = framing::pass_back(&mut from_leader, &mut to_client);
+    let outbound = framing::pass_back(&mut from_leader, &mut to_client, None);
 
     // That also frees the client from a leader that is paused.
     tokio::select! {
@@ -432,14 +436,33 @@ async fn serve_relay(
     stream.write_u8(answer).await?;
     stream.flush().await?;
 
-    let Ok(mut own) = connected else {
+    let Ok(own) = connected else {
         return Ok(());
     };
+
+    let pacer = local.peers.pacer(&header.member);
     if header.scheme == HTTP {
-        copy_bidirectional_with_sizes(&mut stream, &mut own, BUFFER_BYTES, BUFFER_BYTES).await?;
-        return Ok(());
+        return pass_to_api(stream, own, &pacer).await;
     }
-    pass_to_broker(relays, &header.member, stream, own).await
+    pass_to_broker(relays, &header.member, stream, own, &pacer).await
+}
+
+/// Joins a follower's relay with the connection to this member's management API.
+async fn pass_to_api(
+    follower: Box<dyn Stream>,
+    mut api: TcpStream,
+    pacer: &Pacer,
+) -> io::Result<()> {
+    let (mut from_follower, mut to_follower) = tokio::io::split(follower);
+    let (mut from_api, mut to_api) = api.split();
+
+    let requests = async {
+        tokio::io::copy(&mut from_follower, &mut to_api).await?;
+        to_api.shutdown().await
+    };
+    let responses = framing::pass_responses(&mut from_api, &mut to_follower, pacer);
+    tokio::try_join!(requests, responses)?;
+    Ok(())
 }
 
 /// Joins a follower's relay with the connection to this member's listener.
@@ -448,10 +471,11 @@ async fn pass_to_broker(
     follower: &str,
     stream: Box<dyn Stream>,
     mut broker: TcpStream,
+    pacer: &Pacer,
 ) -> io::Result<()> {
     let source = broker.local_addr()?;
     tokio::select! {
-        () = exchange_bytes(relays, source, stream, &mut broker) => {}
+        () = exchange_bytes(relays, source, stream, &mut broker, pacer) => {}
         () = relays.await_silence(follower) => relays.interrupt(source),
     }
 
@@ -469,6 +493,7 @@ async fn exchange_bytes(
     source: SocketAddr,
     follower: Box<dyn Stream>,
     broker: &mut TcpStream,
+    pacer: &Pacer,
 ) {
     let (mut from_follower, mut to_follower) = tokio::io::split(follower);
     let (mut from_broker, mut to_broker) = broker.split();
@@ -480,7 +505,7 @@ async fn exchange_bytes(
         }
         let _ = to_broker.shutdown().await;
     };
-    let outbound = framing::pass_back(&mut from_broker, &mut to_follower);
+    let outbound = framing::pass_back(&mut from_broker, &mut to_follower, Some(pacer));
     run_both(inbound, outbound).await;
 }
 

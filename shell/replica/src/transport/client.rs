@@ -388,7 +388,7 @@ impl<'a> Pipeline<'a> {
 
         let log = &self.client.local.storage().log;
         if self.client.is_for_heartbeats {
-            lock(&self.client.window).on_heartbeat(request.sent.elapsed());
+            lock(&self.client.window).on_round_trip(request.sent.elapsed());
         } else if log.is_held_back_by(request.previous) {
             return Err(too_far_behind());
         }

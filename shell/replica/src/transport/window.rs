@@ -1,4 +1,4 @@
-//! How many bytes of entries may be on their way to one follower.
+//! How many bytes may be on their way to another member. Entries and relays each have a window.
 //!
 //! Heartbeats have their own connection, but share the buffers of the link. So the window shrinks
 //! while they take longer than usual. Entries that wait for the follower's disk have left the link,
@@ -26,7 +26,7 @@ pub(crate) struct InFlightBytes {
 pub(crate) struct Window {
     bytes: usize,
     fastest: Option<Duration>,
-    /// Entries have waited for the window since the last heartbeat.
+    /// The window has held bytes back since the last heartbeat.
     was_limiting: bool,
 }
 
@@ -41,14 +41,26 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Returns whether another message may be sent.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Lets the window grow at the next fast heartbeat.
+    pub(crate) fn on_limit_reached(&mut self) {
+        self.was_limiting = true;
+    }
+
+    /// Returns whether another append may be sent.
     pub(crate) fn admits(&mut self, in_flight: InFlightBytes) -> bool {
         let has_room = in_flight.on_link < self.bytes;
-        self.was_limiting |= !has_room;
+        if !has_room {
+            self.on_limit_reached();
+        }
         has_room && in_flight.unanswered < MAX_BYTES
     }
 
-    pub(crate) fn on_heartbeat(&mut self, round_trip: Duration) {
+    /// Takes the time that a heartbeat or a greeting has needed.
+    pub(crate) fn on_round_trip(&mut self, round_trip: Duration) {
         let fastest = self
             .fastest
             .map_or(round_trip, |fastest| round_trip.min(fastest + DRIFT));
@@ -70,7 +82,7 @@ mod tests {
     /// Returns the longest heartbeat and the final window on a link that queues the whole window.
     fn simulate(bytes_per_ms: usize, base_ms: u64) -> (u64, usize) {
         let mut window = Window::default();
-        window.on_heartbeat(Duration::from_millis(base_ms));
+        window.on_round_trip(Duration::from_millis(base_ms));
 
         let mut longest_ms = 0;
         for _ in 0..200 {
@@ -80,7 +92,7 @@ mod tests {
             }));
             let round_trip_ms = base_ms.max((window.bytes / bytes_per_ms) as u64);
             longest_ms = longest_ms.max(round_trip_ms);
-            window.on_heartbeat(Duration::from_millis(round_trip_ms));
+            window.on_round_trip(Duration::from_millis(round_trip_ms));
         }
         (longest_ms, window.bytes)
     }

@@ -2,9 +2,10 @@
 
 use super::fixture::{ADMIN_PASSWORD_FLAG, FOUNDERS, Name, ReplicaSet, await_some};
 use crate::cluster_view::has;
-use packhorse_test_support::{HANG_TIMEOUT, Signal, read_ready_file, until};
+use packhorse_test_support::{HANG_TIMEOUT, Link, Signal, read_ready_file, until};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 #[test]
 fn each_member_of_a_set_with_tls_is_ready_and_serves_clients() {
@@ -121,6 +122,27 @@ fn a_follower_relays_a_burst_of_connections() {
         let answer = BufReader::new(client).lines().next();
         assert_eq!(answer.unwrap().unwrap(), "CONNECTED");
     }
+}
+
+#[test]
+fn a_backlog_crosses_a_slow_link_to_a_follower_without_an_election() {
+    let link = Link::default();
+    let mut set = ReplicaSet::new();
+    set.route_through(&link);
+    let leader = set.start_all();
+    let follower = set.others(leader)[0];
+
+    let bodies = [set.send_blob(leader, 10 << 20, 1)];
+    set.await_identical_copies();
+    let term = set.report(leader)["term"].clone();
+
+    // The body would fill the link for 4 s.
+    link.set_rate(20);
+    link.set_delay(Duration::from_millis(15));
+    set.assert_blobs(follower, &bodies);
+
+    assert_eq!(set.report(leader)["term"], term);
+    assert!(!set.log(leader).contains("lost the member that relays"));
 }
 
 /// Subscribes to `orders` over STOMP, and returns the connection once a message has arrived.

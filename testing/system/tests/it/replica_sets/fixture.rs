@@ -4,7 +4,7 @@ use crate::common::{Broker, packhorse, serve};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_test_support::{
-    BrokerProcess, Log, Random, ReservedPort, Signal, Wait, log_tail, read_log,
+    BrokerProcess, Link, Log, Random, Relay, ReservedPort, Signal, Wait, log_tail, read_log,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +52,8 @@ pub(super) struct ReplicaSet {
     paused: BTreeSet<Name>,
     dir: TempDir,
     pub(super) ports: BTreeMap<Name, Ports>,
+    /// The proxies in front of the replication ports.
+    proxies: Vec<Relay>,
     /// The `--replicas` of the members that start from now on.
     pub(super) listed: BTreeMap<Name, SocketAddr>,
     /// Further flags of the members that start from now on.
@@ -104,10 +106,20 @@ impl ReplicaSet {
             paused: BTreeSet::new(),
             dir,
             ports,
+            proxies: Vec::new(),
             listed: BTreeMap::from(listed),
             flags: Vec::new(),
             interface: Ipv4Addr::LOCALHOST.into(),
             user: None,
+        }
+    }
+
+    /// Lets the founders reach each other only over `link`. Call this before they start.
+    pub(super) fn route_through(&mut self, link: &Link) {
+        for name in FOUNDERS {
+            let proxy = Relay::to(self.ports[name].replication.address(), link);
+            self.listed.insert(name, proxy.address());
+            self.proxies.push(proxy);
         }
     }
 
@@ -154,6 +166,10 @@ impl ReplicaSet {
             .args(&self.flags)
             .arg("--ready-file")
             .arg(self.home(name).join("ready.json"));
+        if !self.proxies.is_empty() {
+            let listener = ports.replication.address();
+            command.arg(format!("--set=replication.listen={listener}"));
+        }
         command
     }
 
