@@ -151,6 +151,11 @@ impl Consumers {
         index as u32
     }
 
+    pub(crate) fn actor_of(&self, id: ConsumerId) -> Option<&Actor> {
+        let index = self.index(id)?;
+        Some(&self.get(index).actor)
+    }
+
     pub(crate) fn set_actor(&mut self, index: u32, actor: Actor) {
         self.all[index as usize].actor = actor;
     }

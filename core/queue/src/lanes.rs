@@ -58,7 +58,7 @@ impl Lanes {
     }
 
     /// Returns the lane, epoch and numbers of any run of unanswered handovers.
-    pub(crate) fn first_run(&self) -> Option<(LaneId, u64, Range<u64>)> {
+    fn first_run(&self) -> Option<(LaneId, u64, Range<u64>)> {
         let (&(lane, epoch), runs) = self.handovers.first_key_value()?;
         Some((lane, epoch, runs.iter_from(0).next()?.keys()))
     }

@@ -60,6 +60,7 @@ mod eviction;
 mod exclusions;
 mod footprint;
 mod history;
+mod in_use;
 mod indexed;
 mod input;
 mod inspect;
@@ -89,6 +90,7 @@ pub mod suspects;
 mod timers;
 mod transactions;
 mod turns;
+mod waits;
 
 pub use consumers::ConsumerId;
 pub use consumers::Pace;

@@ -14,6 +14,7 @@ use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
 use crate::eviction::Eviction;
 use crate::footprint::Lazy;
+use crate::in_use::InUse;
 use crate::indexed::IndexedEntries;
 use crate::input::{Answer, DeliveryKey, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
@@ -34,10 +35,11 @@ use crate::relocate::{Cause, Relocations};
 use crate::retention::{Actor, Remover, RetentionMut, RetentionRef};
 use crate::settle::{EarlierDeliveries, Settlement};
 use crate::slot::Slot;
-use crate::subscribers::Subscribers;
+use crate::subscribers::{Subscribers, SubscribersRef};
 use crate::suspects::Suspects;
 use crate::timers::Backoff;
 use crate::transactions::{PartItem, Parts, Transactions};
+use crate::waits::{AwaitedTickets, Deadlines};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -46,7 +48,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{
     BrokerId, Content, Head, LaneId, OnFull, Origin, Outcome, Overlay, Planted, Policy, QueueId,
-    QueueKind, QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
+    QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
     Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
@@ -682,39 +684,25 @@ impl Queue {
 
     /// Returns the lowest ticket that the queue waits for.
     pub fn awaits(&self) -> Option<Ticket> {
-        [
-            self.entries.base.awaited_ticket(),
-            self.marks.awaits(),
-            self.transactions.awaits(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        self.awaited_tickets().lowest()
     }
 
     /// Returns whether the queue waits for a ticket. This is cheaper than [`Queue::awaits`], and
     /// can be called after each message.
     #[inline]
     pub fn waits(&self) -> bool {
-        self.entries.base.awaits_any_ticket()
-            || self.marks.awaits().is_some()
-            || self.transactions.awaits().is_some()
+        self.awaited_tickets().any()
     }
 
     /// Returns when [`Queue::dispatch`] has work even without an input, in monotonic microseconds.
     #[inline]
     pub fn next_deadline(&self) -> Option<u64> {
-        let dead_letters = self.relocations.dead_letter_queue();
-        let expired = self.relocations.expiry_queue();
-        [
-            self.suspects.next_deadline(),
-            dead_letters.next_deadline(),
-            expired.next_deadline(),
-            self.entries.timers().next_deadline(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let deadlines = Deadlines {
+            entries: &self.entries,
+            suspects: &self.suspects,
+            relocations: &self.relocations,
+        };
+        deadlines.earliest()
     }
 
     /// Returns whether [`Queue::take_discards`] has anything to report.
@@ -759,13 +747,7 @@ impl Queue {
 
     /// Returns whether any message from `first` to `last` is still in the queue, in whatever state.
     pub fn has_any_between(&self, first: Sequence, last: Sequence) -> bool {
-        let resident = self.entries.base.lists().filter_map(|list| {
-            let slot = list.from(first).find(|slot| slot.is_live())?;
-            Some(slot.sequence)
-        });
-        resident
-            .chain(self.first_paged(first))
-            .any(|sequence| sequence <= last)
+        self.entries.has_any_between(first, last)
     }
 
     /// Returns whether only the store has this entry.
@@ -823,13 +805,12 @@ impl Queue {
 
     #[inline(never)]
     fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        let is_in_use = |entries: &Entries, slot: &Slot| {
-            self.relocations.has_scheduled(slot)
-                || self
-                    .suspects
-                    .is_suspect(entries, slot.sequence, slot.packed.history)
-                || self.lanes.awaits_answer_for(slot)
+        let in_use = InUse {
+            relocations: &self.relocations,
+            suspects: &self.suspects,
+            lanes: &self.lanes,
         };
+        let is_in_use = |entries: &Entries, slot: &Slot| in_use.contains(entries, slot);
         self.entries.paging().sweep(window, &is_in_use, turn)
     }
 
@@ -975,8 +956,10 @@ impl Queue {
 
     /// Takes back the entries of all lanes, whether or not the peers have them.
     pub fn reclaim_all(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        while let Some((lane, epoch, numbers)) = self.lanes.first_run() {
-            self.reclaim(lane, epoch, numbers, Reclaim::Plain, turn, out);
+        // A mutable borrow allocates the lanes' state, so a queue without any must skip it.
+        if let Some(lanes) = self.lanes.allocated() {
+            let cx = &mut Context::new(&mut self.entries, turn, out);
+            lanes.reclaim_all(cx, &mut self.relocations);
         }
     }
 
@@ -1155,16 +1138,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         let cx = &mut Context::new(&mut self.entries, turn, out);
-        let place = cx
-            .entries
-            .find(level, sequence)
-            .expect("a ready entry is in its list");
-
-        let cause = Cause::DeadLetter {
-            reason: Reason::Rejected,
-            detail: "no subscription matches the message".into(),
-        };
-        self.relocations.divert(cx, level, place, cause);
+        self.relocations.dead_letter_unrouted(cx, level, sequence);
     }
 
     /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They
@@ -1402,12 +1376,7 @@ impl Queue {
     /// Returns whether a message that exceeds a limit is to become a dead letter. It does not while
     /// the dead-letter queue is full, because it would have to wait here, beyond all limits.
     pub fn can_dead_letter_rejected(&self) -> bool {
-        let policy = self.entries.policy();
-        policy.dead_letter_rejected
-            && policy.delivery_delay_ms == 0
-            && self.id().kind() == QueueKind::Queue
-            && self.entries.base.capacity.rejects_by_backlog()
-            && !self.relocations.is_target_full()
+        rejected::can_dead_letter(&self.entries.base, &self.relocations)
     }
 
     /// Returns how many more messages of `mean_bytes` fit, including those that consumers would
@@ -1598,10 +1567,7 @@ impl Queue {
 
     /// Credit that a consumer has left.
     pub fn credit_of(&self, consumer: ConsumerId) -> u64 {
-        match self.entries.consumers().index(consumer) {
-            Some(index) => self.entries.consumers().get(index).credit(),
-            None => self.browsers.credit_of(consumer),
-        }
+        self.subscribers_ref().credit_of(consumer)
     }
 
     /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about
@@ -1612,9 +1578,7 @@ impl Queue {
 
     /// Returns the options of a consumer or browser. `None` stands for the defaults.
     pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
-        self.browsers
-            .options(id)
-            .or_else(|| self.entries.matching().options(id))
+        self.subscribers_ref().options(id)
     }
 
     /// Returns the attached consumers, without browsers.
@@ -1765,8 +1729,7 @@ impl Queue {
 
     /// Returns the names of a consumer and its user.
     pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
-        let consumers = self.entries.consumers();
-        Some(&consumers.get(consumers.index(consumer)?).actor)
+        self.entries.consumers().actor_of(consumer)
     }
 
     /// Returns how fast a consumer works, at this broker time.
@@ -1940,6 +1903,14 @@ impl Queue {
     }
 
     #[inline]
+    fn subscribers_ref(&self) -> SubscribersRef<'_> {
+        SubscribersRef {
+            entries: &self.entries,
+            browsers: &self.browsers,
+        }
+    }
+
+    #[inline]
     fn eviction(&mut self, buffer: u64) -> Eviction<'_> {
         Eviction {
             buffer,
@@ -1974,6 +1945,15 @@ impl Queue {
             duplicates: &mut self.duplicates,
             suspects: &mut self.suspects,
             relocations: &mut self.relocations,
+        }
+    }
+
+    #[inline]
+    fn awaited_tickets(&self) -> AwaitedTickets<'_> {
+        AwaitedTickets {
+            entries: &self.entries,
+            marks: &self.marks,
+            transactions: &self.transactions,
         }
     }
 

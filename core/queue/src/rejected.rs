@@ -5,12 +5,14 @@
 //! in between it is an ordinary entry, which is safe because its producer has no confirm.
 
 use crate::context::Context;
+use crate::entries::Entries;
 use crate::entry::State;
+use crate::footprint::Lazy;
 use crate::limits::Usage;
 use crate::relocate::{Cause, Relocations};
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{Reason, Sequence};
+use packhorse_model::{QueueKind, Reason, Sequence};
 
 #[derive(Debug)]
 struct RejectedEntry {
@@ -45,6 +47,17 @@ impl RejectedEntries {
             bytes: usage.bytes.saturating_sub(self.body_bytes),
         }
     }
+}
+
+/// Returns whether a message that exceeds a limit is to become a dead letter now.
+#[inline]
+pub(crate) fn can_dead_letter(entries: &Entries, relocations: &Lazy<Relocations>) -> bool {
+    let policy = entries.policy();
+    policy.dead_letter_rejected
+        && policy.delivery_delay_ms == 0
+        && entries.id().kind() == QueueKind::Queue
+        && entries.capacity.rejects_by_backlog()
+        && !relocations.is_target_full()
 }
 
 /// Dead-letters the entry that was just added, at once if it is ready.

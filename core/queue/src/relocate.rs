@@ -142,6 +142,25 @@ impl Relocations {
         self.begin_relocation(cx, key, place, cause);
     }
 
+    /// Dead-letters a ready entry of a topic, because no subscription has taken a copy.
+    pub(crate) fn dead_letter_unrouted(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        level: u8,
+        sequence: Sequence,
+    ) {
+        let place = cx
+            .entries
+            .find(level, sequence)
+            .expect("a ready entry is in its list");
+
+        let cause = Cause::DeadLetter {
+            reason: Reason::Rejected,
+            detail: "no subscription matches the message".into(),
+        };
+        self.divert(cx, level, place, cause);
+    }
+
     /// Resumes the dead-lettering of a recovered entry. The first dispatch offers it.
     #[cold]
     pub(crate) fn resume_dead_letter(

@@ -62,3 +62,27 @@ impl Subscribers<'_> {
         false
     }
 }
+
+/// As [`Subscribers`], for reading.
+pub(crate) struct SubscribersRef<'a> {
+    pub(crate) entries: &'a IndexedEntries,
+    pub(crate) browsers: &'a Lazy<Browsers>,
+}
+
+impl<'a> SubscribersRef<'a> {
+    #[inline]
+    pub(crate) fn credit_of(self, id: ConsumerId) -> u64 {
+        match self.entries.consumers().index(id) {
+            Some(index) => self.entries.consumers().get(index).credit(),
+            None => self.browsers.credit_of(id),
+        }
+    }
+
+    /// Returns the options of a consumer or browser. `None` stands for the defaults.
+    #[inline]
+    pub(crate) fn options(self, id: ConsumerId) -> Option<&'a ConsumerOptions> {
+        self.browsers
+            .options(id)
+            .or_else(|| self.entries.matching().options(id))
+    }
+}

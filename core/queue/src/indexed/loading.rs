@@ -28,6 +28,17 @@ impl IndexedEntries {
         self.pager.first_from(from)
     }
 
+    /// Returns whether any entry from `first` to `last` is live, whether resident or paged.
+    pub(crate) fn has_any_between(&self, first: Sequence, last: Sequence) -> bool {
+        let resident = self.base.lists().filter_map(|list| {
+            let slot = list.from(first).find(|slot| slot.is_live())?;
+            Some(slot.sequence)
+        });
+        resident
+            .chain(self.first_paged(first))
+            .any(|sequence| sequence <= last)
+    }
+
     /// Returns whether only the store has this entry.
     pub fn is_paged(&self, sequence: Sequence) -> bool {
         self.pager.contains(sequence)

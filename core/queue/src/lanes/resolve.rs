@@ -94,6 +94,17 @@ impl Lanes {
         resolved
     }
 
+    /// Takes back the entries of all lanes, whether or not the peers have them.
+    pub(crate) fn reclaim_all(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        relocations: &mut Lazy<Relocations>,
+    ) {
+        while let Some((lane, epoch, numbers)) = self.first_run() {
+            self.reclaim(cx, relocations, lane, epoch, numbers, Reclaim::Plain);
+        }
+    }
+
     /// Takes the entries with these handover numbers back, and returns their sequence numbers.
     pub(crate) fn reclaim(
         &mut self,
