@@ -2,9 +2,11 @@
 //!
 //! An undecided transaction *claims* the identities of its messages until it ends.
 
+mod detection;
 mod ids;
 mod producers;
 
+pub(crate) use detection::DuplicateDetection;
 pub use ids::IdBounds;
 pub use producers::Known;
 

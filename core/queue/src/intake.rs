@@ -34,6 +34,27 @@ impl Intake<'_, '_> {
         slot.sequence
     }
 
+    /// Reserves a position for an entry that will move here from another queue.
+    #[inline]
+    pub(crate) fn reserve(
+        self,
+        head: Head,
+        content: Content,
+        is_stored: bool,
+        deliveries: u32,
+        overlay: Box<Overlay>,
+    ) -> Sequence {
+        let entries = &mut self.entries.base;
+        entries.reserve(
+            head,
+            content,
+            is_stored,
+            deliveries,
+            Some(overlay),
+            self.turn,
+        )
+    }
+
     /// Reserves a position for a new message whose record another shard writes.
     #[inline]
     pub(crate) fn reserve_copy(

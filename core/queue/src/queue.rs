@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::counts::Stats;
 use crate::discard::Discards;
 use crate::dispatch_pass::DispatchPass;
-use crate::duplicates::{Duplicates, IdBounds, Known};
+use crate::duplicates::{DuplicateDetection, Duplicates, IdBounds};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
 use crate::eviction::Eviction;
@@ -31,7 +31,7 @@ use crate::operator::{Commands, MoveKind, Removals};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
 use crate::rejected;
-use crate::relocate::{Cause, Relocations};
+use crate::relocate::{RelocationAnswers, Relocations};
 use crate::retention::{Actor, Remover, RetentionMut, RetentionRef};
 use crate::settle::{EarlierDeliveries, Settlement};
 use crate::slot::Slot;
@@ -51,8 +51,8 @@ use packhorse_model::{
     QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
-    Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
-    RecoveredPage, Ticket,
+    Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredEntry,
+    RecoveredLane, RecoveredPage, Ticket,
 };
 
 /// A queue: a state machine without I/O, owned by one shard.
@@ -232,10 +232,7 @@ impl Queue {
 
     /// Sets how many duplicate ids the queue remembers, and for how long.
     pub fn remember_ids(&mut self, bounds: IdBounds) {
-        // A mutable borrow allocates the duplicates' state, so compare first.
-        if bounds != self.duplicates.ids.bounds() {
-            self.duplicates.ids.set_bounds(bounds);
-        }
+        self.duplicate_detection().set_bounds(bounds);
     }
 
     /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses
@@ -281,6 +278,14 @@ impl Queue {
     /// Applies the time to live that [`Self::apply_default_times`] omits because it may be outdated.
     pub fn apply_provisional_ttl(&self, head: &mut Head) {
         self.entries.base.apply_provisional_ttl(head);
+    }
+
+    fn store_settings(&mut self, settings: QueueSettings, turn: &mut Turn<'_>) {
+        self.configure(Setting::Own(settings.clone()));
+        turn.batch.push(Op::QueueChange {
+            id: self.entries.id(),
+            settings,
+        });
     }
 
     fn configure(&mut self, setting: Setting) {
@@ -341,6 +346,12 @@ impl Queue {
             .restore_history(sequence, deliveries, overlay, turn);
     }
 
+    #[inline]
+    fn recover_entry(&mut self, entry: RecoveredEntry, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        let cx = &mut Context::new(&mut self.entries, turn, out);
+        intake::recover(cx, &mut self.suspects, &mut self.relocations, entry);
+    }
+
     // Inputs.
 
     /// Applies an input. Work that it leaves is done by the next dispatch.
@@ -352,33 +363,26 @@ impl Queue {
     ) -> Answer {
         match input {
             Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
-            Input::Durable { up_to } => {
-                self.on_durable(up_to, turn);
-                if self.transactions.awaits().is_some() {
-                    self.parts(turn, out).parts_durable(up_to);
-                }
-                self.dead_letter_rejected(turn, out);
-            }
+            Input::Durable { up_to } => self.on_durable(up_to, turn, out),
 
             // Consumers.
             Input::Subscribe {
                 consumer,
                 pre_settled,
-            } => self.entries.subscribe(consumer, pre_settled),
-            Input::Browse { consumer } => {
-                self.browsers.add(consumer);
-                self.has_pending_work = true;
-            }
+            } => self.indexed_mut().subscribe(consumer, pre_settled),
+            Input::Browse { consumer } => self.add_browser(consumer),
             Input::Unsubscribe { consumer, lost } => self.unsubscribe(consumer, Leaving::new(lost)),
             Input::Evict { consumer } => self.unsubscribe(consumer, Leaving::EVICTED),
             Input::Credit { consumer, limit } => self.subscribers().set_limit(consumer, limit),
-            Input::BlockedCredit { consumer, credit } => {
-                self.entries.consumers_mut().set_blocked(consumer, credit)
-            }
-            Input::MarkExactly { consumer } => {
-                self.entries.consumers_mut().set_marks_exactly(consumer)
-            }
-            Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
+            Input::BlockedCredit { consumer, credit } => self
+                .indexed_mut()
+                .consumers_mut()
+                .set_blocked(consumer, credit),
+            Input::MarkExactly { consumer } => self
+                .indexed_mut()
+                .consumers_mut()
+                .set_marks_exactly(consumer),
+            Input::Retain { consumer } => self.indexed_mut().consumers_mut().set_retains(consumer),
 
             // Deliveries.
             Input::Settle { key, outcome } => {
@@ -391,18 +395,10 @@ impl Queue {
             }
 
             // Data from the store.
-            Input::Loaded { buffer, loaded } => {
-                let skip = |sequence| {
-                    if let Some(browsers) = self.browsers.allocated() {
-                        browsers.skip(loaded.load.level, sequence);
-                    }
-                };
-                self.entries.on_loaded(buffer, loaded, skip, turn, out);
-            }
-            Input::Recovered(entry) => {
-                let cx = &mut Context::new(&mut self.entries, turn, out);
-                intake::recover(cx, &mut self.suspects, &mut self.relocations, *entry);
-            }
+            Input::Loaded { buffer, loaded } => self
+                .subscribers()
+                .on_bodies_loaded(buffer, loaded, turn, out),
+            Input::Recovered(entry) => self.recover_entry(*entry, turn, out),
 
             // Moves between queues.
             Input::Reserve {
@@ -412,9 +408,8 @@ impl Queue {
                 deliveries,
                 overlay,
             } => {
-                let entries = &mut self.entries.base;
-                let sequence =
-                    entries.reserve(head, content, stored, deliveries, Some(overlay), turn);
+                let intake = self.intake(turn);
+                let sequence = intake.reserve(head, content, stored, deliveries, overlay);
                 return Answer::Entered(sequence);
             }
             Input::ReserveCopy {
@@ -428,29 +423,16 @@ impl Queue {
                 return Answer::Entered(sequence);
             }
             Input::Arrived { level, sequence } => {
-                self.entries
-                    .end_reservation(level, sequence, Event::Durable, turn);
-                self.dead_letter_rejected(turn, out);
+                self.end_reservation(level, sequence, Event::Durable, turn, out)
             }
             Input::Abandon { level, sequence } => {
-                self.entries
-                    .end_reservation(level, sequence, Event::Abandon, turn);
-                self.dead_letter_rejected(turn, out);
+                self.end_reservation(level, sequence, Event::Abandon, turn, out)
             }
             Input::Relocate { key, to, stored } => {
-                let cx = &mut Context::new(&mut self.entries, turn, out);
-                let cause = self.relocations.relocate(cx, key, to, stored);
-                if let Some(Cause::Move { token, .. }) = cause {
-                    self.commands.on_move_accepted(token);
-                }
-                return Answer::Settled(cause.is_some());
+                let answers = self.relocation_answers(turn, out);
+                return Answer::Settled(answers.on_accepted(key, to, stored));
             }
-            Input::RelocateFailed { key } => {
-                let cx = &mut Context::new(&mut self.entries, turn, out);
-                if let Some(token) = self.relocations.postpone(cx, key) {
-                    self.commands.on_move_refused(token);
-                }
-            }
+            Input::RelocateFailed { key } => self.relocation_answers(turn, out).on_refused(key),
 
             // Operators' commands.
             Input::Purge { token } => self.remove_as(&Remover::BROKER).purge(token),
@@ -499,12 +481,12 @@ impl Queue {
             } => {
                 self.parts(turn, out)
                     .apply(txn, operations, resolution, buffers);
-                self.has_pending_work |= self.transactions.has_decided();
+                self.note_decided_parts();
             }
             Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
             Input::DropRefused { txn, operations } => {
                 let rolled_back = self.parts(turn, out).drop_refused(txn, operations);
-                self.has_pending_work |= self.transactions.has_decided();
+                self.note_decided_parts();
                 return Answer::Settled(rolled_back);
             }
 
@@ -514,41 +496,27 @@ impl Queue {
                 lowest,
                 next,
             } => {
-                let id = self.id();
-                let floor = self
-                    .duplicates
-                    .open_producer(id, producer, lowest, next, turn);
-                return Answer::Floor(floor);
+                let detection = self.duplicate_detection();
+                return Answer::Floor(detection.open_producer(producer, lowest, next, turn));
             }
             Input::Look { identity, txn } => {
-                let known = self.duplicates.look_up(&identity, txn, turn.broker_ms);
-                // A duplicate in a transaction counts at the commit.
-                if known == Known::Stored && txn.is_none() {
-                    self.entries.counts_mut().duplicates += 1;
-                }
-                return Answer::Known(known);
+                let detection = self.duplicate_detection();
+                return Answer::Known(detection.look_up(&identity, txn, turn.broker_ms));
             }
             Input::Identify {
                 identity,
                 persistent,
             } => self
-                .duplicates
-                .identify(self.entries.id(), &identity, persistent, turn),
-            Input::RecoveredId(id, at_ms) => self.duplicates.ids.record(id, at_ms),
-            Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
+                .duplicate_detection()
+                .identify(&identity, persistent, turn),
+            Input::RecoveredId(id, at_ms) => self.duplicate_detection().recover_id(id, at_ms),
+            Input::RecoveredProducer(producer) => {
+                self.duplicate_detection().recover_producer(*producer)
+            }
 
             // The queue itself.
-            Input::Delete => {
-                self.transactions.discard_files(out);
-                self.entries.delete_from_store(turn);
-            }
-            Input::Settings(settings) => {
-                self.configure(Setting::Own(settings.clone()));
-                turn.batch.push(Op::QueueChange {
-                    id: self.entries.id(),
-                    settings,
-                });
-            }
+            Input::Delete => self.delete(turn, out),
+            Input::Settings(settings) => self.store_settings(settings, turn),
         }
         Answer::Nothing
     }
@@ -600,18 +568,39 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let skip = |level| self.browsers.skip(level, sequence);
-        self.entries
-            .on_prefix_loaded(sequence, readable, skip, turn, out);
+        self.subscribers()
+            .on_prefix_loaded(sequence, readable, turn, out);
     }
 
-    fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
+    #[inline]
+    fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        self.release_durable(up_to, turn);
+        if self.transactions.awaits().is_some() {
+            self.parts(turn, out).parts_durable(up_to);
+        }
+        self.dead_letter_rejected(turn, out);
+    }
+
+    fn release_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
         let intake = Intake {
             entries: &mut self.entries,
             marks: &mut self.marks,
             turn,
         };
         intake.on_durable(up_to, &self.suspects);
+    }
+
+    #[inline]
+    fn end_reservation(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        event: Event,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.entries.end_reservation(level, sequence, event, turn);
+        self.dead_letter_rejected(turn, out);
     }
 
     /// Makes the entry that was just added a dead letter, because the queue was full. No consumer
@@ -635,11 +624,27 @@ impl Queue {
         }
     }
 
+    fn add_browser(&mut self, consumer: ConsumerId) {
+        self.browsers.add(consumer);
+        self.has_pending_work = true;
+    }
+
     fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
         let was_browser = self.subscribers().remove(consumer, leaving);
         if was_browser {
             self.has_pending_work = self.activity().has_pending_work();
         }
+    }
+
+    /// Lets the next dispatch carry out the transactions that an input has decided.
+    #[inline]
+    fn note_decided_parts(&mut self) {
+        self.has_pending_work |= self.transactions.has_decided();
+    }
+
+    fn delete(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        self.transactions.discard_files(out);
+        self.entries.delete_from_store(turn);
     }
 
     // Dispatch.
@@ -661,7 +666,7 @@ impl Queue {
     ) -> bool {
         if planted(Planted::ShowEarly) {
             // The fault treats every batch before this turn's as durable.
-            self.on_durable(Ticket(turn.ticket.0 - 1), turn);
+            self.release_durable(Ticket(turn.ticket.0 - 1), turn);
         }
 
         let dispatch_pass = DispatchPass {
@@ -1954,6 +1959,27 @@ impl Queue {
             entries: &self.entries,
             marks: &self.marks,
             transactions: &self.transactions,
+        }
+    }
+
+    #[inline]
+    fn duplicate_detection(&mut self) -> DuplicateDetection<'_> {
+        DuplicateDetection {
+            entries: &mut self.entries,
+            duplicates: &mut self.duplicates,
+        }
+    }
+
+    #[inline]
+    fn relocation_answers<'a, 't>(
+        &'a mut self,
+        turn: &'a mut Turn<'t>,
+        out: &'a mut Vec<Effect>,
+    ) -> RelocationAnswers<'a, 't> {
+        RelocationAnswers {
+            cx: Context::new(&mut self.entries, turn, out),
+            relocations: &mut self.relocations,
+            commands: &mut self.commands,
         }
     }
 

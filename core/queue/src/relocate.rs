@@ -8,9 +8,11 @@
 //! exception is an entry that a committed transaction has rejected: the commit's record restarts
 //! its relocation.
 
+mod answers;
 mod expiry;
 mod retries;
 
+pub(crate) use answers::RelocationAnswers;
 pub(crate) use retries::Target;
 
 use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};

@@ -1,11 +1,15 @@
 //! Consumers and browsers share one space of ids. This module passes a request to whichever of the
-//! two has the id.
+//! two has the id, and a loaded body to both.
 
 use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
+use crate::input::{Effect, Turn};
 use crate::options::ConsumerOptions;
+use alloc::vec::Vec;
+use packhorse_model::Sequence;
+use packhorse_store::Loaded;
 
 /// The consumers and the browsers of a queue.
 pub(crate) struct Subscribers<'a> {
@@ -48,6 +52,37 @@ impl Subscribers<'_> {
             self.entries.consumers_mut().set_next_credit(id, further);
         }
         self.entries.expect_credit(id, further);
+    }
+
+    /// Resumes those that have waited for these bodies. Browsers skip the unreadable ones.
+    #[inline]
+    pub(crate) fn on_bodies_loaded(
+        self,
+        buffer: u64,
+        loaded: &Loaded,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let skip = |sequence| {
+            if let Some(browsers) = self.browsers.allocated() {
+                browsers.skip(loaded.load.level, sequence);
+            }
+        };
+        self.entries.on_loaded(buffer, loaded, skip, turn, out);
+    }
+
+    /// As [`Self::on_bodies_loaded`], for the start of a large message.
+    #[inline]
+    pub(crate) fn on_prefix_loaded(
+        self,
+        sequence: Sequence,
+        readable: bool,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let skip = |level| self.browsers.skip(level, sequence);
+        self.entries
+            .on_prefix_loaded(sequence, readable, skip, turn, out);
     }
 
     /// Removes a consumer or browser. Returns whether it was a browser.
