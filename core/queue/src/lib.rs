@@ -12,7 +12,7 @@
 //! 2. `slot`, `list` and `history`: how entries are kept in memory.
 //! 3. `limits`, `entries` and `indexed`: the three layers of a queue's state.
 //! 4. `queue`: the public methods, which call the owner of each feature
-//!    (`docs/decisions/0044-queue-owners.md`).
+//!    (`docs/decisions/0044-queue-owners.md`). `queue::inputs` does so for each [`Input`].
 //! 5. `intake`, `dispatch_pass`, `dispatch` and `settle`: the path of a message.
 //!
 //! # Terms
