@@ -391,6 +391,19 @@ impl Queue {
         self.subscribers().expect_credit(id, further);
     }
 
+    /// Replaces the annotations that a relocating entry will have in its target queue.
+    pub fn annotate_relocation(&mut self, key: DeliveryKey, annotations: bytes::Bytes) {
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.annotate(key, annotations);
+        }
+    }
+
+    /// Uses up a sequence number, for an entry that only the store gets.
+    pub fn skip_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
+        let (sequence, _) = self.entries.base.draw(1, turn);
+        sequence
+    }
+
     /// Restores the entries that [`Queue::take_page_load`] has requested. Returns how many of them
     /// the store has lost, which is 0 unless it is damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
@@ -948,6 +961,18 @@ impl Queue {
         self.entries.take_dispatch_request()
     }
 
+    /// Notes that the entry that has just arrived is from another node of the cluster.
+    pub fn count_transfer_in(&mut self) {
+        // A transient queue has no record to wait for.
+        let is_staged = !self.id().is_transient();
+        self.entries.counts_mut().on_transfer_in(is_staged);
+    }
+
+    /// Notes that this many of the entries that have left went to another node of the cluster.
+    pub fn count_transfers_out(&mut self, count: u64) {
+        self.entries.counts_mut().transferred_out += count;
+    }
+
     // Fan-out to subscriptions.
 
     /// Makes the entries of earlier batches ready without waiting for their flush, so that a busy
@@ -1371,6 +1396,23 @@ impl Queue {
         self.ready() > 0 || self.entries.base.has_unflushed() || self.transactions.has_decided()
     }
 
+    /// Returns whether a ready entry in memory can expire.
+    #[inline]
+    pub fn has_expiring(&self) -> bool {
+        self.entries.timers().has_expiring()
+    }
+
+    /// Returns whether a non-persistent entry has become ready since the queue was last empty.
+    #[inline]
+    pub fn may_have_non_persistent(&self) -> bool {
+        self.entries.base.may_have_non_persistent
+    }
+
+    /// Returns whether a non-persistent entry is delayed. It looks at all delayed entries in memory.
+    pub fn has_delayed_non_persistent(&self) -> bool {
+        crate::lanes::has_delayed_non_persistent(&self.entries)
+    }
+
     /// Returns the lowest sequence number that is ready, staged or yet to be assigned.
     pub fn backlog_floor(&mut self) -> Sequence {
         self.entries.backlog_floor(self.transactions.first_drawn())
@@ -1456,29 +1498,6 @@ impl Queue {
         self.backlog_view().local_demand()
     }
 
-    /// Returns whether a ready entry in memory can expire.
-    #[inline]
-    pub fn has_expiring(&self) -> bool {
-        self.entries.timers().has_expiring()
-    }
-
-    /// Returns whether a non-persistent entry has become ready since the queue was last empty.
-    #[inline]
-    pub fn may_have_non_persistent(&self) -> bool {
-        self.entries.base.may_have_non_persistent
-    }
-
-    /// Uses up a sequence number, for an entry that only the store gets.
-    pub fn skip_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
-        let (sequence, _) = self.entries.base.draw(1, turn);
-        sequence
-    }
-
-    /// Returns whether a non-persistent entry is delayed. It looks at all delayed entries in memory.
-    pub fn has_delayed_non_persistent(&self) -> bool {
-        crate::lanes::has_delayed_non_persistent(&self.entries)
-    }
-
     /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
@@ -1515,6 +1534,18 @@ impl Queue {
     #[inline]
     pub fn unwanted(&self) -> u64 {
         self.entries.unwanted()
+    }
+
+    /// Returns the names of a consumer and its user.
+    pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
+        self.entries.consumers().actor_of(consumer)
+    }
+
+    /// Returns how fast a consumer works, at this broker time.
+    pub fn pace_of(&self, consumer: ConsumerId, now_ms: u64) -> Option<crate::Pace> {
+        self.entries
+            .consumers()
+            .pace_of(consumer, self.entries.base.histories(), now_ms)
     }
 
     // Queries: single entries.
@@ -1577,30 +1608,6 @@ impl Queue {
         self.entries.longest_held()
     }
 
-    /// Returns the names of a consumer and its user.
-    pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
-        self.entries.consumers().actor_of(consumer)
-    }
-
-    /// Returns how fast a consumer works, at this broker time.
-    pub fn pace_of(&self, consumer: ConsumerId, now_ms: u64) -> Option<crate::Pace> {
-        self.entries
-            .consumers()
-            .pace_of(consumer, self.entries.base.histories(), now_ms)
-    }
-
-    /// Notes that the entry that has just arrived is from another node of the cluster.
-    pub fn count_transfer_in(&mut self) {
-        // A transient queue has no record to wait for.
-        let is_staged = !self.id().is_transient();
-        self.entries.counts_mut().on_transfer_in(is_staged);
-    }
-
-    /// Notes that this many of the entries that have left went to another node of the cluster.
-    pub fn count_transfers_out(&mut self, count: u64) {
-        self.entries.counts_mut().transferred_out += count;
-    }
-
     /// Returns one of the entries that are set aside as unreadable.
     #[inline]
     pub fn any_damaged(&self) -> Option<Sequence> {
@@ -1631,13 +1638,6 @@ impl Queue {
         // settled.
         self.transactions.is_ending_part(&self.entries.base)
             || self.relocations.has_dead_letters_below(below)
-    }
-
-    /// Replaces the annotations that a relocating entry will have in its target queue.
-    pub fn annotate_relocation(&mut self, key: DeliveryKey, annotations: bytes::Bytes) {
-        if let Some(relocations) = self.relocations.allocated() {
-            relocations.annotate(key, annotations);
-        }
     }
 
     /// Returns whether an entry is being offered to another queue, or waits for capacity there.
