@@ -11,6 +11,10 @@ const LINK_LAYER: [&str; 3] = ["services", "cluster", "links"];
 /// Modules of `core/engine` that a front end may reach only through `links::Broker`.
 const BEHIND_BROKER: [&str; 5] = ["transactions", "queues", "topology", "context", "storage"];
 /// Each protocol, and how the paths begin that may import its codec besides its front end.
+///
+/// One exception holds for every file. The broker keeps headers and the arguments of declarations
+/// as AMQP 0-9-1 field tables, whichever protocol they came from. So any module may import those
+/// types, but nothing else of that codec, through `packhorse_content::table`.
 const PROTOCOLS: [(&str, &[&str]); 5] = [
     // A connection's output may consist of the engine's buffers.
     ("amqp10", &["core/session/src/frontend.rs"]),
@@ -185,6 +189,8 @@ mod tests {
                 2,
             ),
             ("amqp10/link.rs", "use packhorse_amqp10::Limits;", 0),
+            ("names.rs", "use packhorse_content::table::Table;", 0),
+            ("names.rs", "use packhorse_amqp091::Table;", 1),
             ("unlisted.rs", "", 1),
         ] {
             assert_eq!(
