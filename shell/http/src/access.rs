@@ -1,10 +1,10 @@
-//! What happens before every handler: browser checks, the login, the route's rule and the audit
-//! line.
+//! What happens around every handler: the login, the route's rule and the audit line.
 
 pub(crate) mod browser;
 mod caller;
 mod guest;
 pub(crate) mod login;
+pub(crate) mod middleware;
 pub(crate) mod read_lease;
 mod rules;
 pub(crate) mod stale_users;
@@ -21,124 +21,175 @@ use crate::arguments::BODY_BYTES;
 use crate::nodes::FromNode;
 use crate::problem::Problem;
 use crate::server::{Encrypted, Peer};
-use crate::service::Authenticated;
+use crate::service::Output;
 use crate::slots::Slot;
-use crate::upload::read_limited;
-use axum::RequestPartsExt;
-use axum::extract::{MatchedPath, RawPathParams, Request, State};
+use crate::upload::{self, read_limited};
+use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::http::{Extensions, HeaderMap, Method, StatusCode, Uri, header};
+use futures_util::future::BoxFuture;
 use login::Scheme;
 use packhorse_access::{Channel, Principal, Role};
 use std::sync::Arc;
 
-const CHALLENGES: [&str; 2] = [
-    r#"Basic realm="Packhorse", charset="UTF-8""#,
-    r#"Bearer realm="Packhorse""#,
-];
+/// What a request asks for, and from where.
+pub(crate) struct Target<'a> {
+    pub(crate) method: Method,
+    pub(crate) uri: Uri,
+    /// The path with its placeholders, or `None` if it is unknown.
+    pub(crate) route: Option<&'a str>,
+    /// The user whom the path names.
+    pub(crate) account: Option<String>,
+    pub(crate) channel: Channel,
+    /// Another node of the cluster has sent the request.
+    pub(crate) is_forwarded: bool,
+}
+
+/// What identifies the user of a request.
+pub(crate) enum Credentials {
+    /// The headers of a request from the network, and the slot of its connection.
+    Sent {
+        headers: HeaderMap,
+        slot: Option<Arc<Slot>>,
+    },
+    /// The user has logged in to the console, to RabbitMQ's API or to another node. This replaces
+    /// the login, and no other check.
+    Delegated(Principal),
+}
+
+impl Credentials {
+    pub(crate) fn of(head: &mut Parts) -> Credentials {
+        if let Some(origin) = head.extensions.get::<FromNode>() {
+            return Credentials::Delegated(origin.user().clone());
+        }
+
+        Credentials::Sent {
+            headers: head.headers.clone(),
+            slot: head.extensions.remove(),
+        }
+    }
+}
 
 /// Describes the connection of a request.
 pub(crate) fn channel(extensions: &Extensions) -> Channel {
-    if let Some(FromNode(node)) = extensions.get() {
+    if let Some(origin) = extensions.get::<FromNode>() {
         return Channel {
-            peer: format!("node {node}").into(),
+            peer: format!("node {}", origin.node()).into(),
             ..Channel::default()
         };
     }
 
-    let Peer(peer) = *extensions
+    let peer = *extensions
         .get()
         .expect("the server adds the peer to each request");
     Channel {
+        encrypted: extensions.get::<Encrypted>().is_some(),
+        ..peer_channel(peer)
+    }
+}
+
+/// Describes a connection without TLS.
+pub(crate) fn peer_channel(Peer(peer): Peer) -> Channel {
+    Channel {
         peer: peer.to_string().into(),
         loopback: peer.ip().to_canonical().is_loopback(),
-        encrypted: extensions.get::<Encrypted>().is_some(),
+        encrypted: false,
         identity: None,
     }
 }
 
-/// The middleware that admits a request to its handler, or refuses it.
-pub(crate) async fn guard(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    let channel = channel(request.extensions());
-    let mut response = serve(&app, &channel, request, next).await.into_response();
-
-    // A challenge makes a browser ask for the password, so there is none where it must not be sent.
-    if response.status() == StatusCode::UNAUTHORIZED && app.node.access().admits_secrets(&channel) {
-        for challenge in CHALLENGES {
-            response.headers_mut().append(
-                header::WWW_AUTHENTICATE,
-                HeaderValue::from_static(challenge),
-            );
-        }
-    }
-    response
-}
-
-async fn serve(
+/// Runs `work` if the request is admitted. It gets the body, and the caller unless the route is public.
+pub(crate) async fn guard<'a>(
     app: &App,
-    channel: &Channel,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let (mut head, body) = request.into_parts();
-    browser::check(&app.node.access(), &head.headers)?;
-    let route = head.extensions.get::<MatchedPath>().cloned();
-    let route = route.as_ref().map(MatchedPath::as_str);
-    if route.and_then(|route| Rule::of(&head.method, route)) == Some(Rule::Public) {
-        return Ok(next.run(Request::from_parts(head, body)).await);
+    target: Target<'_>,
+    credentials: Credentials,
+    body: Body,
+    work: impl FnOnce(Option<Caller>, Body) -> BoxFuture<'a, Output>,
+) -> Output {
+    let rule = target
+        .route
+        .and_then(|route| Rule::of(&target.method, route));
+    if rule == Some(Rule::Public) {
+        return work(None, body).await;
     }
 
-    let is_upload = head.method == "POST" && route.is_some_and(crate::upload::has_route);
-
-    // The body is read before the login is checked, so that a slow request cannot outlast a
-    // revocation.
-    let body = if app.node.access().is_open() || is_upload {
-        body
-    } else {
-        read_limited(body, BODY_BYTES).await?.into()
+    let body = match receive_body(app, &target, body).await {
+        Ok(body) => body,
+        Err(problem) => return problem.into(),
+    };
+    let (principal, scheme) = match log_in(app, &target, credentials).await {
+        Ok(login) => login,
+        Err(problem) => return problem.into(),
     };
 
-    let is_forwarded = head.extensions.get::<FromNode>().is_some();
-    let doubt = match route {
+    let accounts = app.node.accounts();
+    let caller = Caller::new(
+        principal,
+        accounts,
+        &target.channel,
+        &target.method,
+        &target.uri,
+    );
+    let output = match authorize(app, caller.principal(), scheme, &target).await {
+        Ok(()) => work(Some(caller.clone()), body).await,
+        Err(problem) => problem.into(),
+    };
+    caller.record_status(output.status);
+
+    if must_hide_names(app, caller.principal(), &target) {
+        return temporary::hide_in(output).await;
+    }
+    output
+}
+
+/// Reads the body before the login is checked, so that a slow request cannot outlast a revocation.
+async fn receive_body(app: &App, target: &Target<'_>, body: Body) -> Result<Body, Problem> {
+    let is_upload = target.method == Method::POST && target.route.is_some_and(upload::has_route);
+    if app.node.access().is_open() || is_upload {
+        return Ok(body);
+    }
+    Ok(read_limited(body, BODY_BYTES).await?.into())
+}
+
+/// Identifies the user by recent enough accounts.
+async fn log_in(
+    app: &App,
+    target: &Target<'_>,
+    credentials: Credentials,
+) -> Result<(Principal, Scheme), Problem> {
+    let doubt = match target.route {
         // The node that forwards a request has judged its login.
-        Some(route) if !is_forwarded => read_lease::await_users(app, &head.method, route)
-            .await
-            .err(),
+        Some(route) if !target.is_forwarded => {
+            let outcome = read_lease::await_users(app, &target.method, route).await;
+            outcome.err()
+        }
         _ => None,
     };
 
-    let (principal, scheme) = identify_user(app, channel, &mut head).await?;
+    let (principal, scheme) = identify_user(app, &target.channel, credentials).await?;
     if let Some(doubt) = doubt {
         read_lease::restrict(app, &principal, doubt).await?;
     }
+    Ok((principal, scheme))
+}
 
-    let caller = Caller::new(principal, app.node.accounts(), channel, &head);
-    let authorized = authorize(app, caller.principal(), scheme, route, &mut head).await;
-    let response = match authorized.and_then(|()| check_users_writable(app, &head.method, route)) {
-        Ok(()) => {
-            head.extensions.insert(caller.clone());
-            next.run(Request::from_parts(head, body)).await
-        }
-        Err(problem) => problem.into_response(),
+/// Returns whether the user may not learn the names of temporary destinations from the response.
+fn must_hide_names(app: &App, principal: &Principal, target: &Target<'_>) -> bool {
+    let Some(route) = target.route else {
+        return false;
     };
-    caller.record_status(response.status());
-
     // Messages are shown and exported as they are, including their reply-to. For a forwarded
     // request, the asking node hides the names after it has merged the lists.
-    let is_report = route.is_some_and(|route| !route.contains("/messages"));
-    let access = app.node.access();
-    let only_watches = match access.role(caller.principal()) {
-        Some(Role::Viewer) => true,
-        Some(Role::User) => route
-            .is_some_and(|route| rules::shows_foreign_names(&access, caller.principal(), route)),
-        _ => false,
-    };
-    if is_report && !is_forwarded && only_watches {
-        return Ok(temporary::hide_in(response).await);
+    if route.contains("/messages") || target.is_forwarded {
+        return false;
     }
-    Ok(response)
+
+    let access = app.node.access();
+    match access.role(principal) {
+        Some(Role::Viewer) => true,
+        Some(Role::User) => rules::shows_foreign_names(&access, principal, route),
+        _ => false,
+    }
 }
 
 /// Refuses a change of users on a member of a replica set that runs no broker. The set keeps the
@@ -155,19 +206,19 @@ fn check_users_writable(app: &App, method: &Method, route: Option<&str>) -> Resu
 async fn identify_user(
     app: &App,
     channel: &Channel,
-    head: &mut Parts,
+    credentials: Credentials,
 ) -> Result<(Principal, Scheme), Problem> {
-    let slot = head.extensions.remove::<Arc<Slot>>();
+    let (headers, slot) = match credentials {
+        Credentials::Delegated(user) => return Ok((user, Scheme::Delegated)),
+        Credentials::Sent { headers, slot } => (headers, slot),
+    };
+
     if let Some(slot) = &slot
-        && head.headers.contains_key(header::AUTHORIZATION)
+        && headers.contains_key(header::AUTHORIZATION)
     {
         slot.begin_login();
     }
-
-    let login = match head.extensions.remove::<Authenticated>() {
-        Some(user) => (user.into_principal(), Scheme::Delegated),
-        None => read_lease::authenticate(app, channel, &head.headers).await?,
-    };
+    let login = read_lease::authenticate(app, channel, &headers).await?;
 
     if let Some(slot) = slot {
         slot.keep();
@@ -175,20 +226,21 @@ async fn identify_user(
     Ok(login)
 }
 
-/// Like [`check_rule`], but refuses a role only by the cluster's latest users.
+/// Checks that the user may make the request. A role is refused only by the cluster's latest users.
 async fn authorize(
     app: &App,
     principal: &Principal,
     scheme: Scheme,
-    route: Option<&str>,
-    head: &mut Parts,
+    target: &Target<'_>,
 ) -> Result<(), Problem> {
     let access = app.node.access();
-    let outcome = check_rule(app, principal, scheme, route, head).await;
+    let mut outcome = check_rule(app, principal, scheme, target).await;
     if read_lease::is_outdated(app, &access, &outcome).await? {
-        return check_rule(app, principal, scheme, route, head).await;
+        outcome = check_rule(app, principal, scheme, target).await;
     }
-    outcome
+
+    outcome?;
+    check_users_writable(app, &target.method, target.route)
 }
 
 /// Checks the user's role against the access rule of the route.
@@ -196,39 +248,39 @@ async fn check_rule(
     app: &App,
     principal: &Principal,
     scheme: Scheme,
-    route: Option<&str>,
-    head: &mut Parts,
+    target: &Target<'_>,
 ) -> Result<(), Problem> {
     // An unknown path reaches only the handler that answers 404.
-    let Some(route) = route else { return Ok(()) };
+    let Some(route) = target.route else {
+        return Ok(());
+    };
     if let Principal::Guest(_) = principal {
-        guest::check(app, &head.method, route).await?;
+        guest::check(app, &target.method, route).await?;
     }
     if scheme == Scheme::None {
         return Ok(());
     }
-    stale_users::check(app, &head.method, route).await?;
+    stale_users::check(app, &target.method, route).await?;
     rules::check_http_access(&app.node.access(), principal)?;
 
-    let Some(rule) = Rule::of(&head.method, route) else {
+    let Some(rule) = Rule::of(&target.method, route) else {
         if Rule::exists_for(route) {
-            return Err(no_method(head.method.clone(), head.uri.clone()).await);
+            return Err(no_method(target.method.clone(), target.uri.clone()).await);
         }
         let detail = format!("{route} has no access rule");
         return Err(Problem::new(StatusCode::FORBIDDEN, "no-rule", detail));
     };
 
     let name = principal.name();
-    let is_self = head
-        .extract::<RawPathParams>()
-        .await
-        .is_ok_and(|parameters| parameters.iter().any(|pair| pair == ("user", name)));
+    let is_self = target.account.as_deref() == Some(name);
     let needed = match (rule, app.node.access().role(principal)) {
         (_, Some(Role::Admin)) | (Rule::Login, Some(_)) => return Ok(()),
         (Rule::Viewer, Some(Role::Viewer)) | (Rule::Permission, Some(Role::User)) => return Ok(()),
         // Changing one's own account needs the password, so that a stolen token cannot create a
         // login that outlives it.
-        (Rule::Owner, Some(_)) if is_self && (scheme == Scheme::Basic || head.method.is_safe()) => {
+        (Rule::Owner, Some(_))
+            if is_self && (scheme == Scheme::Basic || target.method.is_safe()) =>
+        {
             return Ok(());
         }
         (Rule::Viewer, Some(_)) if rules::may_monitor(&app.node.access(), principal, route) => {
@@ -241,7 +293,7 @@ async fn check_rule(
     let detail = format!(
         "{} {route} needs the role {needed}, which user {name:?} lacks; roles are given with \
          `packhorse user set NAME --role ROLE`, by an administrator or with --data DIR",
-        head.method
+        target.method
     );
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
 }

@@ -25,6 +25,14 @@ pub(crate) type Answer<T> = Result<Json<T>, Problem>;
 pub(crate) type StatusAnswer<T> = Result<(StatusCode, Json<T>), Problem>;
 
 impl App {
+    /// Returns the state for the routes that need no shards, in a process that runs none.
+    pub(crate) fn without_shards() -> App {
+        App {
+            gateway: Gateway::new(0, Duration::ZERO, |_, _, _| {}).into(),
+            node: Node::new(String::new(), serde_json::Value::Null).into(),
+        }
+    }
+
     /// Asks shard 0, which passes a command on to its owner. Fails unless the shards run.
     pub(crate) async fn ask(&self, command: Command) -> Result<Reply, Problem> {
         ready(self)?;
@@ -50,22 +58,25 @@ pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
 
 /// Limits the time of a request, including its login.
 pub(crate) async fn limit_time(request: Request, next: Next, timeout: Duration) -> Response {
-    match tokio::time::timeout(timeout, next.run(request)).await {
+    let mut response = match tokio::time::timeout(timeout, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => {
-            let detail = format!(
-                "the request was not complete within {} ms",
-                timeout.as_millis()
-            );
-            let mut response =
-                Problem::new(StatusCode::REQUEST_TIMEOUT, "too-slow", detail).into_response();
-            // The rest of the body may still arrive, so the connection cannot be reused.
-            response
-                .headers_mut()
-                .insert(header::CONNECTION, HeaderValue::from_static("close"));
-            response
-        }
+        Err(_) => too_slow(timeout).into_response(),
+    };
+
+    // The rest of the body may still arrive, so the connection cannot be reused.
+    if response.status() == StatusCode::REQUEST_TIMEOUT {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
     }
+    response
+}
+
+pub(crate) fn too_slow(timeout: Duration) -> Problem {
+    let detail = format!(
+        "the request was not complete within {} ms",
+        timeout.as_millis()
+    );
+    Problem::new(StatusCode::REQUEST_TIMEOUT, "too-slow", detail)
 }
 
 /// Fails unless the shards are running, and so can take commands.
@@ -87,6 +98,10 @@ pub(crate) fn ready(app: &App) -> Result<(), Problem> {
 }
 
 pub(crate) async fn no_route(uri: Uri) -> Problem {
+    unknown_path(&uri)
+}
+
+pub(crate) fn unknown_path(uri: &Uri) -> Problem {
     let detail = format!(
         "there is nothing at {}; see /api/v1/openapi.json",
         uri.path()

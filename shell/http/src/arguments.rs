@@ -2,7 +2,6 @@
 
 use crate::problem::Problem;
 use axum::body::Bytes;
-use axum::extract::rejection::BytesRejection;
 use packhorse_api::not_null;
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{OnFull, QueuePatch};
@@ -14,7 +13,8 @@ use serde_json::{Map, Value};
 /// Maximum size of a request body, in bytes.
 pub(crate) const BODY_BYTES: usize = 64 << 10;
 
-pub(crate) type Body = Result<Bytes, BytesRejection>;
+/// A request's body, or why it cannot be read.
+pub(crate) type Body = Result<Bytes, Problem>;
 
 /// The name of each field, and what it must be.
 type Rules = &'static [(&'static str, &'static str)];
@@ -54,13 +54,7 @@ fn find_rule(rules: Rules, key: &str) -> Option<&'static str> {
 /// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept
 /// for a struct.
 fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
-    let body = body.map_err(|error| {
-        let detail = format!(
-            "cannot read the body: {}; the limit is {BODY_BYTES} bytes",
-            error.body_text()
-        );
-        Problem::new(error.status(), "body-too-large", detail)
-    })?;
+    let body = body?;
     if body.trim_ascii().is_empty() {
         return Ok(None);
     }

@@ -6,8 +6,8 @@
 //! runtime reports about the process. All rules about queues belong to the shards.
 //!
 //! Start with `routes.rs`, which lists each route with its access rule and handler, and with
-//! `service.rs`, which puts the checks around them. `queues.rs` has typical handlers. `console.rs`
-//! and `rabbitmq.rs` are clients of the service, and `nodes.rs` extends it to a cluster.
+//! `service.rs`, which puts the checks around them. `queues.rs` has typical handlers. The router of
+//! the API, `console.rs` and `rabbitmq.rs` call the service, and `nodes.rs` extends it to a cluster.
 
 mod accept;
 mod access;

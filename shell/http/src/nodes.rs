@@ -27,15 +27,13 @@ pub(crate) use reach::Reach;
 pub(crate) use serving::{FromNode, serve};
 pub(crate) use streams::Streams;
 
-use crate::api::Shared;
 use crate::messages::QueueHandle;
 use crate::problem::Problem;
 use crate::request::{Parameters, invalid_parameter};
+use crate::service::{Invocation, Output};
+use crate::transactions::forward;
 use answers::NodeAnswer;
-use axum::extract::{MatchedPath, Request, State};
 use axum::http::Uri;
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 use calls::Call;
 use futures_util::future::BoxFuture;
 use packhorse_api::messages::Explanation;
@@ -43,59 +41,75 @@ use packhorse_api::nodes::{CLUSTER, NODE, split_id};
 use packhorse_api::queues::Queue;
 use packhorse_broker::{Command, MAX_MANAGEMENT_BYTES};
 use percent_encoding::percent_decode_str;
+use std::sync::Arc;
 
-/// The middleware between the access check and the handler. Decides which nodes run a request.
-pub(crate) async fn extend(
-    State(app): Shared,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let extensions = request.extensions();
-    let route = extensions
-        .get::<MatchedPath>()
-        .map_or("", MatchedPath::as_str)
-        .to_owned();
-    let is_forwarded = extensions.get::<FromNode>().is_some();
-    let caller = extensions.get::<crate::access::Caller>();
-    let (reach, principal) = match (Reach::of(request.method(), &route), caller) {
-        (Some(reach), Some(caller)) if !is_forwarded => (reach, caller.principal().clone()),
-        (Some(Reach::Download), _) if is_forwarded => {
-            return Ok(streams::mark(next.run(request).await));
-        }
-        (None, _) if is_forwarded => {
-            return Err(Problem::bad("not-forwardable", "ask that node directly"));
-        }
-        _ => return Ok(next.run(request).await),
+/// Runs an admitted invocation on the nodes that it concerns.
+pub(crate) async fn run(invocation: Invocation) -> Output {
+    let app = Arc::clone(invocation.app());
+    let notice = behind::Notice::for_invocation(&invocation);
+
+    let output = extend(invocation).await.unwrap_or_else(Output::from);
+    match notice {
+        Some(notice) => behind::name_nodes(&app, notice, output).await,
+        None => output,
+    }
+}
+
+/// Runs an invocation on this node. The nodes of a database find branches through it.
+async fn run_locally(invocation: Invocation) -> Output {
+    if forward::applies_to(&invocation) {
+        let output = forward::include_other_nodes(invocation).await;
+        return output.unwrap_or_else(Output::from);
+    }
+    invocation.run_handler().await
+}
+
+/// Decides which nodes run an invocation.
+async fn extend(mut invocation: Invocation) -> Result<Output, Problem> {
+    let route = invocation.route().path;
+    let reach = Reach::of(&invocation.method, route);
+    if invocation.is_forwarded() {
+        return match reach {
+            Some(Reach::Download) => Ok(streams::mark(run_locally(invocation).await)),
+            Some(_) => Ok(run_locally(invocation).await),
+            None => Err(Problem::bad("not-forwardable", "ask that node directly")),
+        };
+    }
+
+    let principal = invocation.caller().map(|caller| caller.principal().clone());
+    let (Some(reach), Some(principal)) = (reach, principal) else {
+        return Ok(run_locally(invocation).await);
     };
 
-    let query = Parameters::of(request.uri());
+    let query = Parameters::of(&invocation.uri);
     let on_all = match query.get(CLUSTER) {
         Some(_) => Some(query.flag(CLUSTER)?),
-        None if reach::defaults_to_all(&route, &query) && query.get(NODE).is_none() => Some(true),
+        None if reach::defaults_to_all(route, &query) && query.get(NODE).is_none() => Some(true),
         None => None,
     };
 
     // Handlers reject parameters that they do not know.
-    let uri = with_parameter(&path_and_query(request.uri()), CLUSTER, None);
+    let uri = with_parameter(&path_and_query(&invocation.uri), CLUSTER, None);
     let uri = with_parameter(&uri, NODE, None);
-    *request.uri_mut() = uri.parse().map_err(|_| Problem::unexpected_reply())?;
+    invocation.uri = uri.parse().map_err(|_| Problem::unexpected_reply())?;
 
+    let app = Arc::clone(invocation.app());
     let nodes = Nodes::list(&app, &principal).await?;
-    let (uri, owner) = take_owner(&nodes, &route, &uri);
+    let (uri, owner) = take_owner(&nodes, route, &uri);
     let scope = Scope::new(&nodes, reach, on_all, query.get(NODE), owner.as_ref())?;
     if nodes.is_alone() {
-        return Ok(next.run(request).await);
+        return Ok(run_locally(invocation).await);
     }
 
     let cluster_request = ClusterRequest {
         nodes,
-        route,
+        route: route.into(),
         reach,
         scope,
         uri,
         query,
     };
-    cluster_request.run(request, next).await
+    cluster_request.run(invocation).await
 }
 
 /// The nodes that a request asks for.
@@ -158,26 +172,27 @@ struct ClusterRequest {
 }
 
 impl ClusterRequest {
-    async fn run(&self, request: Request, next: Next) -> Result<Response, Problem> {
+    async fn run(&self, invocation: Invocation) -> Result<Output, Problem> {
         if matches!(self.reach, Reach::Download) {
-            return downloads::run(self, request, next).await;
+            return downloads::run(self, invocation).await;
         }
-        if deletion::is_shared(self, request.method()).await {
-            let answer = deletion::run(self, self.run_here(request, next)).await?;
-            return Ok(answer.into_response());
+        let method = invocation.method.clone();
+        if deletion::is_shared(self, &method).await {
+            let answer = deletion::run(self, self.run_here(invocation)).await?;
+            return Ok(answer.into());
         }
 
         let scope = &self.scope;
         if scope.remote.is_none() && !self.is_replay() {
             if matches!(self.reach, Reach::Change) && !scope.needs_all {
-                return Ok(changes::on_this_node(self.run_here(request, next).await));
+                return Ok(changes::on_this_node(self.run_here(invocation).await).into());
             }
             if self.stays_here() {
-                return Ok(next.run(request).await);
+                return Ok(run_locally(invocation).await);
             }
         }
 
-        Ok(self.forward(request, next).await?.into_response())
+        Ok(self.forward(invocation).await?.into())
     }
 
     /// Returns whether the request begins a replay, whose body says which nodes must run it.
@@ -186,10 +201,10 @@ impl ClusterRequest {
     }
 
     /// Returns a future that runs the handler of this node.
-    fn run_here(&self, request: Request, next: Next) -> BoxFuture<'_, NodeAnswer> {
+    fn run_here(&self, invocation: Invocation) -> BoxFuture<'_, NodeAnswer> {
         Box::pin(async move {
-            let response = next.run(request).await;
-            NodeAnswer::read(&self.nodes.app.node.name, response).await
+            let output = run_locally(invocation).await;
+            NodeAnswer::of(&self.nodes.app.node.name, output).await
         })
     }
 
@@ -206,8 +221,8 @@ impl ClusterRequest {
     }
 
     /// Reads the body, and sends the request to the node that it names, or else to all.
-    async fn forward(&self, request: Request, next: Next) -> Result<NodeAnswer, Problem> {
-        let (mut head, body) = request.into_parts();
+    async fn forward(&self, mut invocation: Invocation) -> Result<NodeAnswer, Problem> {
+        let body = std::mem::take(&mut invocation.body);
         let limit = if self.route.ends_with("{sequence}/retry") {
             MAX_MANAGEMENT_BYTES
         } else {
@@ -217,10 +232,10 @@ impl ClusterRequest {
         let text = str::from_utf8(&body)
             .map_err(|_| Problem::bad("invalid-body", "the body must be UTF-8"))?;
         let mut call = Call {
-            method: head.method.clone(),
+            method: invocation.method.clone(),
             uri: self.uri.clone(),
             body: text.into(),
-            content_type: content_type(&head.headers),
+            content_type: invocation.content_type.clone(),
         };
 
         if self.is_replay()
@@ -240,10 +255,11 @@ impl ClusterRequest {
 
         if matches!(self.reach, Reach::Change) {
             changes::prepare(&self.route, &mut call)?;
-            head.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
+            invocation.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;
         }
 
-        let local = self.run_here(Request::from_parts(head, body.into()), next);
+        invocation.body = body.into();
+        let local = self.run_here(invocation);
         if self.is_replay() {
             return Ok(local.await);
         }
@@ -293,14 +309,6 @@ impl ClusterRequest {
 fn path_and_query(uri: &Uri) -> String {
     uri.path_and_query()
         .map_or("/", |text| text.as_str())
-        .into()
-}
-
-fn content_type(headers: &axum::http::HeaderMap) -> String {
-    headers
-        .get(axum::http::header::CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok())
-        .unwrap_or_default()
         .into()
 }
 
@@ -385,10 +393,7 @@ pub(crate) async fn explain(nodes: &Nodes, name: &str) -> Result<Explanation, Pr
         return here.await;
     }
 
-    let local = Box::pin(async {
-        let response = here.await.map(axum::Json).into_response();
-        NodeAnswer::read(&nodes.app.node.name, response).await
-    });
+    let local = Box::pin(async { NodeAnswer::of_result(&nodes.app.node.name, here.await) });
     let call = Call::get(&format!(
         "/api/v1/queues/{}/explain",
         crate::service::encode(name)
@@ -409,10 +414,7 @@ pub(crate) async fn queue(nodes: &Nodes, name: &str, on_all: bool) -> Option<Que
         return here.ok();
     }
 
-    let local = Box::pin(NodeAnswer::read(
-        &nodes.app.node.name,
-        here.map(axum::Json).into_response(),
-    ));
+    let local = Box::pin(async { NodeAnswer::of_result(&nodes.app.node.name, here) });
     let call = Call::get(&format!("/api/v1/queues/{}", crate::service::encode(name)));
     let answers = nodes.ask_all(local, &call).await;
 

@@ -4,6 +4,7 @@
 use crate::access::Rule;
 use crate::nodes::Reach;
 use crate::nodes::behind::Notice;
+use crate::service::Route;
 use axum::http::Method;
 use packhorse_api::nodes::{NODES_BEHIND, NODES_BEHIND_HEADER};
 use serde_json::json;
@@ -109,12 +110,12 @@ fn response_schema<'a>(
 fn describe_nodes_behind(document: &mut serde_json::Value) {
     let text = "After a change in a cluster: the nodes that have not applied it; omitted if there are none";
 
-    for (method, path, _) in crate::routes::RULES {
-        let Some(notice) = Notice::of(&method.parse().unwrap(), path) else {
+    for Route { method, path, .. } in crate::routes::all() {
+        let Some(notice) = Notice::of(method, path) else {
             continue;
         };
 
-        let responses = &mut document["paths"][path][method.to_lowercase()]["responses"];
+        let responses = &mut document["paths"][path][method.as_str().to_lowercase()]["responses"];
         for (status, response) in responses.as_object_mut().unwrap() {
             if status.starts_with('2') {
                 response["headers"][NODES_BEHIND_HEADER] =
@@ -122,7 +123,7 @@ fn describe_nodes_behind(document: &mut serde_json::Value) {
             }
         }
         if notice == Notice::HeaderAndField {
-            response_schema(document, method, path)["properties"][NODES_BEHIND] =
+            response_schema(document, method.as_str(), path)["properties"][NODES_BEHIND] =
                 json!({ "description": text, "type": "array", "items": { "type": "string" } });
         }
     }
@@ -140,12 +141,12 @@ fn describe_cluster(document: &mut serde_json::Value) {
         })
     };
 
-    for (method, path, _) in crate::routes::RULES {
-        let Some(reach) = Reach::of(&method.parse().unwrap(), path) else {
+    for Route { method, path, .. } in crate::routes::all() {
+        let Some(reach) = Reach::of(method, path) else {
             continue;
         };
 
-        let operation = &mut document["paths"][path][method.to_lowercase()];
+        let operation = &mut document["paths"][path][method.as_str().to_lowercase()];
         let mut parameters = packhorse_api::nodes::items(&operation["parameters"]).to_vec();
         parameters.push(parameter(
             "node",
@@ -168,7 +169,7 @@ fn describe_cluster(document: &mut serde_json::Value) {
         if matches!(reach, Reach::Download) {
             continue;
         }
-        let schema = response_schema(document, method, path);
+        let schema = response_schema(document, method.as_str(), path);
         if schema["properties"].get("node").is_none() {
             schema["properties"]["node"] =
                 json!({ "type": "string", "description": "The node that it describes" });

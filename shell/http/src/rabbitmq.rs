@@ -19,6 +19,7 @@ mod queues;
 mod rates;
 mod users;
 
+use crate::access::middleware::{check_browser, guard_request};
 use crate::api::{App, limit_time};
 use crate::erased::erase;
 use crate::problem::Problem;
@@ -77,7 +78,8 @@ pub(crate) fn router(app: Arc<App>, service: Service, timeout: Duration) -> Rout
     }
 
     router
-        .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
+        .layer(from_fn_with_state(Arc::clone(&app), guard_request))
+        .layer(from_fn_with_state(Arc::clone(&app), check_browser))
         .layer(from_fn(move |request: Request, next: Next| {
             limit_time(request, next, timeout)
         }))

@@ -3,9 +3,7 @@
 
 use crate::access::Caller;
 use crate::problem::Problem;
-use axum::extract::{FromRequestParts, Path};
-use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use packhorse_model::SortedMap;
 
 /// Default and maximum number of items on a page.
@@ -17,27 +15,10 @@ pub(crate) struct ApiRequest {
     pub(crate) caller: Caller,
     pub(crate) query: Parameters,
     /// The decoded parameters of the route, or why they cannot be decoded.
-    path: Result<Vec<String>, String>,
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for ApiRequest {
-    type Rejection = StatusCode;
-
-    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<ApiRequest, StatusCode> {
-        let caller = head
-            .extensions
-            .get()
-            .cloned()
-            .ok_or(StatusCode::UNAUTHORIZED)?;
-        let path = Path::from_request_parts(head, &())
-            .await
-            .map(|Path(names)| names);
-        Ok(ApiRequest {
-            caller,
-            query: Parameters::of(&head.uri),
-            path: path.map_err(|error| error.body_text()),
-        })
-    }
+    pub(crate) path: Result<Vec<String>, String>,
+    pub(crate) content_type: String,
+    /// Another node of the cluster has sent the request.
+    pub(crate) is_forwarded: bool,
 }
 
 impl ApiRequest {
@@ -61,6 +42,7 @@ impl ApiRequest {
 }
 
 /// The query of a request.
+#[derive(Default)]
 pub(crate) struct Parameters(SortedMap<String, String>);
 
 impl Parameters {

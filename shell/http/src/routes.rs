@@ -6,19 +6,16 @@
 //! `put_queue(name; Settings)`, the type after the semicolon is the request's JSON body.
 
 use crate::access::Rule;
-use crate::api::App;
-use crate::erased::erase;
 use crate::messages::retention::{erase, listing, replay, restorable, space, trace};
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
-use crate::service::{Request, Untyped, encode};
+use crate::service::{self, Handler, Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
     parameters, policies, purge, queues, reload, replicas, settings, status, stuck, topics,
     transactions, vhosts,
 };
-use axum::Router;
-use axum::routing::{MethodFilter, on};
+use axum::http::Method;
 use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage, SessionPage};
 use packhorse_api::config::Reloaded;
 use packhorse_api::definitions::Imported;
@@ -50,44 +47,40 @@ use packhorse_api::users::{
     ChangedUser, HostPermissions, NewToken, TokenArguments, User, UserArguments, UserPage,
 };
 use serde_json::Value;
-use std::sync::Arc;
 
 /// Declares the function that builds a request for a route, if the route has a signature.
 ///
 /// It compiles only if the parameters are those of the path, and the handler returns that body.
 macro_rules! request_builder {
-    ($method:ident $path:literal $module:ident::$handler:ident) => {};
-    ($method:ident $path:literal
+    ($method:ident $prefix:literal $path:literal $module:ident::$handler:ident) => {};
+    ($method:ident $prefix:literal $path:literal
         $module:ident::$handler:ident($($name:ident),* $(; $takes:ty)?) -> $body:ty) => {
         pub(crate) fn $handler($($name: &str),*) -> Request<$body $(, $takes)?> {
+            let route = find(&Method::$method, concat!($prefix, $path)).expect("it is in the table");
             let path = format!($path $(, $name = encode($name))*);
-            Request::new(axum::http::Method::$method, path, $module::$handler)
+            Request::new(route, &[$($name),*], path, $module::$handler)
         }
     };
 }
 
-/// Declares a router for each group, and the request builders, [`RULES`] and the OpenAPI document
-/// for all groups. A router must be nested at its group's prefix.
+/// Declares the routes of each group, and the request builders and the OpenAPI document for all.
 macro_rules! routes {
-    ($(fn $group:ident() -> $router:ty, at $prefix:literal {
+    ($(static $group:ident at $prefix:literal {
         $($method:ident $path:literal $rule:ident
             => $module:ident::$handler:ident $(($($parameters:tt)*) -> $body:ty)?;)+
     })+) => {
-        $(pub(crate) fn $group() -> $router {
-            let routes = [$(($path, MethodFilter::$method, erase($module::$handler))),+];
+        $(pub(crate) static $group: &[service::Route] = &[$(service::Route {
+            method: Method::$method,
+            path: concat!($prefix, $path),
+            rule: Rule::$rule,
+            handler: |invocation| $module::$handler.handle(invocation),
+        }),+];)+
 
-            let mut router = Router::new();
-            for (path, method, handler) in routes {
-                router = router.route(path, on(method, handler));
-            }
-            router
-        })+
+        pub(crate) fn all() -> impl Iterator<Item = &'static service::Route> {
+            [$($group),+].into_iter().flatten()
+        }
 
-        $($(request_builder!($method $path $module::$handler $(($($parameters)*) -> $body)?);)+)+
-
-        /// The method, full path and rule of each route.
-        pub(crate) const RULES: &[(&str, &str, Rule)] =
-            &[$($((stringify!($method), concat!($prefix, $path), Rule::$rule),)+)+];
+        $($(request_builder!($method $prefix $path $module::$handler $(($($parameters)*) -> $body)?);)+)+
 
         #[cfg(test)]
         #[derive(utoipa::OpenApi)]
@@ -96,14 +89,19 @@ macro_rules! routes {
     };
 }
 
+/// Returns the route with this method, and this path with its placeholders.
+pub(crate) fn find(method: &Method, path: &str) -> Option<&'static service::Route> {
+    all().find(|route| route.method == method && route.path == path)
+}
+
 routes! {
-    fn monitoring() -> Router<Arc<App>>, at "" {
+    static MONITORING at "" {
         GET "/healthz" Public => status::healthz;
         GET "/readyz" Public => status::readyz;
         GET "/metrics" Viewer => status::metrics;
     }
 
-    fn broker() -> Router<Arc<App>>, at "/api/v1" {
+    static BROKER at "/api/v1" {
         GET "/openapi.json" Login => status::openapi;
         GET "/status" Viewer => status::status() -> Status;
         GET "/stuck-queues" Viewer => stuck::list_stuck_queues;
@@ -231,7 +229,7 @@ routes! {
     }
 
     // Other nodes of a database forward these.
-    fn transactions() -> Router<Arc<App>>, at "/api/v1" {
+    static TRANSACTIONS at "/api/v1" {
         GET "/transactions" Viewer => transactions::list_transactions() -> TransactionPage;
         GET "/transactions/{xid}" Viewer => transactions::get_transaction;
         POST "/transactions/{xid}/commit" Admin
@@ -243,7 +241,7 @@ routes! {
     }
 
     // These also work without a running broker.
-    fn users() -> Router, at "/api/v1" {
+    static USERS at "/api/v1" {
         GET "/users" Admin => users::list_users() -> UserPage;
         GET "/users/{user}" Owner => users::get_user(user) -> User;
         PUT "/users/{user}" Admin => users::put_user(user; UserArguments) -> ChangedUser;

@@ -4,7 +4,7 @@ use crate::accept::{Accepted, Acceptor};
 use crate::api::App;
 use crate::monitored::{Layer, Monitored};
 use crate::replicas::forward::{self, Arrival};
-use crate::service::Service;
+use crate::service::{Service, router};
 use crate::slots::{Slot, Slots};
 use crate::{Gateway, Node, console, traces};
 use hyper::Request;
@@ -141,11 +141,12 @@ async fn accept(
     tokio::spawn(traces::export(Arc::clone(&app)));
     let node = Arc::clone(&app.node);
     let service = Service::new(Arc::clone(&app), limits.request);
-    tokio::spawn(crate::nodes::serve(Arc::clone(&app), service.clone()));
+    let api = router::build(service.clone());
+    tokio::spawn(crate::nodes::serve(Arc::clone(&app), api.clone()));
 
     let rabbitmq = crate::rabbitmq::router(Arc::clone(&app), service.clone(), limits.request);
-    let console = console::start(app, service.clone(), limits.request);
-    let router = console.fallback_service(rabbitmq.fallback_service(service.into_router()));
+    let console = console::start(app, service, limits.request);
+    let router = console.fallback_service(rabbitmq.fallback_service(api));
     let router = forward::around(router, Arc::clone(&node), limits);
 
     let mut slots = Slots::new(limits.connections);

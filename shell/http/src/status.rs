@@ -10,7 +10,7 @@ use crate::resources::Resources;
 use crate::{Node, Phase, network, render, replicas};
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderValue, Uri, header};
+use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 #[cfg(test)]
 use packhorse_api::config::Config;
@@ -41,10 +41,8 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
     params(("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready")),
     responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster. A member of a replica set leads, or relays to the leader"))
 ))]
-pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
-    let accepts_standby = Parameters::of(&uri)
-        .get("standby")
-        .is_some_and(|value| value == "ok");
+pub(crate) async fn readyz(State(app): Shared, query: Parameters) -> Answer<Health> {
+    let accepts_standby = query.get("standby").is_some_and(|value| value == "ok");
     let status = match app.node.phase() {
         Phase::Standby if accepts_standby => "standby",
         Phase::Ready if app.node.is_suspended() => {
@@ -277,6 +275,6 @@ pub(crate) async fn config(State(app): Shared) -> Json<serde_json::Value> {
     get, path = "/api/v1/openapi.json",
     responses((status = 200, body = Object, description = "An OpenAPI 3.1 document"))
 ))]
-pub(crate) async fn openapi() -> Json<serde_json::Value> {
+pub(crate) async fn openapi(_: Shared) -> Json<serde_json::Value> {
     Json(crate::openapi())
 }

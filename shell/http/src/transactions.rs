@@ -11,7 +11,7 @@ use crate::problem::Problem;
 use crate::request::{ApiRequest, invalid_parameter};
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::StatusCode;
 use packhorse_api::transactions::{Contents, Decided, DecisionArguments, Shown, TransactionPage};
 #[cfg(test)]
 use packhorse_api::transactions::{ForgetArguments, TransactionKind};
@@ -27,9 +27,6 @@ pub(crate) struct XidPath {
     /// XID of the branch, percent-encoded: `format:hex:hex`, `format_base64_base64` or `X'hex',X'hex',format`.
     xid: String,
 }
-
-/// The parts of a request that commit, rollback and forget all read.
-type DecisionRequest = (Shared, ApiRequest, HeaderMap);
 
 /// List XA branches in XID order, or open local transactions
 ///
@@ -229,8 +226,8 @@ async fn read_contents(
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 ))]
-pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Answer<Decided> {
-    decide(TxAct::Commit, request, body).await
+pub(crate) async fn commit(app: Shared, request: ApiRequest, body: Body) -> Answer<Decided> {
+    decide(TxAct::Commit, app, request, body).await
 }
 
 /// Heuristically roll back an in-doubt branch
@@ -242,8 +239,8 @@ pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Answer<Decid
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 ))]
-pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Answer<Decided> {
-    decide(TxAct::Rollback, request, body).await
+pub(crate) async fn rollback(app: Shared, request: ApiRequest, body: Body) -> Answer<Decided> {
+    decide(TxAct::Rollback, app, request, body).await
 }
 
 /// Forget a heuristically completed branch
@@ -255,18 +252,19 @@ pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Answer<Dec
     request_body = ForgetArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 ))]
-pub(crate) async fn forget(request: DecisionRequest, body: Body) -> Answer<Decided> {
-    decide(TxAct::Forget, request, body).await
+pub(crate) async fn forget(app: Shared, request: ApiRequest, body: Body) -> Answer<Decided> {
+    decide(TxAct::Forget, app, request, body).await
 }
 
 async fn decide(
     act: TxAct,
-    (State(app), request, headers): DecisionRequest,
+    State(app): Shared,
+    request: ApiRequest,
     body: Body,
 ) -> Answer<Decided> {
     let xid = xid(&request)?;
     request.query.allow(&[])?;
-    json_only(&headers)?;
+    json_only(&request.content_type)?;
 
     let DecisionArguments { who, reason } = audit_record(DecisionArguments::parse(body)?)?;
     if reason.is_none() && act != TxAct::Forget {
@@ -296,11 +294,7 @@ async fn decide(
 
 /// Requires a JSON content type. A web page can post other types to any address without a CORS
 /// preflight.
-fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
-    let kind = headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok())
-        .unwrap_or("");
+fn json_only(kind: &str) -> Result<(), Problem> {
     let media_type = kind.split(';').next().unwrap_or_default();
     if media_type.trim().eq_ignore_ascii_case("application/json") {
         return Ok(());

@@ -6,16 +6,16 @@ pub(crate) mod shapes;
 pub(crate) mod tokens;
 
 use crate::access::Caller;
-use crate::api::{Answer, StatusAnswer, no_method, no_route};
+use crate::api::{Answer, App, StatusAnswer};
 use crate::arguments::{Arguments, Body};
-use crate::erased::{blocking, erase};
+use crate::erased::blocking;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, next_cursor};
+use crate::routes;
+use crate::service::router;
+use axum::Json;
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::{Json, Router};
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Channel, Error, ErrorKind, PasswordHash, Principal, Role, Token, Users};
 use packhorse_api::users::{ChangedUser, PasswordArguments, User, UserArguments, UserPage};
 use packhorse_auth::{Accounts, Edited, hash_comparable_password, hash_password, new_user_id};
@@ -35,24 +35,18 @@ pub fn offline_request(
         .uri(path)
         .body(body.to_string())
         .map_err(io::Error::other)?;
-    let (mut head, body) = request.into_parts();
     let caller = Caller::new(
         Principal::System,
         Some(Arc::new(accounts)),
         &Channel::default(),
-        &head,
+        request.method(),
+        request.uri(),
     );
 
-    head.extensions.insert(caller);
-    let router = Router::new().nest("/api/v1", crate::routes::users());
-    let router = router
-        .fallback(erase(no_route))
-        .method_not_allowed_fallback(erase(no_method));
+    let app = Arc::new(App::without_shards());
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     runtime.block_on(async {
-        let Ok(response) = TowerToHyperService::new(router)
-            .call(Request::from_parts(head, body))
-            .await;
+        let response = router::run_authorized(app, routes::USERS, caller, request).await;
         let (head, body) = response.into_parts();
         let body = axum::body::to_bytes(body, usize::MAX)
             .await

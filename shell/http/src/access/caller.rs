@@ -1,7 +1,6 @@
 //! The authenticated caller of one request, and the request's audit line.
 
 use crate::problem::Problem;
-use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri};
 use packhorse_access::{Access, Channel, Error, ErrorKind, Principal, Role};
 use packhorse_auth::{Accounts, TOKEN_PREFIX};
@@ -94,11 +93,10 @@ impl Caller {
         principal: Principal,
         accounts: Option<Arc<Accounts>>,
         channel: &Channel,
-        head: &Parts,
+        method: &Method,
+        uri: &Uri,
     ) -> Caller {
         let peer = channel.peer.clone();
-        let method = head.method.clone();
-        let uri = head.uri.clone();
         let role = accounts
             .as_ref()
             .and_then(|accounts| accounts.access().role(&principal));
@@ -107,8 +105,8 @@ impl Caller {
             role,
             accounts,
             peer,
-            method,
-            uri,
+            method: method.clone(),
+            uri: uri.clone(),
             change: OnceLock::new(),
             status: OnceLock::new(),
         }))

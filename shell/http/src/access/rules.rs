@@ -1,7 +1,7 @@
 //! Who may call a route. Once users are configured, a route without a rule is denied to everyone.
 
 use crate::problem::Problem;
-use crate::routes::RULES;
+use crate::routes;
 use axum::http::{Method, StatusCode};
 use packhorse_access::{Access, Principal, Role};
 use packhorse_import::rabbitmq::NO_HTTP_TAG;
@@ -77,18 +77,15 @@ impl Rule {
         }
 
         let method = if method == Method::HEAD {
-            "GET"
+            &Method::GET
         } else {
-            method.as_str()
+            method
         };
-        RULES
-            .iter()
-            .find(|(rule_method, path, _)| *rule_method == method && *path == route)
-            .map(|(_, _, rule)| *rule)
+        routes::find(method, route).map(|route| route.rule)
     }
 
     /// Returns whether the route has a rule for any method.
     pub(super) fn exists_for(route: &str) -> bool {
-        RULES.iter().any(|(_, path, _)| *path == route)
+        routes::all().any(|known| known.path == route)
     }
 }

@@ -1,6 +1,7 @@
 //! Hides the names of temporary destinations from viewers, because such a name is all that a sender
 //! needs.
 
+use crate::service::{Content, Output};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -27,13 +28,20 @@ pub(crate) fn hide_temporary_names(mut text: &str) -> String {
     hidden + text
 }
 
-/// Applies [`hide_temporary_names`] to a response that is already in memory.
-pub(super) async fn hide_in(response: Response) -> Response {
-    let (mut head, body) = response.into_parts();
+/// Applies [`hide_temporary_names`] to an output, whose content must be in memory already.
+pub(super) async fn hide_in(output: Output) -> Output {
+    // Most bodies have no such name, and keep their type.
+    if let Content::Typed(body) = &output.content
+        && !body.encode().contains(PREFIX)
+    {
+        return output;
+    }
+
+    let (mut head, body) = output.into_response().into_parts();
     let Ok(bytes) = axum::body::to_bytes(body, usize::MAX).await else {
-        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response().into();
     };
     head.headers.remove(header::CONTENT_LENGTH);
     let text = hide_temporary_names(&String::from_utf8_lossy(&bytes));
-    Response::from_parts(head, Body::from(text))
+    Response::from_parts(head, Body::from(text)).into()
 }

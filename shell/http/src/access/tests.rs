@@ -1,10 +1,11 @@
 //! The guard with peers and routes that a test on loopback cannot have.
 
 use super::*;
+use crate::service::router::dispatch;
 use crate::{Gateway, Node};
+use axum::extract::Request;
+use axum::middleware::from_fn_with_state;
 use axum::routing::any;
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Error, Policy, Token, Users};
 use packhorse_auth::{Accounts, Checker, Replica, UserStore};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,9 +70,13 @@ async fn answer_of(node: Arc<Node>, request: axum::http::request::Builder) -> St
     let router: axum::Router = axum::Router::new()
         .route("/api/v1/status", served.clone())
         .route("/new", served);
-    let service =
-        TowerToHyperService::new(router.layer(axum::middleware::from_fn_with_state(app, guard)));
-    let Ok(response) = service.call(request.body(String::new()).unwrap()).await;
+    let router = router
+        .layer(from_fn_with_state(
+            Arc::clone(&app),
+            middleware::guard_request,
+        ))
+        .layer(from_fn_with_state(app, middleware::check_browser));
+    let response = dispatch(router, request.body(String::new()).unwrap()).await;
     assert!(
         !response.headers().contains_key(header::WWW_AUTHENTICATE),
         "no case here may ask for a password"

@@ -318,21 +318,21 @@ impl Action {
         let request = self.request.clone().draft(&body);
         let cautions = impact::cautions(&self.inputs, form);
         if self.has_impact && form.find(impact::PREVIEW).is_some() {
-            let reply = visit.call(request.flag(DRY_RUN)).await?;
-            self.impact = Some(impact::Report::of(reply.json(), cautions));
+            let reply = visit.call_for_json(request.flag(DRY_RUN)).await?;
+            self.impact = Some(impact::Report::of(&reply, cautions));
             return Ok(Outcome::Previewed);
         }
 
-        let reply = visit.call(request).await?;
-        let results = Results::of(reply.json());
+        let reply = visit.call_for_json(request).await?;
+        let results = Results::of(&reply);
         Ok(if !results.are_done() {
             Outcome::Continues
         } else if is_dry_run {
             self.selected = Some(results.describe_selection());
             Outcome::Previewed
         } else {
-            let mut lines = vec![self.notice(reply.json(), &results)];
-            lines.extend(impact::Report::of(reply.json(), cautions).into_lines());
+            let mut lines = vec![self.notice(&reply, &results)];
+            lines.extend(impact::Report::of(&reply, cautions).into_lines());
             Outcome::Done(Notice {
                 text: lines.join("\n"),
                 is_warning: results.deserve_warning(),

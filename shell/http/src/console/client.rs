@@ -5,6 +5,7 @@ use crate::problem::Problem;
 use crate::service::{Reply, Request};
 use axum::http::StatusCode;
 use packhorse_api::{Page, Response};
+use serde_json::Value;
 
 /// One page of a list.
 pub(super) struct List<T> {
@@ -15,18 +16,31 @@ pub(super) struct List<T> {
 
 impl Visit {
     /// Runs a request, and notes for the page which nodes have answered.
-    pub(super) async fn call<T>(&self, request: Request<T>) -> Result<Reply<T>, Problem> {
+    pub(super) async fn call<T: Response + 'static>(
+        &self,
+        request: Request<T>,
+    ) -> Result<Reply<T>, Problem> {
         let reply = self.client.call(request).await?;
-        self.note_nodes(reply.json());
+        self.note_nodes(&reply.by_node);
         Ok(reply)
     }
 
-    pub(super) async fn get<T: Response>(&self, request: Request<T>) -> Result<T, Problem> {
-        self.call(request).await?.body()
+    /// As [`Visit::call`], for code that handles the responses of many routes alike.
+    pub(super) async fn call_for_json<T>(&self, request: Request<T>) -> Result<Value, Problem> {
+        let json = self.client.call_for_json(request).await?;
+        self.note_nodes(&json);
+        Ok(json)
+    }
+
+    pub(super) async fn get<T: Response + 'static>(
+        &self,
+        request: Request<T>,
+    ) -> Result<T, Problem> {
+        Ok(self.call(request).await?.body)
     }
 
     /// Gets something that may have disappeared since it was listed.
-    pub(super) async fn find<T: Response>(
+    pub(super) async fn find<T: Response + 'static>(
         &self,
         request: Request<T>,
     ) -> Result<Option<T>, Problem> {
@@ -37,7 +51,7 @@ impl Visit {
     }
 
     /// Gets one page of a list.
-    pub(super) async fn list<P: Page>(
+    pub(super) async fn list<P: Page + 'static>(
         &self,
         request: Request<P>,
     ) -> Result<List<P::Item>, Problem> {
@@ -49,7 +63,7 @@ impl Visit {
     }
 
     /// Gets all pages of a list.
-    pub(super) async fn list_all<P: Page>(
+    pub(super) async fn list_all<P: Page + 'static>(
         &self,
         request: Request<P>,
     ) -> Result<Vec<P::Item>, Problem> {

@@ -3,10 +3,9 @@
 
 use super::reach::Statistics;
 use crate::problem::Problem;
+use crate::service::{Content, Output};
 use crate::values::count_messages;
-use axum::Json;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
 use packhorse_api::field;
 use packhorse_api::merge::{Merge, Rule, Rules};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
@@ -15,6 +14,7 @@ use packhorse_api::queues::Counts;
 use packhorse_api::retention::RetainedSpace;
 use packhorse_api::status::Status;
 use packhorse_api::transactions::TransactionStats;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 /// The fields of the status that are listed for each node.
@@ -47,19 +47,23 @@ pub(super) struct NodeAnswer {
 }
 
 impl NodeAnswer {
-    pub(super) async fn read(node: &str, response: Response) -> NodeAnswer {
-        let status = response.status().as_u16();
-        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
-            .await
-            .unwrap_or_default();
-        let body = serde_json::from_slice(&bytes)
-            .ok()
-            .filter(Value::is_object)
-            .unwrap_or_else(|| json!({}));
+    pub(super) async fn of(node: &str, output: Output) -> NodeAnswer {
+        let json = output.content.into_json().await;
         NodeAnswer {
             node: node.into(),
-            status,
-            body,
+            status: output.status.as_u16(),
+            body: if json.is_object() { json } else { json!({}) },
+        }
+    }
+
+    pub(super) fn of_result(node: &str, result: Result<impl Serialize, Problem>) -> NodeAnswer {
+        match result {
+            Ok(body) => NodeAnswer {
+                node: node.into(),
+                status: 200,
+                body: packhorse_api::to_json(&body),
+            },
+            Err(problem) => NodeAnswer::refusal(node, problem),
         }
     }
 
@@ -170,15 +174,10 @@ impl NodeAnswer {
     }
 }
 
-impl IntoResponse for NodeAnswer {
-    fn into_response(self) -> Response {
-        let kind = if self.is_ok() {
-            "application/json"
-        } else {
-            "application/problem+json"
-        };
-        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        (status, [(header::CONTENT_TYPE, kind)], Json(self.body)).into_response()
+impl From<NodeAnswer> for Output {
+    fn from(answer: NodeAnswer) -> Output {
+        let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        Output::new(status, Content::Merged(answer.body))
     }
 }
 

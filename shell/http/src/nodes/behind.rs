@@ -1,13 +1,10 @@
 //! Names the nodes that have not applied a change of definitions in the answer to that change.
 
 use super::answers::NodeAnswer;
-use crate::api::{App, Shared};
+use crate::api::App;
 use crate::request::Parameters;
-use crate::service::encode;
-use axum::extract::{MatchedPath, Request, State};
+use crate::service::{Invocation, Output, encode};
 use axum::http::{HeaderValue, Method};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 use packhorse_api::impact::DRY_RUN;
 use packhorse_api::nodes::{NODES_BEHIND, NODES_BEHIND_HEADER};
 use packhorse_broker::{
@@ -23,6 +20,13 @@ pub(crate) enum Notice {
 }
 
 impl Notice {
+    /// Returns `None` unless the invocation changes a definition.
+    pub(super) fn for_invocation(invocation: &Invocation) -> Option<Notice> {
+        let notice = Notice::of(&invocation.method, invocation.route().path)?;
+        let is_dry_run = Parameters::of(&invocation.uri).flag(DRY_RUN) == Ok(true);
+        if is_dry_run { None } else { Some(notice) }
+    }
+
     /// Returns `None` for a route that changes no definition. Most of those for users name the nodes
     /// themselves.
     pub(crate) fn of(method: &Method, route: &str) -> Option<Notice> {
@@ -49,31 +53,26 @@ impl Notice {
     }
 }
 
-/// The middleware that adds the nodes to a successful answer.
-pub(crate) async fn name_nodes(State(app): Shared, request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>();
-    let notice = route.and_then(|route| Notice::of(request.method(), route.as_str()));
-    let is_dry_run = Parameters::of(request.uri()).flag(DRY_RUN).unwrap_or(false);
-
-    let mut response = next.run(request).await;
-    if notice.is_none() || is_dry_run || !response.status().is_success() {
-        return response;
+/// Adds the nodes to a successful output.
+pub(super) async fn name_nodes(app: &App, notice: Notice, mut output: Output) -> Output {
+    if !output.status.is_success() {
+        return output;
     }
-    let names = list(&app).await;
+    let names = list(app).await;
     if names.is_empty() {
-        return response;
+        return output;
     }
 
     let header = Vec::from_iter(names.iter().map(|name| encode(name).to_string())).join(",");
-    if notice == Some(Notice::HeaderAndField) {
-        let mut answer = NodeAnswer::read(&app.node.name, response).await;
+    if notice == Notice::HeaderAndField {
+        let mut answer = NodeAnswer::of(&app.node.name, output).await;
         answer.body[NODES_BEHIND] = names.into();
-        response = answer.into_response();
+        output = answer.into();
     }
 
     let header = HeaderValue::try_from(header).expect("the names are percent-encoded");
-    response.headers_mut().insert(NODES_BEHIND_HEADER, header);
-    response
+    output.headers.insert(NODES_BEHIND_HEADER, header);
+    output
 }
 
 /// Asks the broker. The change has been made, so a failure here must not fail its request.

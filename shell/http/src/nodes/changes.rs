@@ -7,17 +7,16 @@ use crate::json_size;
 use crate::problem::Problem;
 use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse, Response};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
 use packhorse_model::Address;
 use serde_json::{Value, json};
 
-/// Returns the response for a change that only this node was asked to make.
-pub(super) fn on_this_node(mut answer: NodeAnswer) -> Response {
+/// Returns the answer for a change that only this node was asked to make.
+pub(super) fn on_this_node(mut answer: NodeAnswer) -> NodeAnswer {
     if answer.status == 404 {
         answer = answer.with_note("other nodes are asked only with --cluster or --node");
     }
-    answer.labeled().into_response()
+    answer.labeled()
 }
 
 /// Refuses a selection that would take other messages on each node, and makes a long purge answer

@@ -9,10 +9,9 @@ use crate::arguments::BODY_BYTES;
 use crate::messages::transfer::error_line;
 use crate::problem::Problem;
 use crate::request::invalid_parameter;
+use crate::service::{Invocation, Output};
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::header;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use packhorse_api::messages::ExportError;
@@ -22,9 +21,8 @@ use std::convert::Infallible;
 
 pub(super) async fn run(
     download: &ClusterRequest,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
+    invocation: Invocation,
+) -> Result<Output, Problem> {
     let ClusterRequest {
         nodes,
         scope,
@@ -32,15 +30,15 @@ pub(super) async fn run(
         ..
     } = download;
     if scope.remote.is_none() && !scope.needs_all {
-        return Ok(next.run(request).await);
+        return Ok(invocation.run_handler().await);
     }
 
     let call = Call {
-        method: request.method().clone(),
+        method: invocation.method.clone(),
         ..Call::get(&download.uri)
     };
     // Closing a connection with unread input would discard the end of the response.
-    crate::upload::read_limited(request.into_body(), BODY_BYTES).await?;
+    crate::upload::read_limited(invocation.body, BODY_BYTES).await?;
 
     if download.route.ends_with("/backup") {
         let Some(node) = &scope.remote else {
@@ -50,7 +48,10 @@ pub(super) async fn run(
                 "omitted; ask for each node's backup with node=NAME",
             ));
         };
-        return Ok(backup(nodes, node, &call).await.into_response());
+        return Ok(match backup(nodes, node, &call).await {
+            Ok(response) => response.into(),
+            Err(refusal) => refusal.into(),
+        });
     }
 
     if scope.needs_all
@@ -129,20 +130,17 @@ impl Drop for Export {
 }
 
 impl Export {
-    async fn respond(mut self) -> Response {
+    async fn respond(mut self) -> Output {
         if let Some(refusal) = self.open_next().await {
-            return refusal.into_response();
+            return refusal.into();
         }
 
         let lines = stream::unfold(self, |mut export| async move {
             let lines = export.next_lines().await?;
             Some((Ok::<_, Infallible>(lines), export))
         });
-        (
-            [(header::CONTENT_TYPE, "application/x-ndjson")],
-            Body::from_stream(lines),
-        )
-            .into_response()
+        let kind = [(header::CONTENT_TYPE, "application/x-ndjson")];
+        (kind, Body::from_stream(lines)).into_response().into()
     }
 
     /// Begins the export of the next node that has the queue. If none does, returns a refusal.

@@ -4,7 +4,8 @@ use super::calls::{account_digest, command};
 use super::{holds, parameter, previews, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
-use crate::service::Service;
+use crate::service::router::dispatch;
+use axum::Router;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -14,27 +15,42 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Marks a request that the named node has passed on. No peer can set an extension.
+/// Marks a request that another node has passed on. No peer can set an extension, and no other module
+/// can construct this one.
 #[derive(Clone)]
-pub(crate) struct FromNode(pub(crate) String);
+pub(crate) struct FromNode {
+    node: String,
+    user: Principal,
+}
+
+impl FromNode {
+    pub(crate) fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Returns the user, who has logged in at that node.
+    pub(crate) fn user(&self) -> &Principal {
+        &self.user
+    }
+}
 
 /// Serves until the server stops.
-pub(crate) async fn serve(app: Arc<App>, service: Service) {
+pub(crate) async fn serve(app: Arc<App>, api: Router) {
     while app.node.monitoring.get().is_some() {
         match command(&app, ManagementCommand::Accept, Duration::MAX).await {
             Some(ManagementReply::Request(number, payload)) => {
-                tokio::spawn(respond(Arc::clone(&app), service.clone(), number, payload));
+                tokio::spawn(respond(Arc::clone(&app), api.clone(), number, payload));
             }
             _ => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-async fn respond(app: Arc<App>, service: Service, number: u64, payload: Bytes) {
+async fn respond(app: Arc<App>, api: Router, number: u64, payload: Bytes) {
     let request: Value = serde_json::from_slice(&payload).unwrap_or_default();
     let mut uri = request["uri"].as_str().unwrap_or_default().to_owned();
     let response = loop {
-        let response = encode(run(&app, &service, &request, &uri).await.into_response()).await;
+        let response = encode(run(&app, &api, &request, &uri).await.into_response()).await;
         if response.len() <= MAX_MANAGEMENT_BYTES {
             break response;
         }
@@ -76,7 +92,7 @@ async fn encode(response: Response) -> Vec<u8> {
 
 async fn run(
     app: &Arc<App>,
-    service: &Service,
+    api: &Router,
     request: &Value,
     uri: &str,
 ) -> Result<Response, Problem> {
@@ -103,15 +119,19 @@ async fn run(
         return app.node.streams.serve(&owner, text("method"), id).await;
     }
 
+    let origin = FromNode {
+        node: text("node").into(),
+        user: principal,
+    };
     let request = Request::builder()
         .method(text("method"))
         .uri(uri)
         .header(header::CONTENT_TYPE, text("content_type"))
+        .extension(origin)
         .body(text("body").to_owned())
         .map_err(|error| Problem::bad("invalid-request", error.to_string()))?;
-    let response = service
-        .run_forwarded(text("node"), principal, request)
-        .await;
+
+    let response = dispatch(api.clone(), request).await;
     if response.extensions().get::<streams::Streamed>().is_some() {
         return streams::offer(app, owner, response.into_body());
     }

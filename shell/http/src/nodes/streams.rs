@@ -4,6 +4,7 @@ use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
 use crate::api::App;
 use crate::problem::Problem;
+use crate::service::Output;
 use axum::Json;
 use axum::body::{Body, BodyDataStream};
 use axum::http::Method;
@@ -30,11 +31,12 @@ const END: u8 = 0;
 #[derive(Clone)]
 pub(super) struct Streamed;
 
-pub(super) fn mark(mut response: Response) -> Response {
+pub(super) fn mark(output: Output) -> Output {
+    let mut response = output.into_response();
     if response.status().is_success() {
         response.extensions_mut().insert(Streamed);
     }
-    response
+    response.into()
 }
 
 struct Source {

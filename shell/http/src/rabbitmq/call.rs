@@ -185,15 +185,15 @@ impl Call {
     }
 
     /// Runs a request. In a cluster, the statistics of the result cover all nodes.
-    pub(super) async fn get<T: Response>(
+    pub(super) async fn get<T: Response + 'static>(
         &self,
         request: service::Request<T>,
     ) -> Result<T, Problem> {
-        self.client.call(request).await?.body()
+        Ok(self.client.call(request).await?.body)
     }
 
     /// Gets the pages of a list that may have names with `prefix`.
-    pub(super) async fn list<P: Page>(
+    pub(super) async fn list<P: Page + 'static>(
         &self,
         request: service::Request<P>,
         prefix: &str,

@@ -2,10 +2,11 @@
 
 use super::{Call, node};
 use crate::problem::Problem;
+use crate::request::Parameters;
 use crate::routes;
 use axum::Json;
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use packhorse_api::catalog::LogMember;
 use packhorse_api::status::{BrokerState, Status};
@@ -60,7 +61,7 @@ pub(super) async fn aliveness(call: &Call, host: &str) -> Result<Value, Problem>
 /// Runs the check of `/readyz`, which is open to everybody.
 async fn readiness(call: &Call) -> Result<(), Problem> {
     let app = Arc::clone(&call.server.app);
-    crate::status::readyz(State(app), Uri::default())
+    crate::status::readyz(State(app), Parameters::default())
         .await
         .map(drop)
 }

@@ -1,16 +1,14 @@
 //! A request to the service, whose type names the bodies that its handler takes and returns.
 
-use super::{Draft, PREFIX};
+use super::invocation::Arguments;
+use super::{Draft, Handler, Invocation, PREFIX, Route, Untyped};
+use crate::api::{App, unknown_path};
 use crate::problem::Problem;
-use axum::Json;
-use axum::http::{self, Method, StatusCode, header};
-use axum::response::Response;
+use axum::http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde::Serialize;
 use std::marker::PhantomData;
-
-/// Stands for a body that is absent, is a file, or may have one of several types.
-pub(crate) enum Untyped {}
+use std::sync::Arc;
 
 /// A request whose response has a body of type `T`. The functions of [`crate::routes`] begin one.
 ///
@@ -23,7 +21,9 @@ pub(crate) struct Request<T, B = Untyped> {
 
 #[derive(Clone)]
 struct Parts {
-    method: Method,
+    route: &'static Route,
+    /// The values for the placeholders of the route's path.
+    names: Vec<String>,
     /// The encoded path and query, relative to [`PREFIX`].
     target: String,
     content_type: &'static str,
@@ -37,14 +37,16 @@ impl<T, B> Clone for Request<T, B> {
 }
 
 impl<T, B> Request<T, B> {
-    /// Begins a request for a route. The handler only determines `T`, and is not called here.
-    pub(crate) fn new<Extractors>(
-        method: Method,
+    /// Begins a request for a route. `_handler` is that of the route, and determines `T`.
+    pub(crate) fn new<Parameters>(
+        route: &'static Route,
+        names: &[&str],
         path: String,
-        _handler: impl Handler<Extractors, Body = T>,
+        _handler: impl Handler<Parameters, Body = T>,
     ) -> Self {
         Request::from_parts(Parts {
-            method,
+            route,
+            names: names.iter().map(|&name| name.into()).collect(),
             target: path,
             content_type: "application/json",
             body: String::new(),
@@ -120,13 +122,29 @@ impl<T, B> Request<T, B> {
         Request::from_parts(self.parts)
     }
 
-    pub(super) fn into_http(self) -> Result<http::Request<String>, Problem> {
-        http::Request::builder()
-            .method(self.parts.method)
-            .uri(format!("{PREFIX}{}", self.parts.target))
-            .header(header::CONTENT_TYPE, self.parts.content_type)
-            .body(self.parts.body)
-            .map_err(|error| Problem::bad("invalid-parameter", error.to_string()))
+    pub(super) fn into_invocation(self, app: Arc<App>) -> Result<Invocation, Problem> {
+        let parts = self.parts;
+        let uri = Uri::try_from(format!("{PREFIX}{}", parts.target))
+            .map_err(|error| Problem::bad("invalid-parameter", error.to_string()))?;
+
+        // As for a request from the network, a path whose last name is empty has no route.
+        if uri.path().ends_with('/') {
+            return Err(unknown_path(&uri));
+        }
+
+        let arguments = Arguments {
+            method: parts.route.method.clone(),
+            uri,
+            names: Ok(parts.names),
+            content_type: parts.content_type.into(),
+            is_forwarded: false,
+        };
+        Ok(Invocation::new(
+            app,
+            parts.route,
+            arguments,
+            parts.body.into(),
+        ))
     }
 }
 
@@ -135,45 +153,3 @@ pub(crate) fn encode(text: &str) -> PercentEncode<'_> {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
     utf8_percent_encode(text, RESERVED)
 }
-
-/// Names the body within the return type of a handler.
-pub(crate) trait HasBody {
-    type Body;
-}
-
-impl<T> HasBody for Json<T> {
-    type Body = T;
-}
-
-impl<T> HasBody for (StatusCode, Json<T>) {
-    type Body = T;
-}
-
-impl HasBody for Response {
-    type Body = Untyped;
-}
-
-impl<R: HasBody> HasBody for Result<R, Problem> {
-    type Body = R::Body;
-}
-
-/// An async function that takes `Extractors`, and responds with `Body`.
-pub(crate) trait Handler<Extractors> {
-    type Body;
-}
-
-macro_rules! impl_handler {
-    ($($extractor:ident),+) => {
-        impl<F, Fut, $($extractor),+> Handler<($($extractor,)+)> for F
-        where
-            F: Fn($($extractor),+) -> Fut,
-            Fut: Future<Output: HasBody>,
-        {
-            type Body = <Fut::Output as HasBody>::Body;
-        }
-    };
-}
-
-impl_handler!(A);
-impl_handler!(A, B);
-impl_handler!(A, B, C);

@@ -1,9 +1,12 @@
 //! Typed requests pass the same checks as requests from the network.
 
 use super::*;
-use crate::{Gateway, Node};
+use crate::arguments::BODY_BYTES;
+use crate::{Gateway, Node, routes};
+use axum::http::StatusCode;
 use packhorse_access::{Error, Policy, Role, Users};
 use packhorse_auth::{Accounts, Checker, UserStore};
+use serde_json::Value;
 
 /// Holds one user for each role, named after the role.
 struct OnePerRole;
@@ -40,7 +43,7 @@ fn client(name: &str) -> Client {
 #[tokio::test]
 async fn a_client_is_subject_to_the_access_rules() {
     let reply = client("admin").call(routes::list_users()).await.unwrap();
-    assert_eq!(reply.body().unwrap().users.len(), 3);
+    assert_eq!(reply.body.users.len(), 3);
 
     for (user, request) in [
         ("viewer", routes::list_users().untyped()),
@@ -52,6 +55,15 @@ async fn a_client_is_subject_to_the_access_rules() {
         let problem = client(user).execute(request).await.unwrap_err();
         assert_eq!(problem.status, StatusCode::FORBIDDEN, "{}", problem.detail);
     }
+}
+
+#[tokio::test]
+async fn a_user_may_read_only_its_own_account() {
+    let own = client("user").call(routes::get_user("user")).await.unwrap();
+    assert_eq!(own.body.name, "user");
+
+    let other = client("user").execute(routes::get_user("viewer")).await;
+    assert_eq!(other.unwrap_err().code, "forbidden");
 }
 
 #[tokio::test]
@@ -68,13 +80,15 @@ fn a_name_or_value_cannot_change_the_route() {
     let request = routes::delete_queue("a/messages?b")
         .flag("force")
         .optional("who", "")
-        .query("reason", "c&node=d")
-        .into_http()
+        .query("reason", "c&node=d");
+    let invocation = request
+        .into_invocation(Arc::new(App::without_shards()))
         .unwrap();
 
-    assert_eq!(request.method(), "DELETE");
+    assert_eq!(invocation.route().path, "/api/v1/queues/{name}");
+    assert_eq!(invocation.name_at("{name}"), Some("a/messages?b"));
     assert_eq!(
-        request.uri().to_string(),
+        invocation.uri.to_string(),
         "/api/v1/queues/a%2Fmessages%3Fb?force&reason=c%26node%3Dd"
     );
 }

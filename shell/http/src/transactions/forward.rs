@@ -3,20 +3,15 @@
 
 use super::{shapes, xid};
 use crate::access::Caller;
-use crate::api::{App, Shared};
+use crate::api::App;
 use crate::arguments::BODY_BYTES;
 use crate::database::unless_unavailable;
 use crate::problem::Problem;
-use crate::request::ApiRequest;
-use crate::{Gateway, Node};
-use axum::Json;
-use axum::body::{Body, to_bytes};
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
+use crate::request::Parameters;
+use crate::service::{Content, Invocation, Output, PREFIX, router};
+use crate::{Gateway, Node, routes};
+use axum::body::to_bytes;
+use axum::http::{Request, StatusCode, Uri, header};
 use packhorse_access::{Channel, Principal};
 use packhorse_api::field;
 use packhorse_api::transactions::{Transaction, TransactionPage};
@@ -29,6 +24,7 @@ use std::sync::Arc;
 #[derive(Deserialize, Serialize)]
 struct Forwarded {
     method: String,
+    /// Without the [`PREFIX`].
     uri: String,
     body: String,
     user: Option<String>,
@@ -42,14 +38,10 @@ struct Answer {
 }
 
 impl Answer {
-    async fn read(response: Response) -> Answer {
-        let status = response.status().as_u16();
-        let body = to_bytes(response.into_body(), usize::MAX)
-            .await
-            .unwrap_or_default();
+    async fn of(output: Output) -> Answer {
         Answer {
-            status,
-            body: serde_json::from_slice(&body).unwrap_or_default(),
+            status: output.status.as_u16(),
+            body: output.content.into_json().await,
         }
     }
 
@@ -58,47 +50,53 @@ impl Answer {
     }
 }
 
-impl IntoResponse for Answer {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let kind = if status.is_success() {
-            "application/json"
-        } else {
-            "application/problem+json"
-        };
-        (status, [(header::CONTENT_TYPE, kind)], Json(self.body)).into_response()
+impl From<Answer> for Output {
+    fn from(answer: Answer) -> Output {
+        let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        Output::new(status, Content::Merged(answer.body))
     }
 }
 
-/// Forwards a request for a branch that is not here, and adds the other nodes' branches to a list.
-pub(crate) async fn include_other_nodes(
-    State(app): Shared,
-    asked: ApiRequest,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let Some(holder) = app.node.holder.get() else {
-        return Ok(next.run(request).await);
-    };
-    if asked.query.get("kind").is_some_and(|kind| kind == "local") {
-        return Ok(next.run(request).await);
+/// Returns whether an invocation is about branches, which other nodes of a database may have.
+pub(crate) fn applies_to(invocation: &Invocation) -> bool {
+    let path = invocation.route().path;
+    if !routes::TRANSACTIONS.iter().any(|route| route.path == path) {
+        return false;
     }
 
-    let (head, body) = request.into_parts();
+    let query = Parameters::of(&invocation.uri);
+    query.get("kind").is_none_or(|kind| kind != "local")
+}
+
+/// Forwards a request for a branch that is not here, and adds the other nodes' branches to a list.
+pub(crate) async fn include_other_nodes(mut invocation: Invocation) -> Result<Output, Problem> {
+    let app = Arc::clone(invocation.app());
+    let Some(holder) = app.node.holder.get() else {
+        return Ok(invocation.run_handler().await);
+    };
+
+    let asked = invocation.head()?;
+    let body = std::mem::take(&mut invocation.body);
     let too_large = |_| {
         let detail = format!("the limit is {BODY_BYTES} bytes");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
     };
     let body = to_bytes(body, BODY_BYTES).await.map_err(too_large)?;
+    let target = invocation
+        .uri
+        .path_and_query()
+        .map_or("", |text| text.as_str());
     let forwarded = json!(Forwarded {
-        method: head.method.to_string(),
-        uri: head.uri.to_string(),
+        method: invocation.method.to_string(),
+        uri: target.strip_prefix(PREFIX).unwrap_or(target).into(),
         body: String::from_utf8_lossy(&body).into(),
         user: asked.caller.principal().for_other_node(),
         node: app.node.name.clone(),
     });
 
-    let local = next.run(Request::from_parts(head, body.into())).await;
+    invocation.body = body.into();
+    let local = invocation.run_handler().await;
+
     let unavailable = |detail| Problem::unavailable("node-unavailable", detail);
     let ask = async |xid| {
         holder
@@ -106,13 +104,13 @@ pub(crate) async fn include_other_nodes(
             .await
             .map_err(unavailable)
     };
-    match (xid(&asked).ok(), local.status()) {
+    match (xid(&asked).ok(), local.status) {
         (Some(xid), StatusCode::NOT_FOUND) => {
             let Some((node, answer)) = ask(Some(xid)).await?.pop() else {
                 return Ok(local);
             };
             match Answer::parse(answer) {
-                Some(answer) => Ok(answer.into_response()),
+                Some(answer) => Ok(answer.into()),
                 None => Err(unavailable(format!(
                     "node {node:?} has the branch and does not answer; try again when it is back \
                      or adopted"
@@ -120,14 +118,14 @@ pub(crate) async fn include_other_nodes(
             }
         }
         (None, StatusCode::OK) => {
-            let mut page = Answer::read(local).await.body;
+            let mut page = local.content.into_json().await;
             match unless_unavailable(&app.node, ask(None)).await {
                 Ok(others) => page = merge(page, others, asked.query.limit()?),
                 Err(problem) => {
                     page[field!(TransactionPage.other_nodes_error)] = json!(problem.detail)
                 }
             }
-            Ok(Json(page).into_response())
+            Ok(Output::new(StatusCode::OK, Content::Merged(page)))
         }
         _ => Ok(local),
     }
@@ -203,27 +201,31 @@ pub async fn answer_forwarded(
         node: origin,
     } = serde_json::from_str(request).ok()?;
 
-    let request = Request::builder()
-        .method(&*method)
-        .uri(uri)
-        .header(header::CONTENT_TYPE, "application/json");
-    let (mut head, body) = request.body(Body::from(body)).ok()?.into_parts();
     let principal = match user {
         Some(name) => node.access().principal_from_node(&name)?,
         None => Principal::Guest(None),
     };
+    let audited_uri: Uri = uri.parse().ok()?;
+    let request = Request::builder()
+        .method(&*method)
+        .uri(format!("{PREFIX}{uri}"))
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(body)
+        .ok()?;
 
     let channel = Channel {
         peer: format!("node {origin}").into(),
         ..Channel::default()
     };
-    let caller = Caller::new(principal, node.accounts(), &channel, &head);
-    head.extensions.insert(caller);
+    let caller = Caller::new(
+        principal,
+        node.accounts(),
+        &channel,
+        request.method(),
+        &audited_uri,
+    );
 
-    let router: axum::Router =
-        crate::routes::transactions().with_state(Arc::new(App { gateway, node }));
-    let Ok(response) = TowerToHyperService::new(router)
-        .call(Request::from_parts(head, body))
-        .await;
-    serde_json::to_string(&Answer::read(response).await).ok()
+    let app = Arc::new(App { gateway, node });
+    let response = router::run_authorized(app, routes::TRANSACTIONS, caller, request).await;
+    serde_json::to_string(&Answer::of(response.into()).await).ok()
 }

@@ -49,7 +49,7 @@ pub(super) async fn submit(visit: &Visit, form: &Fields) -> Result<(bool, Previe
         .query("wait", "2000")
         .query("dry_run", if applies { "false" } else { "true" })
         .toml(document);
-    let changes = visit.call(request).await?.body()?;
+    let changes = visit.get(request).await?;
     Ok((applies, Preview { changes, digest }))
 }
 

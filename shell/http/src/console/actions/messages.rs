@@ -121,16 +121,16 @@ pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
             .add_to(routes::count_matches(queue), &filter_names());
         let reply = visit.call(request).await?;
         (
-            reply.body()?,
-            by_node(reply.json(), field!(MessageCount.messages)),
+            reply.body,
+            by_node(&reply.by_node, field!(MessageCount.messages)),
         )
     } else {
         let reply = visit.call(routes::get_queue(queue)).await?;
         let count = MessageCount {
-            messages: reply.body()?.counts.depth,
+            messages: reply.body.counts.depth,
             partial: false,
         };
-        (count, by_node(reply.json(), field!(Counts.depth)))
+        (count, by_node(&reply.by_node, field!(Counts.depth)))
     };
 
     let at_least = if count.partial { "at least " } else { "" };

@@ -150,8 +150,8 @@ pub(super) async fn delete(visit: &Visit, typed: &Fields) -> Result<Action, Prob
     };
 
     if typed.find("csrf").is_none() {
-        let reply = visit.call(deletion.flag(DRY_RUN)).await?;
-        action.impact = Some(super::impact::Report::of(reply.json(), Vec::new()));
+        let reply = visit.call_for_json(deletion.flag(DRY_RUN)).await?;
+        action.impact = Some(super::impact::Report::of(&reply, Vec::new()));
     }
     Ok(action)
 }

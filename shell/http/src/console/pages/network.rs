@@ -114,10 +114,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
 /// Returns the bridges that other nodes run, each with the name of its node.
 async fn bridges_of_other_nodes(visit: &Visit) -> Result<Vec<(String, Bridge)>, Problem> {
-    let reply = visit.call(routes::list_bridges().largest_pages()).await?;
+    let reply = visit
+        .call_for_json(routes::list_bridges().largest_pages())
+        .await?;
 
     let mut bridges = Vec::new();
-    for item in items(&reply.json()[field!(BridgePage.bridges)]) {
+    for item in items(&reply[field!(BridgePage.bridges)]) {
         if let Some(node) = item[NODE].as_str()
             && node != visit.console.app.node.name
             && let Ok(bridge) = Bridge::from_json(item)

@@ -95,13 +95,15 @@ struct Totals {
 
 impl Totals {
     fn of(snapshot: &Snapshot) -> Totals {
-        if let Some(reply) = &snapshot.cluster
-            && let Ok(cluster) = reply.body()
-        {
+        if let Some(reply) = &snapshot.cluster {
+            let cluster = &reply.body;
             return Totals {
                 messages: cluster.totals.depth,
                 bytes: cluster.totals.bytes,
-                retained_bytes: cluster.retention.unwrap_or_default().retained_bytes,
+                retained_bytes: cluster
+                    .retention
+                    .as_ref()
+                    .map_or(0, |space| space.retained_bytes),
                 queues: cluster.queues,
                 connections: cluster.connections,
                 in_doubt: cluster.transactions.in_doubt,
@@ -202,7 +204,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let node = &visit.console.app.node;
     let snapshot = &*visit.console.snapshots.get(visit).await?;
     let nodes = match &snapshot.cluster {
-        Some(reply) => parts(reply.json()),
+        Some(reply) => parts(&reply.by_node),
         None => Vec::new(),
     };
 

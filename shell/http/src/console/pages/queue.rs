@@ -110,7 +110,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let query = &visit.query;
     let address = query.get("name");
     let reply = visit.call(routes::get_queue(address)).await?;
-    let queues::Queue { name, settings, .. } = reply.body()?;
+    let queues::Queue { name, settings, .. } = reply.body;
 
     let (rows, _) = visit.survey(QueueFilter::Named(name.clone())).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
@@ -137,7 +137,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         settings: settings.0,
         outage: outage(node),
         offers: super::retention::offers(visit, Some(&name)).await,
-        nodes: parts(reply.json()),
+        nodes: parts(&reply.by_node),
         why,
         link_rates,
         routing: QueueRoutes::of(&console.app, &name).await?,

@@ -32,8 +32,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
 
     // The handler returns the configuration as plain JSON, so `Reply::body` cannot decode it.
-    let reply = visit.call(routes::config()).await?;
-    let Config { mut settings } = Config::from_json(reply.json()).map_err(unreadable)?;
+    let reply = visit.call_for_json(routes::config()).await?;
+    let Config { mut settings } = Config::from_json(&reply).map_err(unreadable)?;
 
     settings.retain(|setting| table.matches(&[&setting.name, &setting.help]));
     sort_by_key(&mut settings, |setting| setting.origin == Origin::Default);

@@ -8,11 +8,10 @@ use crate::clients::Links;
 #[cfg(test)]
 use crate::messages::QueuePath;
 use crate::messages::{PAGE_BYTES, PAGE_TIME, PREFIX_BYTES, QueueHandle, open, shapes};
-use crate::nodes::FromNode;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, invalid_parameter};
+use axum::Json;
 use axum::extract::State;
-use axum::{Extension, Json};
 use packhorse_api::messages::{Message, MessagePage};
 use packhorse_api::retention::Retained;
 use packhorse_broker::{RetainedCommand, RetainedRange, RetainedReport, RetentionReport};
@@ -101,11 +100,7 @@ impl fmt::Display for Position {
     ),
     responses((status = 200, body = MessagePage, description = "One page of messages, with their outcomes"))
 ))]
-pub(crate) async fn browse_retained(
-    app: Shared,
-    request: ApiRequest,
-    from_node: Option<Extension<FromNode>>,
-) -> Answer<MessagePage> {
+pub(crate) async fn browse_retained(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
     let queue = open(app, &request)?;
     let limit = request.query.limit()?;
     let after = request
@@ -118,7 +113,7 @@ pub(crate) async fn browse_retained(
 
     // The node that the client has asked explains for all of them.
     let is_empty = page.messages.is_empty() && page.next.is_none() && after.is_none();
-    if is_empty && from_node.is_none() {
+    if is_empty && !request.is_forwarded {
         page.detail = Some(Question::new(&selection).explain(&queue).await);
     }
     Ok(Json(page))
