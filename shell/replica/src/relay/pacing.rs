@@ -72,15 +72,22 @@ impl Pacer {
         };
         permit.forget();
 
-        let unconfirmed = self.unconfirmed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if unconfirmed >= self.greeting_threshold.load(Ordering::Relaxed) {
+        self.unconfirmed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if self.needs_greeting() {
             self.greeting_wanted.notify_one();
         }
     }
 
+    fn needs_greeting(&self) -> bool {
+        let unconfirmed = self.unconfirmed_bytes.load(Ordering::Relaxed);
+        unconfirmed >= self.greeting_threshold.load(Ordering::Relaxed)
+    }
+
     /// Waits until the relays need a greeting to go on.
     pub(crate) async fn await_demand(&self) {
-        self.greeting_wanted.notified().await;
+        while !self.needs_greeting() {
+            self.greeting_wanted.notified().await;
+        }
     }
 
     /// Call this before a greeting is sent.
@@ -105,9 +112,13 @@ impl Pacer {
             .store(window_bytes / 2, Ordering::Relaxed);
 
         budget.issued_bytes -= probe.bytes;
-        let missing = window_bytes.saturating_sub(budget.issued_bytes);
-        budget.issued_bytes += missing;
-        self.permits.add_permits(missing);
+        if budget.issued_bytes > window_bytes {
+            let excess = budget.issued_bytes - window_bytes;
+            budget.issued_bytes -= self.permits.forget_permits(excess);
+        } else {
+            self.permits.add_permits(window_bytes - budget.issued_bytes);
+            budget.issued_bytes = window_bytes;
+        }
     }
 }
 
@@ -154,6 +165,25 @@ mod tests {
             assert!(pacer.await_demand().now_or_never().is_some());
             greet(&pacer, 500);
         }
+    }
+
+    #[test]
+    fn a_window_also_shrinks_while_it_is_unused() {
+        let pacer = Pacer::default();
+        let first = fill(&pacer);
+        greet(&pacer, 10);
+        greet(&pacer, 500);
+
+        assert!(fill(&pacer) < first);
+    }
+
+    #[test]
+    fn a_greeting_ends_the_demand_for_one() {
+        let pacer = Pacer::default();
+        fill(&pacer);
+        greet(&pacer, 10);
+
+        assert!(pacer.await_demand().now_or_never().is_none());
     }
 
     #[test]

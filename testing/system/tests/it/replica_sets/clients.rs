@@ -134,14 +134,15 @@ fn a_backlog_crosses_a_slow_link_to_a_follower_without_an_election() {
 
     let bodies = [set.send_blob(leader, 10 << 20, 1)];
     set.await_identical_copies();
-    let term = set.report(leader)["term"].clone();
+    let read_term = || await_some("the term", || set.report(leader)["term"].as_u64());
+    let term = read_term();
 
     // The body would fill the link for 4 s.
     link.set_rate(20);
     link.set_delay(Duration::from_millis(15));
     set.assert_blobs(follower, &bodies);
 
-    assert_eq!(set.report(leader)["term"], term);
+    assert_eq!(read_term(), term);
     assert!(!set.log(leader).contains("lost the member that relays"));
 }
 
