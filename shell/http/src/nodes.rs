@@ -288,7 +288,7 @@ impl ClusterRequest {
             Reach::Change if self.route.ends_with("/restore") => {
                 restoration::run(self, local, call).await?
             }
-            Reach::Change => changes::combine(nodes.ask_all(local, call).await, call),
+            Reach::Change => changes::combine(self, nodes.ask_all(local, call).await, call).await,
             Reach::Anywhere | Reach::One | Reach::Download => {
                 let here = local.await;
                 // A message that has left this node may since have returned on another.

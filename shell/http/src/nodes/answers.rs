@@ -189,12 +189,6 @@ pub(super) fn label(item: &mut Value, node: &str) {
 
 /// Appends `@NODE` to every id within `json` that is valid only on that node.
 fn qualify(json: &mut Value, node: &str) {
-    // These fields mark a queue, a transaction and a lane. No request takes the id of the first
-    // two, and that of a lane is unique in the cluster.
-    let keeps_id = ["shard", "xid", "epoch"]
-        .iter()
-        .any(|field| json.get(field).is_some());
-
     match json {
         Value::String(id) => *id = format!("{id}@{node}"),
         Value::Array(items) => {
@@ -202,7 +196,7 @@ fn qualify(json: &mut Value, node: &str) {
                 qualify(item, node);
             }
         }
-        Value::Object(fields) if !keeps_id => {
+        Value::Object(fields) => {
             for (field, value) in fields {
                 if let "id" | "sequence" | "connection" | "session" | "link" | "holder"
                 | "message" | "messages" | "connections" | "sessions" | "links"

@@ -3,6 +3,7 @@
 use super::answers::NodeAnswer;
 use crate::api::{App, ready};
 use crate::problem::Problem;
+use crate::service::PREFIX;
 use axum::http::Method;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -43,6 +44,17 @@ impl Call {
             uri: uri.into(),
             ..Call::default()
         }
+    }
+
+    /// Returns whether the ids in the answer need the name of their node. No request takes the id of
+    /// a queue or a transaction, and that of a lane is unique in the cluster.
+    fn has_local_ids(&self) -> bool {
+        let path = self.uri.split('?').next().unwrap_or_default();
+        let segments = Vec::from_iter(path.trim_start_matches(PREFIX).split('/'));
+        !matches!(
+            segments[..],
+            ["", "queues", _] | ["", "transactions" | "lanes", ..]
+        )
     }
 
     fn timeout_ms(&self) -> u64 {
@@ -158,6 +170,7 @@ impl Nodes {
         let app = Arc::clone(&self.app);
         let node = node.to_owned();
         let is_read = call.method.is_safe();
+        let has_local_ids = call.has_local_ids();
         let request = self.encode(call);
 
         let timeout_ms = call.timeout_ms();
@@ -169,7 +182,13 @@ impl Nodes {
             } else {
                 exchange(app, node.clone(), timeout_ms, request).await
             };
-            read_answer(node, result, is_read)
+
+            let answer = read_answer(node, result, is_read);
+            if has_local_ids {
+                answer.with_qualified_ids()
+            } else {
+                answer
+            }
         })
     }
 }
@@ -197,7 +216,7 @@ async fn other_node_names(app: &App) -> Result<Vec<String>, Problem> {
 fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -> NodeAnswer {
     let why = match result {
         Ok(payload) => match decode(&payload) {
-            Some((status, body)) => return NodeAnswer { node, status, body }.with_qualified_ids(),
+            Some((status, body)) => return NodeAnswer { node, status, body },
             None => "sent a response that cannot be read",
         },
         Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",

@@ -2,14 +2,16 @@
 
 use super::answers::NodeAnswer;
 use super::calls::Call;
-use super::{names_sequence, parameter, segment, with_parameter};
+use super::{ClusterRequest, names_sequence, parameter, segment, with_parameter};
 use crate::json_size;
 use crate::problem::Problem;
+use crate::service::encode;
 use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
-use packhorse_model::Address;
 use serde_json::{Value, json};
+
+const QUEUE_NOT_FOUND: &str = "queue-not-found";
 
 /// Returns the answer for a change that only this node was asked to make.
 pub(super) fn on_this_node(mut answer: NodeAnswer) -> NodeAnswer {
@@ -40,7 +42,11 @@ pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
 }
 
 /// Reports each node's result, and fails unless every node has done its part or is doing it.
-pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
+pub(super) async fn combine(
+    request: &ClusterRequest,
+    mut answers: Vec<NodeAnswer>,
+    call: &Call,
+) -> NodeAnswer {
     if answers
         .iter()
         .all(|answer| !answer.is_ok() && answer.body == answers[0].body)
@@ -53,7 +59,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     let mut done = Vec::new();
     let mut messages = 0_u64;
     for answer in &answers {
-        let outcome = outcome(answer, call);
+        let outcome = outcome(request, answer, call).await;
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
         if matches!(outcome, "unknown" | "failed") {
             entry["error"] = answer.error().into();
@@ -84,7 +90,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
 }
 
 /// Returns the `outcome` in a node's entry.
-fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
+async fn outcome(request: &ClusterRequest, answer: &NodeAnswer, call: &Call) -> &'static str {
     if answer.is_unavailable() {
         return "unknown";
     }
@@ -93,7 +99,7 @@ fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
     match answer.status {
         202 => "running",
         200 if state.is_none_or(|state| state == "done") => "ok",
-        404 if lacks_subject(answer, call) => "absent",
+        404 if lacks_subject(request, answer, call).await => "absent",
         _ => "failed",
     }
 }
@@ -133,20 +139,33 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String], messages
     Problem::new(status, "cluster-incomplete", detail)
 }
 
-/// Returns whether a 404 means that the node has nothing to change. A move or a retry also gets 404
-/// if its destination is missing, and has then left messages behind. Both have one code, so only the
-/// sentence tells them apart. A second request cannot, because a replay may be of a deleted queue.
-fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
-    let (_, address) = segment("/api/v1/queues/{name}", &call.uri, "{name}").unwrap_or_default();
-    let name = if let Ok(Address::Queue(name)) = Address::parse(&address) {
-        name.to_string()
-    } else {
-        address
-    };
-    call.method == Method::DELETE
-        || matches!(
-            answer.code(),
-            "message-not-found" | "nothing-retained" | super::restoration::NOTHING
-        )
-        || answer.detail() == format!("there is no queue \"{name}\"")
+/// Returns whether a 404 means that the node has nothing to change.
+async fn lacks_subject(request: &ClusterRequest, answer: &NodeAnswer, call: &Call) -> bool {
+    if call.method == Method::DELETE {
+        return true;
+    }
+
+    match answer.code() {
+        "message-not-found" | "nothing-retained" | super::restoration::NOTHING => true,
+        // This code also stands for a missing destination, which leaves the messages behind.
+        QUEUE_NOT_FOUND => lacks_source(request, &answer.node).await,
+        _ => false,
+    }
+}
+
+/// Asks a node whether it lacks the queue in the request's path.
+async fn lacks_source(request: &ClusterRequest, node: &str) -> bool {
+    let (_, name) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
+    let mut uri = format!("/api/v1/queues/{}", encode(&name));
+
+    // Retained messages outlast their queue.
+    let takes_retained = ["/replay", "/restore", "/retained/erase"]
+        .iter()
+        .any(|action| request.route.ends_with(action));
+    if takes_retained {
+        uri += "/retained";
+    }
+
+    let answer = request.nodes.ask(node, &Call::get(&uri)).await;
+    answer.code() == QUEUE_NOT_FOUND
 }
