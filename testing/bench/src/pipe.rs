@@ -7,7 +7,8 @@ use crate::{monotonic_ns, slot};
 use serde_json::Value;
 use std::path::Path;
 
-/// Returns the messages per second through the queue `bench`. Calls `meanwhile` repeatedly, which must pause.
+/// Returns the messages per second through the queue `bench`. Calls `meanwhile` in a loop, so that
+/// function must sleep.
 pub(crate) fn measure(
     binary: &Path,
     broker: &Running,

@@ -289,7 +289,8 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Returns whether the lists of a replay are old enough to have an original.
+/// Returns whether the retained messages that a replay reads go back far enough to include
+/// `original`, of which an earlier replay made a copy.
 fn reaches_back_to(scope: &ReplayScope, original: &Original) -> bool {
     let own_list = scope.lists.iter().find(|list| list.id == original.list);
     if let Some(oldest_ms) = own_list.and_then(|list| list.oldest_ms) {

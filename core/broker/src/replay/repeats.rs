@@ -79,8 +79,8 @@ pub(crate) fn earlier_replays(
 
     let mut all = Vec::new();
     for record in records {
-        // A selection also covers what its replay has skipped. So it counts only together with the
-        // replays that have copied those messages.
+        // A replay's filter also matches the messages that it skipped because earlier replays had
+        // copied them. So it counts only together with those replays.
         if let Some(mut group) = skipped_for(jobs, record) {
             group.push(describe(record));
             add_earlier(&mut all, group);

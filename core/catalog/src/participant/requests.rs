@@ -124,7 +124,8 @@ pub(super) struct Requests {
     /// When the requests that can time out were made. Ascending, like the ids.
     start_times: SortedMap<RequestId, u64>,
     decisions: Vec<(RequestId, Decision)>,
-    /// Also applies to the requests that are waiting, which may be the first to meet a slow disk.
+    /// The time limit of a request. A new value also applies to the requests that are waiting,
+    /// because they may be the first to meet a slow disk.
     pub(super) timeout_ms: u64,
 }
 

@@ -53,7 +53,8 @@ pub struct LogMember {
     pub is_current: bool,
     /// It has shut down gracefully.
     pub is_stopped: bool,
-    /// The log's entries from the last change that it has in force to the latest change.
+    /// The number of log entries between the last change that is in force on the node and the
+    /// latest change.
     pub lag: u64,
 }
 

@@ -63,9 +63,9 @@ pub enum AgentMail {
     /// A `basic.get` or a cancelled consumer has just stopped using a quorum queue. This counts as
     /// a use for the queue's `x-expires`.
     Used(QueueId),
-    /// Orders a request about a queue (`task`) behind the earlier mail of its connection. This mail
-    /// visits the connection's shard and then the shard `next`, and the task begins when it returns
-    /// to the registry.
+    /// A barrier that delays a request about a queue (`task`) until all that its connection sent
+    /// earlier is handled. It visits the connection's shard and then the shard `next`, and the task
+    /// begins when it returns to the registry shard.
     Trail {
         task: u64,
         next: Option<ShardId>,
@@ -108,7 +108,7 @@ pub enum LetterProbe {
     /// To the shard of the client's connection, which sends the next probe to each shard.
     Connection(u64),
     /// To a shard whose queues may have dead letters. The probe arrives after the client's
-    /// rejections.
+    /// rejections, and so follows the dead letters that they cause.
     Source(u64),
     /// To the shard of the rerouting queue, in which dead letters wait for their exchanges. The
     /// probe arrives after the letters of the shard that sends it.

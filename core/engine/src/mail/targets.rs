@@ -1,5 +1,5 @@
-//! What the registry sends to the shards of subscriptions and virtual-topic queues, and what they
-//! report back.
+//! What the registry (shard 0, which creates queues) sends to the shards of subscriptions and
+//! virtual-topic queues, and what they report back.
 
 use super::{Body, Join, QueueDefinition, QueuesMail};
 use packhorse_model::{BrokerId, QueueId, ShardId, SortedSet};

@@ -379,8 +379,8 @@ impl Index {
                 .add_sized(used.segment, used.bodies.into(), used.bytes);
         }
 
-        // The resolved sources of relocations may hold old places. The next block resolves them
-        // again.
+        // The cached entries that the next block relocates may hold outdated positions on disk, so
+        // they must be looked up again.
         self.pager.sources.clear();
     }
 }

@@ -65,7 +65,8 @@ impl ReclaimContext<'_> {
         // The preallocator prepares the next segment once the active one is half full.
         let has_next = active.is_half_full()
             || (self.preallocator.is_ready() && !self.compactor.wants_segment());
-        // The header and one block already fill half of the smallest segment.
+        // Require more than the header and one block, which alone fill half of the smallest
+        // segment.
         let is_used = active.offset > 2 * UNIT;
 
         if has_next && is_used && self.index.live_in(active.id) == 0 {

@@ -36,9 +36,9 @@ pub(super) struct Forwarder {
     pub(super) subscriber_set: SubscriberSet,
     role: Role,
     next_hop: Option<BrokerId>,
-    /// Whether the messages stay when the forwarder becomes an orphan. A lost route does not prove
-    /// that a durable subscription has ended, except within this node's cluster, where no bridge or
-    /// permission can hide one.
+    /// Whether the messages stay once the subscribers have left or become unreachable
+    /// (`Role::Orphan`). A lost route does not prove that a durable subscription has ended, except
+    /// within this node's cluster, where no bridge or permission can hide one.
     is_kept: bool,
     /// Since when the forwarder has been unused, in monotonic milliseconds.
     unused_ms: Option<u64>,

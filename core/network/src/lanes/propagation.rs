@@ -259,8 +259,9 @@ impl Propagation {
         outlets.send_topic(to, TopicFrame::Synced { relay });
     }
 
-    /// Sends the acknowledgements and answers whose wait is over. Then sends `Sync` for the
-    /// remaining ones, if `may_ask` says that the nodes have the current lists of subscriptions.
+    /// Sends the acknowledgements of subscriptions, and the answers to `Sync`, that no longer wait
+    /// for other nodes. Then sends `Sync` for the remaining ones, if `may_ask` says that the nodes
+    /// have the current lists of subscriptions.
     #[inline]
     pub(super) fn update(
         &mut self,

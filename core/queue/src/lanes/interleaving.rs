@@ -13,7 +13,7 @@ use packhorse_model::{BrokerId, Origin, Sequence, SortedMap};
 
 /// The fewest remote entries that the consumers of one selector ask for at a time.
 const MIN_EXTRA_DEMAND: u64 = 8;
-/// The most remote entries that the consumers of one selector ask for at a time.
+/// The most messages that the consumers of one selector request from other brokers at a time.
 const MAX_EXTRA_DEMAND: u64 = 128;
 /// Beyond this many selectors, all rotations are reset.
 const MAX_SELECTORS: usize = 4096;

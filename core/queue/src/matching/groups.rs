@@ -105,7 +105,8 @@ pub(super) struct Groups {
     needs_restart: bool,
     /// Groups with skipped messages.
     skipping: usize,
-    /// Orders claims, uses and arrivals.
+    /// A logical clock that orders the arrivals of messages, the uses of groups, and their
+    /// assignments to consumers.
     clock: u64,
 }
 

@@ -66,7 +66,8 @@ impl Broker<'_> {
     /// Asks the agent to carry out a declaration. The connection of `origin` gets one
     /// `Event::Declared`.
     pub fn declare(&mut self, origin: LinkRef, user: &Principal, request: Declaration) {
-        // The agent knows the members of hosts and the owners of queues by their addresses.
+        // Keep the connection on this shard, because the service for declarations identifies the
+        // users of virtual hosts and the owners of queues by references that include the shard.
         self.links.placement.pin(origin.connection);
 
         if let Declaration::Queue(name, QueueAction::Declare(..)) = &request

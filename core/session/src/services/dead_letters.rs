@@ -361,8 +361,8 @@ pub(super) fn has_overflow_route(
     !leads_to(broker, Host::of(queue), to, &letter, &has_expired_in)
 }
 
-/// Returns whether a letter's exchange leads it to any queue whose full name `is_wanted`, even one
-/// that would close a cycle.
+/// Returns whether a dead letter's exchange routes it to a queue whose full name satisfies
+/// `is_wanted`. Routes that form a cycle count too.
 fn leads_to(
     broker: &Broker<'_>,
     host: Host<'_>,

@@ -483,7 +483,8 @@ impl Declarations {
                 .set_timer(Service::Declarations, RETRY_TIMER, Some(due_ms));
         }
 
-        // A release deletes the queue in any case, so a collection must not replace it.
+        // `Release` deletes the queue even if it has consumers, so an automatic deletion
+        // (`Collect`) must not replace it.
         let is_release = |task: &Task| matches!(task.request.action, QueueAction::Release(_));
         if is_release(&task)
             || !self

@@ -116,7 +116,8 @@ impl LogFiles {
             written: end,
         });
         if is_damaged {
-            // The next file's first frame repairs the log and changes the nonce, both or neither.
+            // Begin a new file. Its first frame records the repair and the new nonce together, so a
+            // crash cannot keep only one of them.
             current = None;
             if let Some(identity) = &mut state.identity {
                 identity.replica.nonce = random()?;

@@ -12,7 +12,7 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause between polls while the holder's sessions are missing.
+/// The pause between polls while the lease's holder has no database sessions, and so may be dead.
 const ALERT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most that the time between two polls counts for. In a longer gap the holder may have been
 /// cut off as well.

@@ -113,7 +113,8 @@ impl Messages {
         Some(())
     }
 
-    /// Publishes until a message is not confirmed, whether or not the node is ready.
+    /// Publishes until a message is not confirmed, whether or not the node is ready. Returns `None`
+    /// after a failure, and `Some` when the run ends.
     pub(super) fn publish(&self, scene: &Scene, node: usize, random: &mut Random) -> Option<()> {
         let ports = &scene.ports[node];
         let mut channel = Channel::open(ports)?;

@@ -240,7 +240,7 @@ pub(super) fn add_transactors(
     for number in 0..draw.range(2, 4) {
         let work = work(&mut draw, host, setup, consumes);
         let transactions = draw.range(6, 40);
-        // A transaction takes about six steps.
+        // A transaction takes about six steps, so eight leave time for retries.
         let beat_us = work_us / transactions / 8;
         let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
 

@@ -472,10 +472,12 @@ impl Manager {
     /// Returns a logged branch that should be completed now, and the verb that completes it.
     fn next_decision(&self) -> Option<(u64, XaVerb)> {
         let postpones = self.left > 0 && self.in_doubt() <= self.postponed;
-        let (&tx, entry) = self
-            .log
-            .iter()
-            .find(|(_, entry)| !postpones || entry.commit.is_none())?;
+        let (&tx, entry) = if postpones {
+            // A branch without a decision is still rolled back at once.
+            self.log.iter().find(|(_, entry)| entry.commit.is_none())?
+        } else {
+            self.log.iter().next()?
+        };
 
         let verb = if entry.heuristic {
             XaVerb::Forget

@@ -76,8 +76,10 @@ impl Out {
     }
 
     fn with_resends(mut self, producer: [u8; 16], uses_duplicate_ids: bool) -> Out {
+        // Only a persistent message whose confirm is awaited can be checked for exactly one arrival.
         self.habits.volatile = 0;
         self.habits.settled = 0;
+
         let numbering = Numbering::new(producer);
         let shapes = BTreeMap::new();
         let resend = VecDeque::new();

@@ -168,11 +168,10 @@ impl Transactor {
         around: &mut Around<'_>,
     ) -> Result<(), Lost> {
         let done = leaving && self.state == State::Idle && self.unknown.is_empty();
-        if !self
+        let is_ready = self
             .work
-            .prepare_step(&self.controller, conn, done, around)?
-            || around.now_us < self.next_at
-        {
+            .prepare_step(&self.controller, conn, done, around)?;
+        if !is_ready || around.now_us < self.next_at {
             return Ok(());
         }
 

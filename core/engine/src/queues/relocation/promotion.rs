@@ -24,7 +24,8 @@ pub(super) enum Promotion {
     None,
     /// The store is reading a body that was spilled.
     Loading,
-    /// The entry moves as it is, and its target will find it damaged.
+    /// The body could not be read. The entry moves as it is, and the target queue will find it
+    /// damaged.
     Unreadable,
     Body(Bytes),
     Large {

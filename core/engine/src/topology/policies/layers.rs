@@ -91,7 +91,8 @@ impl Layers<'_> {
         }
         contributed.apply(&mut policy);
 
-        // A queue's own targets are plain names.
+        // A dead-letter or expiry address that is set on the queue itself is literal. Only
+        // inherited ones are templates.
         for setting in TARGETS {
             if self.own.get(setting).is_none() {
                 templates::expand(&mut policy, setting, self.address, default_expiry.as_ref());

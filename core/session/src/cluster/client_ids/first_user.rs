@@ -12,8 +12,8 @@ use packhorse_engine::queues::connection_id_of;
 use std::sync::Arc;
 
 impl Links {
-    /// On the registry, returns whether an earlier connection of another user has the connection id
-    /// in the alias of a new temporary destination.
+    /// Returns whether another user was first to use the OpenWire connection id in the name that
+    /// the client chose for `new`. Only the registry shard knows that.
     pub fn is_contested(&self, cx: &Context, new: &NewTemporary) -> bool {
         let Some(alias) = &new.alias else {
             return false;
