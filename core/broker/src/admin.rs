@@ -524,7 +524,8 @@ fn queue_missing(detail: String) -> Refusal {
     missing("queue-not-found", detail)
 }
 
-fn not_found(name: &str) -> Refusal {
+/// Refuses a command that names a queue which does not exist.
+pub fn not_found(name: &str) -> Refusal {
     queue_missing(format!("there is no queue \"{name}\""))
 }
 

@@ -22,6 +22,8 @@ mod node;
 mod replay;
 mod shard;
 
+#[doc(hidden)]
+pub use admin::not_found as queue_not_found;
 pub use node::Node;
 pub use packhorse_access::Verdict;
 pub use packhorse_catalog::log::{LogEvent, LogRequest};

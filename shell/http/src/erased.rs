@@ -20,7 +20,7 @@ pub(crate) struct AnyHandler<S>(
     Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>,
 );
 
-/// Every route passes its handler through this.
+/// Every handler that is given to a router passes through this.
 pub(crate) fn erase<T, S>(handler: impl Handler<T, S>) -> AnyHandler<S> {
     AnyHandler(Arc::new(move |request, state| {
         Box::pin(handler.clone().call(request, state))

@@ -1,6 +1,6 @@
 //! Extends requests to the other nodes of a cluster (`docs/operations/cluster-view.md`).
 //!
-//! Handlers know only their own node. This layer runs a request on several nodes and combines the
+//! Handlers know only their own node. This module runs a request on several nodes and combines the
 //! answers as JSON, so fields of a newer node pass through.
 
 mod answers;
@@ -12,6 +12,7 @@ mod downloads;
 mod explanations;
 mod holds;
 mod lists;
+mod missing;
 pub(crate) mod previews;
 mod reach;
 mod replays;
@@ -33,7 +34,7 @@ use crate::request::{Parameters, invalid_parameter};
 use crate::service::{Invocation, Output};
 use crate::transactions::forward;
 use answers::NodeAnswer;
-use axum::http::Uri;
+use axum::http::{Method, Uri};
 use calls::Call;
 use futures_util::future::BoxFuture;
 use packhorse_api::messages::Explanation;
@@ -64,6 +65,16 @@ async fn run_locally(invocation: Invocation) -> Output {
     invocation.run_handler().await
 }
 
+/// Runs this node's part of a request whose answers are combined, here or on another node.
+async fn run_for_merging(invocation: Invocation) -> Output {
+    if invocation.method != Method::POST {
+        return run_locally(invocation).await;
+    }
+
+    let uri = path_and_query(&invocation.uri);
+    missing::mark(run_locally(invocation).await, &uri)
+}
+
 /// Decides which nodes run an invocation.
 async fn extend(mut invocation: Invocation) -> Result<Output, Problem> {
     let route = invocation.route().path;
@@ -71,7 +82,7 @@ async fn extend(mut invocation: Invocation) -> Result<Output, Problem> {
     if invocation.is_forwarded() {
         return match reach {
             Some(Reach::Download) => Ok(streams::mark(run_locally(invocation).await)),
-            Some(_) => Ok(run_locally(invocation).await),
+            Some(_) => Ok(run_for_merging(invocation).await),
             None => Err(Problem::bad("not-forwardable", "ask that node directly")),
         };
     }
@@ -203,7 +214,7 @@ impl ClusterRequest {
     /// Returns a future that runs the handler of this node.
     fn run_here(&self, invocation: Invocation) -> BoxFuture<'_, NodeAnswer> {
         Box::pin(async move {
-            let output = run_locally(invocation).await;
+            let output = run_for_merging(invocation).await;
             NodeAnswer::of(&self.nodes.app.node.name, output).await
         })
     }
@@ -288,7 +299,7 @@ impl ClusterRequest {
             Reach::Change if self.route.ends_with("/restore") => {
                 restoration::run(self, local, call).await?
             }
-            Reach::Change => changes::combine(self, nodes.ask_all(local, call).await, call).await,
+            Reach::Change => changes::combine(nodes.ask_all(local, call).await, call),
             Reach::Anywhere | Reach::One | Reach::Download => {
                 let here = local.await;
                 // A message that has left this node may since have returned on another.

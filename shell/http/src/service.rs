@@ -4,11 +4,12 @@
 //! Every [`Invocation`] passes the same steps, in this order:
 //!
 //! 1. the time limit;
-//! 2. [`access::guard`]: the login, the route's access rule and the audit line;
+//! 2. [`access::guard`]: the body's limit, the login, the route's access rule and the audit line;
 //! 3. [`nodes`]: the fan-out to other nodes, and the names of those that miss a change;
 //! 4. the route's handler.
 //!
-//! Only this module can create an invocation, so no other code can skip a step.
+//! Only this module can create an invocation. The [`router`] also refuses foreign web pages, and its
+//! `run_authorized` alone skips these steps, for callers that were checked elsewhere.
 
 mod client;
 mod draft;

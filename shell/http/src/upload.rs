@@ -49,7 +49,12 @@ pub(crate) async fn read(
 pub(crate) async fn read_limited(body: Body, limit: usize) -> Result<Bytes, Problem> {
     axum::body::to_bytes(body, limit).await.map_err(|error| {
         let detail = format!("cannot read the body: {error}; the limit is {limit} bytes");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
+        let status = if error.into_inner().is::<http_body_util::LengthLimitError>() {
+            StatusCode::PAYLOAD_TOO_LARGE
+        } else {
+            StatusCode::BAD_REQUEST
+        };
+        Problem::new(status, "body-too-large", detail)
     })
 }
 

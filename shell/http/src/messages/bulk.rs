@@ -426,11 +426,10 @@ pub(super) fn is_deletable(message: &MessageReport) -> bool {
 
 /// Adds the remedy to the error of a retry, if the error is that `origin` does not exist.
 pub(super) fn advise_on_missing_origin(mut problem: Problem, origin: &str) -> Problem {
-    let missing = format!("no queue \"{origin}\"");
-    if problem.status == StatusCode::NOT_FOUND && problem.detail.contains(&missing) {
+    if problem == Problem::from(packhorse_broker::queue_not_found(origin)) {
         problem.detail = format!(
-            "there is {missing} to return to; create it, or name another with `packhorse queue \
-             retry --to`"
+            "there is no queue \"{origin}\" to return to; create it, or name another with \
+             `packhorse queue retry --to`"
         );
     }
     problem

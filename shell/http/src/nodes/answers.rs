@@ -1,6 +1,7 @@
 //! The answer of one node, and the sums over several. In a list of answers, this node's is the
 //! first.
 
+use super::missing::LACKS_QUEUE;
 use super::reach::Statistics;
 use crate::problem::Problem;
 use crate::service::{Content, Output};
@@ -44,35 +45,41 @@ pub(super) struct NodeAnswer {
     pub(super) status: u16,
     /// Always an object.
     pub(super) body: Value,
+    /// The field [`LACKS_QUEUE`], which is taken out of the body.
+    pub(super) lacks_queue: Option<bool>,
 }
 
 impl NodeAnswer {
-    pub(super) async fn of(node: &str, output: Output) -> NodeAnswer {
-        let json = output.content.into_json().await;
+    pub(super) fn new(node: &str, status: u16, body: Value) -> NodeAnswer {
+        let mut fields = match body {
+            Value::Object(fields) => fields,
+            _ => Map::new(),
+        };
+        let lacks_queue = fields.remove(LACKS_QUEUE).and_then(|flag| flag.as_bool());
+
         NodeAnswer {
             node: node.into(),
-            status: output.status.as_u16(),
-            body: if json.is_object() { json } else { json!({}) },
+            status,
+            body: fields.into(),
+            lacks_queue,
         }
+    }
+
+    pub(super) async fn of(node: &str, output: Output) -> NodeAnswer {
+        let body = output.content.into_json().await;
+        NodeAnswer::new(node, output.status.as_u16(), body)
     }
 
     pub(super) fn of_result(node: &str, result: Result<impl Serialize, Problem>) -> NodeAnswer {
         match result {
-            Ok(body) => NodeAnswer {
-                node: node.into(),
-                status: 200,
-                body: packhorse_api::to_json(&body),
-            },
+            Ok(body) => NodeAnswer::new(node, 200, packhorse_api::to_json(&body)),
             Err(problem) => NodeAnswer::refusal(node, problem),
         }
     }
 
     pub(super) fn refusal(node: &str, problem: Problem) -> NodeAnswer {
-        NodeAnswer {
-            node: node.into(),
-            status: problem.status.as_u16(),
-            body: packhorse_api::to_json(&problem.document()),
-        }
+        let status = problem.status.as_u16();
+        NodeAnswer::new(node, status, packhorse_api::to_json(&problem.document()))
     }
 
     pub(super) fn unavailable(node: &str, detail: String) -> NodeAnswer {
@@ -81,11 +88,7 @@ impl NodeAnswer {
 
     /// Returns a successful answer that stands for all nodes.
     pub(super) fn combined(body: Value) -> NodeAnswer {
-        NodeAnswer {
-            node: String::new(),
-            status: 200,
-            body,
-        }
+        NodeAnswer::new("", 200, body)
     }
 
     pub(super) fn is_ok(&self) -> bool {

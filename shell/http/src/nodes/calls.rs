@@ -216,7 +216,7 @@ async fn other_node_names(app: &App) -> Result<Vec<String>, Problem> {
 fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -> NodeAnswer {
     let why = match result {
         Ok(payload) => match decode(&payload) {
-            Some((status, body)) => return NodeAnswer { node, status, body },
+            Some((status, body)) => return NodeAnswer::new(&node, status, body),
             None => "sent a response that cannot be read",
         },
         Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",

@@ -2,16 +2,13 @@
 
 use super::answers::NodeAnswer;
 use super::calls::Call;
-use super::{ClusterRequest, names_sequence, parameter, segment, with_parameter};
+use super::{missing, names_sequence, parameter, with_parameter};
 use crate::json_size;
 use crate::problem::Problem;
-use crate::service::encode;
 use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
 use serde_json::{Value, json};
-
-const QUEUE_NOT_FOUND: &str = "queue-not-found";
 
 /// Returns the answer for a change that only this node was asked to make.
 pub(super) fn on_this_node(mut answer: NodeAnswer) -> NodeAnswer {
@@ -42,11 +39,7 @@ pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
 }
 
 /// Reports each node's result, and fails unless every node has done its part or is doing it.
-pub(super) async fn combine(
-    request: &ClusterRequest,
-    mut answers: Vec<NodeAnswer>,
-    call: &Call,
-) -> NodeAnswer {
+pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     if answers
         .iter()
         .all(|answer| !answer.is_ok() && answer.body == answers[0].body)
@@ -59,7 +52,7 @@ pub(super) async fn combine(
     let mut done = Vec::new();
     let mut messages = 0_u64;
     for answer in &answers {
-        let outcome = outcome(request, answer, call).await;
+        let outcome = outcome(answer, call);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
         if matches!(outcome, "unknown" | "failed") {
             entry["error"] = answer.error().into();
@@ -90,7 +83,7 @@ pub(super) async fn combine(
 }
 
 /// Returns the `outcome` in a node's entry.
-async fn outcome(request: &ClusterRequest, answer: &NodeAnswer, call: &Call) -> &'static str {
+fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
     if answer.is_unavailable() {
         return "unknown";
     }
@@ -99,7 +92,7 @@ async fn outcome(request: &ClusterRequest, answer: &NodeAnswer, call: &Call) -> 
     match answer.status {
         202 => "running",
         200 if state.is_none_or(|state| state == "done") => "ok",
-        404 if lacks_subject(request, answer, call).await => "absent",
+        404 if lacks_subject(answer, call) => "absent",
         _ => "failed",
     }
 }
@@ -140,32 +133,11 @@ fn incomplete(answers: &[NodeAnswer], done: &[&str], errors: &[String], messages
 }
 
 /// Returns whether a 404 means that the node has nothing to change.
-async fn lacks_subject(request: &ClusterRequest, answer: &NodeAnswer, call: &Call) -> bool {
-    if call.method == Method::DELETE {
-        return true;
-    }
-
-    match answer.code() {
-        "message-not-found" | "nothing-retained" | super::restoration::NOTHING => true,
-        // This code also stands for a missing destination, which leaves the messages behind.
-        QUEUE_NOT_FOUND => lacks_source(request, &answer.node).await,
-        _ => false,
-    }
-}
-
-/// Asks a node whether it lacks the queue in the request's path.
-async fn lacks_source(request: &ClusterRequest, node: &str) -> bool {
-    let (_, name) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
-    let mut uri = format!("/api/v1/queues/{}", encode(&name));
-
-    // Retained messages outlast their queue.
-    let takes_retained = ["/replay", "/restore", "/retained/erase"]
-        .iter()
-        .any(|action| request.route.ends_with(action));
-    if takes_retained {
-        uri += "/retained";
-    }
-
-    let answer = request.nodes.ask(node, &Call::get(&uri)).await;
-    answer.code() == QUEUE_NOT_FOUND
+fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
+    call.method == Method::DELETE
+        || matches!(
+            answer.code(),
+            "message-not-found" | "nothing-retained" | super::restoration::NOTHING
+        )
+        || missing::lacks_queue(answer, &call.uri)
 }

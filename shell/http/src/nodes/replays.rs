@@ -42,7 +42,7 @@ pub(super) async fn run(
 
     let mut answers = join_all(calls).await;
     if answers.len() > 1 {
-        return Ok(Some(changes::combine(request, answers, call).await));
+        return Ok(Some(changes::combine(answers, call)));
     }
     Ok(answers.pop().map(NodeAnswer::labeled))
 }

@@ -80,7 +80,7 @@ pub(super) async fn run(
         }
         has_begun |= answer.status != 404;
     }
-    Ok(changes::combine(request, answers, &call).await)
+    Ok(changes::combine(answers, &call))
 }
 
 /// Returns all pages of a node's removals from one queue, as one answer.

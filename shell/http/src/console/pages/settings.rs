@@ -31,7 +31,7 @@ struct Settings<'a> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
 
-    // The handler returns the configuration as plain JSON, so `Reply::body` cannot decode it.
+    // The handler returns the configuration as plain JSON, so it is decoded here.
     let reply = visit.call_for_json(routes::config()).await?;
     let Config { mut settings } = Config::from_json(&reply).map_err(unreadable)?;
 
