@@ -1,5 +1,6 @@
 //! Translates RabbitMQ's `definitions.json`.
 
+mod lines;
 mod metadata;
 pub mod permissions;
 mod policies;
@@ -8,13 +9,15 @@ pub mod single_host;
 mod users;
 mod values;
 
+pub use lines::SourceLines;
 pub use users::{NO_HTTP_TAG, is_management_tag, stored_tags};
 
 use crate::{Check, source};
+use lines::Place;
 use packhorse_model::{FullName, host_prefix};
 use policies::Policies;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const TRANSLATED: [&str; 9] = [
     "vhosts",
@@ -72,6 +75,15 @@ struct Translator<'a> {
     has_quorum_queues: bool,
     /// The hosts whose default queue type is quorum.
     quorum_hosts: BTreeSet<String>,
+
+    /// The item that is being translated.
+    place: Option<Place>,
+    /// The item of each table, by the table's first line in the translation.
+    tables: BTreeMap<usize, Option<Place>>,
+    /// The lines of the translation so far.
+    lines: usize,
+    /// The first item that could not be defined at all, with the reason.
+    first_refusal: Option<(Option<Place>, String)>,
 }
 
 fn text(value: &Value) -> &str {
@@ -80,6 +92,12 @@ fn text(value: &Value) -> &str {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Returns the items of one of the file's lists, each with its place.
+fn items<'v>(root: &'v Value, key: &'static str) -> impl Iterator<Item = (Place, &'v Value)> {
+    let indexed = list(&root[key]).iter().enumerate();
+    indexed.map(move |(index, item)| (Place { list: key, index }, item))
 }
 
 fn object(value: &Value) -> Map<String, Value> {
@@ -141,6 +159,39 @@ pub fn translate_onto(
     exported: &Value,
     check: Check<'_>,
 ) -> Result<Translation, String> {
+    let json = source::decode(file)?;
+    Ok(run(&json, vhost, exported, check)?.result)
+}
+
+/// As [`translate`], but does not leave out a queue, an exchange or another item that the broker
+/// would refuse. A kind of item without a counterpart, such as a shovel, is still only an omission.
+///
+/// # Errors
+/// As [`translate`], or the first such item with its line.
+pub fn translate_strictly(
+    file: &[u8],
+    check: Check<'_>,
+) -> Result<(Translation, SourceLines), String> {
+    let json = source::decode(file)?;
+    let translator = run(&json, None, &Value::Null, check)?;
+    let lines = SourceLines::new(&json, translator.tables);
+
+    let Some((place, why)) = translator.first_refusal else {
+        return Ok((translator.result, lines));
+    };
+    match place.and_then(|place| lines.of_item(place)) {
+        Some(line) => Err(format!("line {line}: {why}")),
+        None => Err(why),
+    }
+}
+
+/// Returns the translator after it has read the whole file.
+fn run<'a>(
+    json: &str,
+    vhost: Option<&str>,
+    exported: &Value,
+    check: Check<'a>,
+) -> Result<Translator<'a>, String> {
     let mut present = BTreeSet::new();
     for (kind, key) in [("queue", "queues"), ("exchange", "exchanges")] {
         for item in list(&exported[key]) {
@@ -148,8 +199,8 @@ pub fn translate_onto(
         }
     }
 
-    let mut root: Value = serde_json::from_str(&source::decode(file)?)
-        .map_err(|error| format!("invalid JSON: {error}"))?;
+    let mut root: Value =
+        serde_json::from_str(json).map_err(|error| format!("invalid JSON: {error}"))?;
     if let Some(key) = TRANSLATED
         .iter()
         .find(|key| !root[key].is_array() && !root[key].is_null())
@@ -172,6 +223,10 @@ pub fn translate_onto(
         present,
         has_quorum_queues: false,
         quorum_hosts: BTreeSet::new(),
+        place: None,
+        tables: BTreeMap::new(),
+        lines: 0,
+        first_refusal: None,
     };
     if single_host::is_unnamed(&root) {
         let why = "it names no virtual host, so it goes into \"/\"; choose another with --vhost";
@@ -180,15 +235,18 @@ pub fn translate_onto(
 
     translator.hosts(&root);
     let policies = Policies::read(&mut translator, &root);
-    for queue in list(&root["queues"]) {
+    for (place, queue) in items(&root, "queues") {
+        translator.place = Some(place);
         translator.queue(queue, &policies);
     }
-    for exchange in list(&root["exchanges"]) {
+    for (place, exchange) in items(&root, "exchanges") {
+        translator.place = Some(place);
         translator.exchange(exchange);
     }
 
     // Bindings refer to the queues and exchanges above.
-    for binding in list(&root["bindings"]) {
+    for (place, binding) in items(&root, "bindings") {
+        translator.place = Some(place);
         translator.binding(binding);
     }
     users::translate_all(&mut translator, &root);
@@ -196,7 +254,7 @@ pub fn translate_onto(
 
     translator.report_quorum_queues(&policies);
     translator.omit_untranslated(&root);
-    Ok(translator.result)
+    Ok(translator)
 }
 
 impl Translator<'_> {
@@ -241,6 +299,14 @@ impl Translator<'_> {
         self.result.omissions.push(format!("{what}: {why}"));
     }
 
+    /// Leaves out the whole current item, because the broker would refuse it.
+    fn refuse(&mut self, what: &str, why: &str) {
+        self.omit(what, why);
+        if self.first_refusal.is_none() {
+            self.first_refusal = Some((self.place, format!("{what}: {why}")));
+        }
+    }
+
     /// Renders the non-null `fields` as a TOML table `[[kind]]`. Fails if the broker would refuse
     /// it.
     fn checked_table(&self, kind: &str, fields: &Value) -> Result<String, String> {
@@ -264,7 +330,7 @@ impl Translator<'_> {
     fn leaves_host(&mut self, kind: &str, item: &Value) -> bool {
         let leaves = !FullName::parse(&full_name(item, "name")).is_in(&host_prefix(host(item)));
         if leaves {
-            self.omit(
+            self.refuse(
                 &describe(kind, item),
                 "its name begins like those of another virtual host",
             );
@@ -279,12 +345,14 @@ impl Translator<'_> {
         }
 
         match self.checked_table(kind, fields) {
-            Ok(table) if table.contains('\u{fffd}') => self.omit(what, "it must be UTF-8"),
+            Ok(table) if table.contains('\u{fffd}') => self.refuse(what, "it must be UTF-8"),
             Ok(table) => {
+                self.tables.insert(self.lines + 1, self.place);
+                self.lines += table.matches('\n').count();
                 self.result.definitions += &table;
                 self.defined.insert((kind, identity));
             }
-            Err(why) => self.omit(what, &why),
+            Err(why) => self.refuse(what, &why),
         }
     }
 
@@ -307,6 +375,9 @@ impl Translator<'_> {
             .map(|vhost| text(&vhost["name"]));
 
         for name in BTreeSet::from_iter(declared.chain(named)) {
+            let declaration = items(root, "vhosts").find(|(_, vhost)| vhost["name"] == name);
+            self.place = declaration.map(|(place, _)| place);
+
             let own = list(&root["vhosts"])
                 .iter()
                 .filter(|vhost| vhost["name"] == name)
@@ -460,6 +531,9 @@ impl Translator<'_> {
         let delayed = exchange["type"] == "x-delayed-message";
         let name = full_name(exchange, "name");
         let what = describe("exchange", exchange);
+        if !exchange["name"].is_string() {
+            return self.refuse(&what, "it must have a name");
+        }
         if text(&exchange["name"]).is_empty()
             || text(&exchange["name"]).starts_with("amq.")
             || self.leaves_host("exchange", exchange)
@@ -518,7 +592,7 @@ impl Translator<'_> {
                 kind == "exchange" && users::PREDEFINED.contains(&FullName::parse(name).local());
             let end = (kind, name.clone());
             if !is_predefined && !self.defined.contains(&end) && !self.present.contains(&end) {
-                return self.omit(&what, &format!("{kind} {name:?} {MISSING_END}"));
+                return self.refuse(&what, &format!("{kind} {name:?} {MISSING_END}"));
             }
         }
 

@@ -1,6 +1,6 @@
 //! What describes an installation: the descriptions and tags of its hosts, and its global parameters.
 
-use super::{Translator, list, text, users};
+use super::{Translator, items, list, text, users};
 use serde_json::{Value, json};
 
 /// Adds the description and the tags to the table of a host. The host is imported even if those
@@ -44,7 +44,8 @@ pub(super) fn add_to_host(translator: &mut Translator<'_>, root: &Value, fields:
 }
 
 pub(super) fn global_parameters(translator: &mut Translator<'_>, root: &Value) {
-    for parameter in list(&root["global_parameters"]) {
+    for (place, parameter) in items(root, "global_parameters") {
+        translator.place = Some(place);
         let name = text(&parameter["name"]);
         let what = format!("global parameter {name:?}");
         let fields = json!({ "name": name, "json": parameter["value"].to_string() });

@@ -1,7 +1,7 @@
 //! Translates policies and operator policies.
 
 use super::values::integer;
-use super::{Translator, describe, host, list, object, text};
+use super::{Place, Translator, describe, host, items, object, text};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -24,6 +24,7 @@ const NO_DELIVERY_LIMIT: i64 = -1;
 
 /// A policy as the file has it.
 struct Source<'v> {
+    place: Place,
     /// Has the name and the virtual host.
     item: &'v Value,
     /// Has the other fields.
@@ -151,10 +152,11 @@ impl<'v> Policies<'v> {
         let mut usable = Vec::new();
         let mut refused = Vec::new();
         for source in sources(root) {
+            translator.place = Some(source.place);
             match translator.checked_table("policy", &source.fields(&Map::new())) {
                 Ok(_) => usable.push(source),
                 Err(why) => {
-                    translator.omit(&source.describe(), &why);
+                    translator.refuse(&source.describe(), &why);
                     policies.note_omission(&source);
                     refused.push(source);
                 }
@@ -162,6 +164,7 @@ impl<'v> Policies<'v> {
         }
 
         for source in usable {
+            translator.place = Some(source.place);
             let what = source.describe();
             // Its limits could remove the messages of queues that RabbitMQ exempts from them.
             if let Some(higher) = refused.iter().find(|other| other.may_outrank(&source)) {
@@ -218,15 +221,16 @@ fn is_version_3(root: &Value) -> bool {
 
 /// Returns the policies of a file, followed by its operator policies.
 fn sources(root: &Value) -> impl Iterator<Item = Source<'_>> {
-    let ordinary = list(&root["policies"]).iter().map(|item| Source {
+    let ordinary = items(root, "policies").map(|(place, item)| Source {
+        place,
         item,
         body: item,
         is_operator: false,
     });
-    let of_operators = list(&root["parameters"])
-        .iter()
-        .filter(|item| item["component"] == "operator_policy")
-        .map(|item| Source {
+    let of_operators = items(root, "parameters")
+        .filter(|(_, item)| item["component"] == "operator_policy")
+        .map(|(place, item)| Source {
+            place,
             item,
             body: &item["value"],
             is_operator: true,

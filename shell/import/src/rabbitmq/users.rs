@@ -1,7 +1,7 @@
 //! Users with their tags, limits and permissions. What cannot be expressed grants less, never more.
 
 use super::permissions::{FIELDS, Grants, limited_exchanges, withhold};
-use super::{Translator, host, list, text};
+use super::{Translator, host, items, list, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,8 @@ pub const NO_HTTP_TAG: &str = "no-http";
 
 pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
     let mut names = BTreeSet::new();
-    for user in list(&root["users"]) {
+    for (place, user) in items(root, "users") {
+        translator.place = Some(place);
         names.insert(text(&user["name"]));
         translate(translator, root, user);
     }
