@@ -11,7 +11,7 @@ use crate::commands::parsers::unknown;
 use crate::commands::queue::{self, Queue};
 use crate::commands::receive::{self, Receive};
 use crate::commands::send::arguments::Send;
-use crate::commands::serve::{self, Serve};
+use crate::commands::serve::{self, Start};
 use crate::commands::tx::{self, Tx};
 use crate::commands::version::{VERSION, version};
 use crate::commands::{
@@ -37,7 +37,7 @@ pub(crate) struct Cli {
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// Run the broker
-    Serve(Serve),
+    Serve(Start),
     /// Show the broker's statistics and alarms
     #[command(arg = scope::node_flag())]
     Status(Online),

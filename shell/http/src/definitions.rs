@@ -2,11 +2,13 @@
 
 mod earlier_imports;
 mod export;
+mod file;
 mod import;
 mod limits;
 mod parse;
 mod sections;
 
+pub use file::{DefinitionsFile, ImportError};
 pub use parse::check_definitions;
 
 use crate::api::{App, Shared, StatusAnswer, ready};
@@ -190,6 +192,25 @@ pub(crate) async fn export_definitions(
     Ok((headers, tables.join("\n")).into_response())
 }
 
+/// Returns the changes that a document needs, and their summary. Fails if the broker would refuse
+/// any of them.
+async fn plan_import(
+    app: &App,
+    document: parse::Document,
+) -> Result<(Vec<import::Change>, Imported), Problem> {
+    let current = export::current(app).await?;
+    let (changes, mut summary) = import::plan(document.definitions, current, &app.node.access())?;
+    limits::check(app, &changes).await?;
+    summary.warnings.extend(document.warnings);
+
+    let mut changed = changes.iter().map(|change| &change.definition);
+    let is_unlimited = changed.any(Definition::retains_without_limit);
+    summary
+        .warnings
+        .extend(crate::impact::retention_warnings(app, is_unlimited));
+    Ok((changes, summary))
+}
+
 /// Import definitions
 ///
 /// Checks the whole document first. Creates what is missing, updates what differs, and deletes nothing.
@@ -218,25 +239,13 @@ pub(crate) async fn import_definitions(
     let parsed = blocking(move || parse::document(&bytes))
         .await
         .ok_or_else(Problem::unexpected_reply)?;
-    let parse::Document {
-        definitions,
-        warnings,
-    } = parsed.map_err(|problem| {
+    let document = parsed.map_err(|problem| {
         let detail = format!("{problem}; nothing was imported");
         Problem::bad("invalid-definitions", detail)
     })?;
 
     ready(&app)?;
-    let current = export::current(&app).await?;
-    let (changes, mut summary) = import::plan(definitions, current, &app.node.access())?;
-    limits::check(&app, &changes).await?;
-    summary.warnings.extend(warnings);
-
-    let mut changed = changes.iter().map(|change| &change.definition);
-    let is_unlimited = changed.any(Definition::retains_without_limit);
-    summary
-        .warnings
-        .extend(crate::impact::retention_warnings(&app, is_unlimited));
+    let (changes, mut summary) = plan_import(&app, document).await?;
 
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
         // The first user locks the anonymous caller out, who could then not poll for the result.

@@ -67,7 +67,7 @@ pub mod values;
 mod vhosts;
 
 pub use database::{LeaseHolder, NodeAnswers};
-pub use definitions::check_definitions;
+pub use definitions::{DefinitionsFile, ImportError, check_definitions};
 pub use directory::{BackupError, BackupStream, DataDirectory};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;

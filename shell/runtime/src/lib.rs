@@ -13,6 +13,7 @@ mod bridges;
 mod catalog_log;
 mod clock;
 mod config;
+mod definitions;
 mod delivering;
 mod descriptors;
 mod endpoint;

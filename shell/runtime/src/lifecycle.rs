@@ -1,8 +1,8 @@
 //! The steps from start-up to shutdown. Any of them may block; `serve` supervises them from another
 //! thread.
 //!
-//! Start-up: bind ports, serve HTTP, open the store, recover the shards, accept AMQP, announce
-//! readiness. Shutdown: withdraw readiness, stop the shards, stop HTTP, close the store.
+//! Start-up: bind ports, serve HTTP, open the store, recover the shards, import definitions, accept
+//! AMQP, announce readiness. Shutdown: withdraw readiness, stop the shards, stop HTTP, close the store.
 
 use crate::allocator::{RELEASE_INTERVAL, release_all_free_memory, release_free_memory};
 use crate::backend::{Backend, OpenContext, Opened, Services};
@@ -14,7 +14,7 @@ use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::replica::Membership;
 use crate::shards::{self, Event, Process};
-use crate::{catalog_log, descriptors, listeners, postgres, signals, tls, users};
+use crate::{catalog_log, definitions, descriptors, listeners, postgres, signals, tls, users};
 use packhorse_auth::Accounts;
 use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
@@ -238,6 +238,10 @@ impl Running {
 
         if process.network.is_clustered() {
             await_verification(&process.registry, &events, messages > 0)?;
+        }
+
+        if let Some(file) = &config.definitions {
+            definitions::import(file, &process, &events)?;
         }
 
         // Accept clients. An adopter drops its listeners instead.

@@ -198,6 +198,34 @@ impl Effective {
         self.put(setting, read(setting, text, &origin)?, origin)
     }
 
+    /// Checks the precondition of a `flag` that only a single broker with a journal supports.
+    ///
+    /// # Errors
+    /// The settings name a database, a cluster or a replica set.
+    pub fn check_single_broker(&self, flag: &str) -> Result<(), Mistake> {
+        for (name, shorthand) in [
+            ("store.url", "--store"),
+            ("store.url_file", "--store"),
+            ("cluster.name", "--cluster"),
+            ("cluster.join", "--join"),
+            ("replication.members", "--replicas"),
+        ] {
+            let (value, origin) = self.get(name);
+            let is_set = match value {
+                Value::Secret(secret) => !secret.0.is_empty(),
+                Value::List(items) => !items.is_empty(),
+                _ => self.optional_text(name).is_some(),
+            };
+            if is_set {
+                return Err(Mistake(format!(
+                    "{origin}: {flag} must not be combined with {shorthand} or {name}, because it \
+                     needs a single broker with a data directory"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Drops the file's bridges, which belong to another node, and keeps a reload from bringing
     /// them back.
     pub(crate) fn detach_from_file(&mut self) {

@@ -1,9 +1,21 @@
 //! `packhorse serve`, and how its flags become settings.
 
-use crate::{CommandResult, End};
+use crate::{CommandResult, End, input};
 use clap::Args;
+use packhorse_http::DefinitionsFile;
 use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The flags of `serve`: the settings, and those that only the command line can give.
+#[derive(Args)]
+pub(crate) struct Start {
+    /// Import this TOML file or RabbitMQ's definitions.json before serving; a bad line stops the start
+    #[arg(long, value_name = "FILE")]
+    definitions: Option<PathBuf>,
+    #[command(flatten)]
+    settings: Serve,
+}
 
 /// Flags of the broker; each is a setting, see `packhorse config show`.
 #[derive(Args, Default)]
@@ -94,14 +106,34 @@ pub(crate) struct Serve {
     pub(crate) set: Vec<String>,
 }
 
-pub(crate) fn serve(args: &Serve) -> CommandResult {
+pub(crate) fn serve(args: &Start) -> CommandResult {
     #[cfg(feature = "planted")]
     crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
 
-    let config = ServeConfig::new(effective(args)?)?;
+    let settings = effective(&args.settings)?;
+
+    let mut definitions = None;
+    if let Some(file) = &args.definitions {
+        settings.check_single_broker("--definitions")?;
+        definitions = Some(Arc::new(read_definitions(file)?));
+    }
+
+    let mut config = ServeConfig::new(settings)?;
+    config.definitions = definitions;
     let exit = packhorse_runtime::serve(config);
     Err(End::Code(exit.code()))
+}
+
+/// Reads and checks the file. Like any mistake in the configuration, a bad one ends the start
+/// before it has created anything.
+fn read_definitions(file: &Path) -> Result<DefinitionsFile, End> {
+    let text = match input::read_text(file, input::Limit::DEFINITIONS) {
+        Err(End::Refused(why)) => return Err(Mistake(why).into()),
+        result => result?,
+    };
+    let name = file.display().to_string();
+    Ok(DefinitionsFile::parse(name, text).map_err(Mistake)?)
 }
 
 pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {

@@ -18,6 +18,9 @@ use packhorse_broker::{
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
+/// The code of the problem that the first users include no administrator.
+pub(super) const NO_ADMINISTRATOR: &str = "no-administrator";
+
 const INCOMPLETE: &str = "the import is incomplete, so bindings and policies may be missing; \
                           importing again is safe, and must succeed before clients use the new \
                           queues and exchanges";
@@ -182,7 +185,7 @@ fn check_has_admin(wanted: &[(usize, Definition)]) -> Result<(), Problem> {
         let detail = "the users would make a login necessary, and none is an administrator with a \
                       password; first run `packhorse user add NAME --role admin`, and import as \
                       that user; nothing was imported";
-        return Err(Problem::conflict("no-administrator", detail));
+        return Err(Problem::conflict(NO_ADMINISTRATOR, detail));
     }
     Ok(())
 }

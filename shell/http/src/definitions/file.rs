@@ -1,0 +1,167 @@
+//! The file of `serve --definitions`, which is imported before the broker serves anyone.
+
+use super::{import, parse, plan_import};
+use crate::access::Caller;
+use crate::api::App;
+use crate::messages::QueueHandle;
+use crate::operations::Progress;
+use crate::problem::Problem;
+use crate::{Gateway, Node, Phase, check_definitions};
+use axum::http::{Method, Uri};
+use packhorse_access::{Channel, Principal};
+use packhorse_api::definitions::Imported;
+use packhorse_api::operations::OperationKind;
+use packhorse_auth::{Accounts, Checker};
+use packhorse_import::rabbitmq::{self, SourceLines};
+use std::fmt;
+use std::sync::Arc;
+
+/// A file of definitions without a mistake that shows before it is compared with a broker.
+pub struct DefinitionsFile {
+    name: String,
+    toml: String,
+    /// `None` unless the file is RabbitMQ's.
+    source_lines: Option<SourceLines>,
+    /// What the translation from RabbitMQ has left out or changed.
+    omissions: Vec<String>,
+}
+
+/// Why a [`DefinitionsFile`] was not imported, or only in part. The text names the file.
+#[derive(Debug)]
+pub enum ImportError {
+    /// The file conflicts with the broker's definitions or limits.
+    Refused(String),
+    /// The broker or the system has failed.
+    Failed(String),
+}
+
+/// Omits the content, which may have passwords.
+impl fmt::Debug for DefinitionsFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DefinitionsFile").field(&self.name).finish()
+    }
+}
+
+impl DefinitionsFile {
+    /// Checks `text`, which is TOML or RabbitMQ's JSON. `name` stands for the file in messages.
+    ///
+    /// # Errors
+    /// The first mistake, with the name and the line.
+    pub fn parse(name: String, text: String) -> Result<DefinitionsFile, String> {
+        let mut file = DefinitionsFile {
+            name,
+            toml: text,
+            source_lines: None,
+            omissions: Vec::new(),
+        };
+
+        if rabbitmq::is_json(file.toml.as_bytes()) {
+            let (translation, source_lines) =
+                rabbitmq::translate_strictly(file.toml.as_bytes(), &check_definitions)
+                    .map_err(|why| file.locate(&why))?;
+            file.toml = translation.definitions;
+            file.omissions = translation.omissions;
+            file.source_lines = Some(source_lines);
+        }
+
+        file.document()?;
+        Ok(file)
+    }
+
+    /// Returns the name that stands for the file in messages.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Imports the file into a broker whose shards are running, and blocks until the changes are
+    /// durable. The warnings of the result name the file.
+    pub fn import(
+        &self,
+        gateway: Arc<Gateway>,
+        accounts: Arc<Accounts>,
+        checker: Checker,
+    ) -> Result<Imported, ImportError> {
+        // The node of the process is still recovering, so that HTTP clients are refused. The import
+        // has a node of its own, which lets its commands pass.
+        let node = Arc::new(Node::new(String::new(), serde_json::Value::Null));
+        node.set_users(accounts, checker);
+        node.enter(Phase::Ready);
+        let app = Arc::new(App { gateway, node });
+
+        let document = self.document().map_err(ImportError::Refused)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .map_err(|error| ImportError::Failed(self.locate(&error.to_string())))?;
+        let mut summary = runtime
+            .block_on(import_as_system(app, document))
+            .map_err(|problem| self.explain(&problem))?;
+
+        let warnings = self.omissions.iter().chain(&summary.warnings);
+        summary.warnings = warnings.map(|warning| self.locate(warning)).collect();
+        Ok(summary)
+    }
+
+    fn document(&self) -> Result<parse::Document, String> {
+        parse::document(self.toml.as_bytes()).map_err(|why| self.locate(&why))
+    }
+
+    fn explain(&self, problem: &Problem) -> ImportError {
+        // The usual advice is to import as another user, which a start cannot do.
+        if problem.code == import::NO_ADMINISTRATOR {
+            let why = "the users would make a login necessary, and none is an administrator with a \
+                       password; add one to the file, or set auth.admin_password";
+            return ImportError::Refused(self.locate(why));
+        }
+
+        let text = self.locate(&problem.detail);
+        if problem.status.is_server_error() {
+            ImportError::Failed(text)
+        } else {
+            ImportError::Refused(text)
+        }
+    }
+
+    /// Adds the file's name to a message, and replaces a line of the translation with the file's.
+    fn locate(&self, message: &str) -> String {
+        let name = &self.name;
+        let (Some(source_lines), Some((line, rest))) = (&self.source_lines, split_line(message))
+        else {
+            return format!("{name}: {message}");
+        };
+
+        match source_lines.of_translated(line) {
+            Some(line) => format!("{name}: line {line}: {rest}"),
+            None => format!("{name}: {rest}"),
+        }
+    }
+}
+
+/// Splits a message of the form `line 3: text`.
+fn split_line(message: &str) -> Option<(usize, &str)> {
+    let (line, rest) = message.strip_prefix("line ")?.split_once(": ")?;
+    Some((line.parse().ok()?, rest))
+}
+
+async fn import_as_system(app: Arc<App>, document: parse::Document) -> Result<Imported, Problem> {
+    let (changes, summary) = plan_import(&app, document).await?;
+    if changes.is_empty() {
+        return Ok(summary);
+    }
+
+    // The caller writes the same audit line as an import over HTTP.
+    let caller = Caller::new(
+        Principal::System,
+        app.node.accounts(),
+        &Channel::default(),
+        &Method::POST,
+        &Uri::from_static("/api/v1/definitions"),
+    );
+    caller.record_change(format!("{:.1000}", format!("{summary:?}")));
+
+    let no_queue = QueueHandle::new(Arc::clone(&app), &caller, String::new());
+    let total = changes.len() as u64;
+    let progress = Progress::begin(&no_queue, OperationKind::Definitions, None, total)?;
+    import::apply(&app, caller, changes, &progress).await?;
+    Ok(summary)
+}

@@ -1,0 +1,287 @@
+//! `serve --definitions`.
+
+use crate::common::{Broker, get, refused, serve};
+use packhorse_test_support::{
+    BrokerProcess, HANG_TIMEOUT, Log, ReservedPort, Signal, read_log, until,
+};
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
+const TOML: &str = r#"[[queue]]
+name = "billing"
+max_messages = 7
+
+[[exchange]]
+name = "orders"
+type = "topic"
+
+[[binding]]
+source = "orders"
+destination = "billing"
+key = "order.*"
+"#;
+
+const JSON: &str = r#"{
+  "rabbit_version": "4.2.0",
+  "users": [{"name": "guest", "password": "guest", "tags": ["administrator"]}],
+  "queues": [
+    {"name": "audit", "vhost": "shop", "durable": true},
+    {"name": "billing", "vhost": "/", "durable": true, "arguments": {"x-max-length": 7}}
+  ],
+  "exchanges": [
+    {"name": "orders", "vhost": "/", "type": "topic", "durable": true}
+  ],
+  "bindings": [
+    {"source": "orders", "vhost": "/", "destination": "billing", "routing_key": "order.*"}
+  ],
+  "policies": [
+    {"name": "ttl", "vhost": "shop", "pattern": "^audit$", "definition": {"message-ttl": 60000}}
+  ]
+}
+"#;
+
+fn command(dir: &Path, content: impl AsRef<[u8]>, flags: &[&str]) -> Command {
+    fs::write(dir.join("file"), content).unwrap();
+    let mut command = serve(dir, flags);
+    command
+        .args(["--definitions", "file", "--ready-file", "ready.json"])
+        .current_dir(dir);
+    command
+}
+
+fn start(dir: &Path, content: impl AsRef<[u8]>) -> Broker {
+    let log = Log::File(dir.join("log"));
+    Broker::spawn_logging(
+        &mut command(dir, content, &[]),
+        &dir.join("ready.json"),
+        log,
+    )
+}
+
+/// Stops the broker, and returns the log of this run.
+fn stop(dir: &Path, broker: Broker) -> String {
+    broker.signal(Signal::TERM);
+    assert_eq!(broker.wait(), Some(0));
+
+    let log = read_log(&dir.join("log"));
+    fs::remove_file(dir.join("log")).unwrap();
+    log
+}
+
+#[track_caller]
+fn assert_refused(command: Command, expected: &str) {
+    let (code, log) = refused(command);
+    assert_eq!(code, Some(64), "{log}");
+    assert!(log.lines().last().unwrap().contains(expected), "{log}");
+}
+
+#[test]
+fn both_formats_are_imported_and_a_repeat_changes_nothing() {
+    for content in [TOML, JSON] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let broker = start(dir, content);
+        broker.done_line("send /exchanges/orders/order.created saddle");
+        broker.done_line("queue create other");
+        let exported = broker.done_line("definitions export");
+        let log = stop(dir, broker);
+        assert!(!log.contains("imported: 0 created"), "{log}");
+        assert_eq!(
+            log.contains("file: user \"guest\": "),
+            content == JSON,
+            "{log}"
+        );
+
+        let broker = start(dir, content);
+        assert_eq!(broker.done_line("definitions export"), exported);
+        assert_eq!(broker.queue("billing")["depth"], 1);
+        let log = stop(dir, broker);
+        assert!(
+            log.contains("file is imported: 0 created, 0 updated"),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn a_start_restores_a_setting_and_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let broker = start(dir, TOML);
+    broker.done_line("queue update billing --max-messages 9");
+    stop(dir, broker);
+
+    let broker = start(dir, TOML);
+    assert!(
+        broker
+            .done_line("definitions export")
+            .contains("max_messages = 7")
+    );
+    let log = stop(dir, broker);
+    assert!(
+        log.contains("queue \"billing\": max_messages changed from 9 to 7"),
+        "{log}"
+    );
+}
+
+#[test]
+fn an_empty_file_causes_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), "");
+    let log = stop(dir.path(), broker);
+    assert!(log.contains("WARN file has no definitions"), "{log}");
+}
+
+/// The import takes many flushes, and creates the user last.
+#[test]
+fn no_client_is_served_before_the_import_has_ended() {
+    let mut content = String::from_iter((0..2000).map(|n| format!("[[queue]]\nname = 'q{n}'\n")));
+    content += "[[user]]\nname = 'ann'\nrole = 'admin'\npassword = 'correct horse'\n";
+
+    for probe in ["amqp", "readyz", "api"] {
+        let dir = tempfile::tempdir().unwrap();
+        let ports = [ReservedPort::any(), ReservedPort::any()];
+        let [amqp, http] = ports.each_ref().map(|port| port.address().to_string());
+        let url = format!("http://{http}");
+        let mut command = command(dir.path(), &content, &["--listen", &amqp, "--http", &http]);
+        let mut broker = BrokerProcess::spawn(&mut command, Log::Discard).unwrap();
+
+        until("HTTP listens", || TcpStream::connect(&http).is_ok());
+        until(probe, || match probe {
+            "amqp" => TcpStream::connect(&amqp).is_ok(),
+            "readyz" => get(&url, "/readyz")["status"] == "ready",
+            _ => get(&url, "/api/v1/queues/q0")["code"] != "recovering",
+        });
+        assert_eq!(get(&url, "/api/v1/queues/q0")["status"], 401, "{probe}");
+        broker.wait_ready(HANG_TIMEOUT).unwrap();
+    }
+}
+
+#[test]
+fn a_file_from_windows_means_the_same() {
+    for content in [TOML, JSON] {
+        let marked = format!("\u{feff}{}", content.replace('\n', "\r\n"));
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+
+        let [plain, marked, utf16] = [content.as_bytes(), marked.as_bytes(), &utf16].map(|bytes| {
+            let dir = tempfile::tempdir().unwrap();
+            let broker = start(dir.path(), bytes);
+            broker.done_line("definitions export")
+        });
+        assert!(plain.contains("order.*"), "{plain}");
+        assert_eq!([&marked, &utf16], [&plain, &plain]);
+    }
+}
+
+#[test]
+fn a_bad_line_stops_the_start_before_anything_is_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for (content, good, bad, expected) in [
+        (TOML, "= 7", "=", "file: line 3: "),
+        (
+            TOML,
+            "max_messages",
+            "max_mesages",
+            "file: line 3: unknown setting",
+        ),
+        (
+            TOML,
+            "[[binding]]",
+            "[[bind]]",
+            "file: line 9: unknown table",
+        ),
+        (JSON, "true},", "true}", "at line 6 column"),
+        (JSON, ": 7", ": \"many\"", "file: line 6: queue \"billing\""),
+        (
+            JSON,
+            "\"topic\"",
+            "\"tropic\"",
+            "file: line 9: exchange \"orders\"",
+        ),
+        (
+            JSON,
+            "\"name\": \"orders\"",
+            "\"nam\": \"orders\"",
+            "file: line 9: exchange",
+        ),
+        (
+            JSON,
+            "\"billing\", \"routing",
+            "\"biling\", \"routing",
+            "file: line 12: binding",
+        ),
+        (JSON, "^audit$", "(", "file: line 15: policy \"ttl\""),
+    ] {
+        for newline in ["\n", "\r\n"] {
+            let spoiled = content.replace(good, bad).replace('\n', newline);
+            assert_refused(command(dir, spoiled, &[]), expected);
+        }
+    }
+
+    assert_refused(command(dir, b"\n\xff", &[]), "file: line 2: must be UTF-8");
+    let missing = dir.join("missing");
+    assert_refused(
+        serve(dir, &["--definitions", missing.to_str().unwrap()]),
+        "cannot read",
+    );
+    assert!(!dir.join("data").exists());
+}
+
+#[test]
+fn a_conflict_with_the_broker_names_its_line_and_changes_nothing() {
+    for (content, line) in [(TOML, 5), (JSON, 9)] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let broker = start(dir, "[[exchange]]\nname = 'orders'\ntype = 'fanout'");
+        let before = broker.done_line("definitions export");
+        stop(dir, broker);
+
+        let expected = format!("file: line {line}: exchange \"orders\" exists with other");
+        assert_refused(command(dir, content, &[]), &expected);
+        assert!(!dir.join("ready.json").exists());
+        assert_eq!(
+            Broker::start(dir, &[]).done_line("definitions export"),
+            before
+        );
+    }
+}
+
+#[test]
+fn the_first_users_need_an_administrator() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let content = "[[user]]\nname = 'app'\npassword = 'correct horse'";
+    assert_refused(command(dir, content, &[]), "or set auth.admin_password");
+
+    let mut command = command(
+        dir,
+        content,
+        &["--set", "auth.admin_password=battery staple"],
+    );
+    let broker = Broker::spawn(&mut command, &dir.join("ready.json"));
+    let mut list = broker.command(&["user", "list"]);
+    list.env("PACKHORSE_USER", "admin")
+        .env("PACKHORSE_PASSWORD", "battery staple");
+    let users = crate::common::succeed(&mut list);
+    assert!(
+        users.lines().any(|line| line.starts_with("app ")),
+        "{users}"
+    );
+}
+
+#[test]
+fn only_a_single_broker_with_a_data_directory_takes_the_flag() {
+    let dir = tempfile::tempdir().unwrap();
+    for [flag, value] in [
+        ["--store", "postgres://127.0.0.1:1/db"],
+        ["--cluster", "shop"],
+        ["--join", "127.0.0.1:1"],
+        ["--replicas", "a=127.0.0.1:1"],
+    ] {
+        let expected = format!("--definitions must not be combined with {flag} ");
+        assert_refused(command(dir.path(), TOML, &[flag, value]), &expected);
+    }
+}
