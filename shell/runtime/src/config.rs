@@ -72,6 +72,7 @@ impl ServeConfig {
     /// Validates the settings. An error names the setting, the rule and the value.
     pub fn new(effective: Effective) -> Result<ServeConfig, Mistake> {
         check_ranges(&effective)?;
+        crate::temporary::check_settings(&effective)?;
         addresses::target(effective.text("queues.expiry"))
             .map_err(|why| invalid(&effective, "queues.expiry", why))?;
         let broker = broker(&effective);

@@ -95,7 +95,9 @@ impl Backend for JournalBackend {
         let log = Arc::new(catalog_log::raft(Some(log_dir), &context.services));
         self.catalog_log = Some(Arc::clone(&log));
 
-        warn_about_medium(&config.data, "journal");
+        if !config.effective.is_temporary {
+            warn_about_medium(&config.data, "journal");
+        }
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
             catalog_log: Some(Box::new(move |request| log.request(request))),

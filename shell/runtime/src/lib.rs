@@ -43,6 +43,7 @@ mod serve;
 mod settings;
 mod shards;
 mod signals;
+mod temporary;
 mod tls;
 mod users;
 mod users_file;

@@ -127,6 +127,8 @@ pub struct Effective {
     warnings: Vec<String>,
     /// The configuration file, unless it is a pipe, which can be read only once.
     pub(crate) source: Option<PathBuf>,
+    /// Only [`Effective::make_temporary`] sets this, together with `data.dir`.
+    pub(crate) is_temporary: bool,
 }
 
 impl Effective {
@@ -178,6 +180,7 @@ impl Effective {
             ..Flags::default()
         };
         let mut new = Effective::gather(&flags, [])?;
+        new.is_temporary = self.is_temporary;
 
         let overrides = self
             .values
@@ -196,6 +199,17 @@ impl Effective {
         let origin = Origin::Flag("of the previous process".into());
         let setting = known(name, &origin)?;
         self.put(setting, read(setting, text, &origin)?, origin)
+    }
+
+    /// Sets a value that `flag` implies.
+    pub(crate) fn set_by_flag(
+        &mut self,
+        name: &str,
+        value: Value,
+        flag: &str,
+    ) -> Result<(), Mistake> {
+        let origin = Origin::Flag(flag.into());
+        self.put(known(name, &origin)?, value, origin)
     }
 
     /// Checks the precondition of a `flag` that only a single broker with a journal supports.
@@ -355,6 +369,7 @@ impl Effective {
             addresses: Vec::new(),
             warnings: Vec::new(),
             source: None,
+            is_temporary: false,
         }
     }
 

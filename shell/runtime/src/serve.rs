@@ -11,6 +11,7 @@ use crate::journal::JournalBackend;
 use crate::lifecycle::Running;
 use crate::reload::Reloader;
 use crate::shards::{Event, PROGRESS_INTERVAL};
+use crate::temporary::TemporaryDirectory;
 use crate::{descriptors, logging, panics, postgres, ready, replica, signals};
 use packhorse_http::{Node, Phase};
 use sd_notify::NotifyState;
@@ -94,6 +95,15 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
         on_signal.send(Notice::Signal(name)).is_ok()
     })?;
 
+    // From here on a signal ends this function instead of the process, and so drops the directory.
+    let mut temporary = None;
+    if config.effective.is_temporary {
+        match TemporaryDirectory::create(&config.data) {
+            Ok(directory) => temporary = Some(directory),
+            Err(reason) => return Ok(reason),
+        }
+    }
+
     let timeout = config.shutdown_timeout();
     let sender = lifecycle.clone();
     let node = Arc::new(Node::new(
@@ -122,6 +132,7 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
     let reason = supervise(&supervised, &notices, &lifecycle, timeout);
     let _ = lifecycle.send(Event::Exit(reason.clone()));
     let _ = cleanup.recv_timeout(CLEANUP_TIMEOUT);
+    drop(temporary);
     Ok(reason)
 }
 

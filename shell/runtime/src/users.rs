@@ -35,6 +35,10 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// A shorter cluster secret causes a warning.
 const MIN_SECRET_BYTES: usize = 16;
 
+const NEEDS_USER: &str = "listening beyond loopback needs a configured user";
+const SET_PASSWORD: &str =
+    "set PACKHORSE_AUTH__ADMIN_PASSWORD or PACKHORSE_AUTH__ADMIN_PASSWORD_FILE";
+
 /// Returns the users file, unless the users are in a database or a replica set.
 fn file(settings: &Effective) -> Option<UsersFile> {
     if postgres::is_configured(settings) || replica::is_configured(settings) {
@@ -114,6 +118,9 @@ pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
             .is_ok_and(|password| password.is_empty())
     };
     if has_no_users && lacks_admin_password() {
+        if settings.is_temporary {
+            return Err(format!("{NEEDS_USER}; {SET_PASSWORD}"));
+        }
         return Err(needs_user(&format!(
             "--data {}",
             shell_word(settings.text("data.dir"))
@@ -137,10 +144,7 @@ pub(crate) fn check_exposure(
 }
 
 fn needs_user(place: &str) -> String {
-    format!(
-        "listening beyond loopback needs a configured user; run `packhorse user add admin --role admin {place}`, or \
-         set PACKHORSE_AUTH__ADMIN_PASSWORD or PACKHORSE_AUTH__ADMIN_PASSWORD_FILE"
-    )
+    format!("{NEEDS_USER}; run `packhorse user add admin --role admin {place}`, or {SET_PASSWORD}")
 }
 
 /// Checks that the users, or else the password of the first administrator, can be read.

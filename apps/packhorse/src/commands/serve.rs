@@ -7,9 +7,12 @@ use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The flags of `serve`: the settings, and those that only the command line can give.
+/// The flags of `serve`: the settings, and two that only the command line can give.
 #[derive(Args)]
 pub(crate) struct Start {
+    /// For tests: keep the data in a new directory below TMPDIR, and remove it when the broker stops
+    #[arg(long)]
+    temporary: bool,
     /// Import this TOML file or RabbitMQ's definitions.json before serving; a bad line stops the start
     #[arg(long, value_name = "FILE")]
     definitions: Option<PathBuf>,
@@ -111,7 +114,10 @@ pub(crate) fn serve(args: &Start) -> CommandResult {
     crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
 
-    let settings = effective(&args.settings)?;
+    let mut settings = effective(&args.settings)?;
+    if args.temporary {
+        settings.make_temporary()?;
+    }
 
     let mut definitions = None;
     if let Some(file) = &args.definitions {

@@ -48,6 +48,7 @@ mod slow_cluster;
 mod start;
 mod status;
 mod streams;
+mod temporary;
 mod three_nodes;
 mod tls;
 mod upgrade;
