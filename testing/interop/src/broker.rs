@@ -212,6 +212,14 @@ impl Broker {
         }
     }
 
+    /// Returns the broker's program, unless somebody else has started it.
+    pub(crate) fn binary(&self) -> Option<&PathBuf> {
+        match &self.source {
+            Source::Binary(binary) | Source::Cluster(binary, _) => Some(binary),
+            Source::Running { .. } => None,
+        }
+    }
+
     /// Runs an operator's command on the command line.
     pub(crate) fn operate(&self, arguments: &[&str]) -> Result<(), String> {
         let (Source::Binary(binary) | Source::Cluster(binary, _), Some(http)) =

@@ -70,6 +70,39 @@ pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recip
     }
 }
 
+pub(crate) fn fixtures_folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/fixtures")
+}
+
+/// Prepares the test of [`fixtures_folder`] for a prepared client, whose downloads it shares.
+pub(crate) fn fixture(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recipe, String> {
+    let (mut recipe, arguments) = match kind {
+        Kind::Proton => (client.clone(), "-m pytest -q -p no:cacheprovider"),
+        Kind::Rhea => (client.clone(), "--test --test-reporter=tap orders.test.js"),
+        Kind::QpidJms => return junit_fixture(&cache.join(kind.folder())),
+        Kind::GoAmqp | Kind::Fe2o3 => {
+            return Err(format!("there is no fixture for {}", kind.name()));
+        }
+    };
+
+    recipe.arguments = arguments.split(' ').map(String::from).collect();
+    Ok(recipe)
+}
+
+fn junit_fixture(downloads: &Path) -> Result<Recipe, String> {
+    let mut recipe = java(
+        &fixtures_folder(),
+        &["src/test/java/example"],
+        "org.junit.platform.console.ConsoleLauncher",
+        &downloads.join("fixtures"),
+        downloads,
+    )?;
+
+    let arguments = ["execute", "--select-class=example.OrdersTest"];
+    recipe.arguments.extend(arguments.map(String::from));
+    Ok(recipe)
+}
+
 /// Prepares the programs that use the ActiveMQ client. They share the downloads of Qpid JMS.
 pub(crate) fn openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
     require_tools(Kind::QpidJms)?;

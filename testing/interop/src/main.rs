@@ -267,12 +267,15 @@ fn describe(kind: Kind, missing: Missing) -> String {
 
 fn install_all(kinds: &[Kind], cache: &Path, sources: &Path) -> Result<(), String> {
     std::thread::scope(|scope| {
-        let install = |kind| match (
-            prepared(kind, cache, sources)?,
-            table::not_applicable(kind, "guide"),
-        ) {
-            (client, None) => install::example(kind, &client, cache),
-            (client, Some(_)) => Ok(client),
+        let install = |kind| -> Result<(), String> {
+            let client = prepared(kind, cache, sources)?;
+            if table::not_applicable(kind, "guide").is_none() {
+                install::example(kind, &client, cache)?;
+            }
+            if table::not_applicable(kind, "fixture").is_none() {
+                install::fixture(kind, &client, cache)?;
+            }
+            Ok(())
         };
 
         let threads: Vec<_> = kinds
@@ -281,7 +284,7 @@ fn install_all(kinds: &[Kind], cache: &Path, sources: &Path) -> Result<(), Strin
             .collect();
         threads
             .into_iter()
-            .try_for_each(|thread| thread.join().expect("installing does not panic").map(drop))
+            .try_for_each(|thread| thread.join().expect("installing does not panic"))
     })
 }
 

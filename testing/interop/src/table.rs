@@ -4,8 +4,8 @@
 use crate::{
     cell::{Cell, Check},
     rows::{
-        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, scripted,
-        security, transactions,
+        branches, browse, cluster, content, exchange, faults, fixtures, flow, guide, jms, outcomes,
+        scripted, security, transactions,
     },
 };
 
@@ -229,11 +229,13 @@ pub(crate) const FEATURES: &[Feature] = &[
     row("jms-time", |cell| jms::check(cell, "time")),
     row("jms-headers", |cell| jms::check(cell, "headers")),
     killing("guide", guide::example),
+    row("fixture", fixtures::example),
 ];
 
 const STOMP_CLIENTS: &str =
     "these rows run stomp.py in the column of Proton, and stompit in that of rhea";
 const PIKA: &str = "these rows run pika in the column of Proton";
+const FIXTURES: &str = "the manual has fixtures for pytest, JUnit and Node";
 const JMS_API: &str = "the row tests the JMS API";
 const NO_POLL: &str = "the row tests JMS receiveNoWait";
 const NO_STATE_SENT: &str =
@@ -305,6 +307,8 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
         "guide",
         "the guide for Rust uses packhorse-client",
     ),
+    (Kind::GoAmqp, "fixture", FIXTURES),
+    (Kind::Fe2o3, "fixture", FIXTURES),
     (Kind::Rhea, "tls-scram", "rhea has no SCRAM"),
     (Kind::GoAmqp, "tls-scram", "go-amqp has no SCRAM"),
     (
@@ -348,8 +352,8 @@ pub(crate) fn in_sample(kind: Kind, feature: &str) -> bool {
         return kind == Kind::GoAmqp;
     }
 
-    // Each client has another TLS implementation, and its own example.
-    if feature == "tls-password" || feature == "guide" {
+    // Each client has another TLS implementation, and its own examples.
+    if matches!(feature, "tls-password" | "guide" | "fixture") {
         return true;
     }
 

@@ -44,12 +44,20 @@ pub(crate) fn example(cell: &mut Cell<'_>) -> Check {
 }
 
 fn run(recipe: &Recipe, cell: &Cell<'_>) -> Check<String> {
-    let run = || -> std::io::Result<_> {
+    let mut command = Command::new(&recipe.program);
+    command
+        .args(&recipe.arguments)
+        .envs(recipe.environment.iter().cloned())
+        .env("AMQP_URL", format!("amqp://{}", cell.broker.amqp()));
+    run_to_end(&mut command)
+}
+
+/// Runs an example that must succeed, and returns its standard output.
+pub(super) fn run_to_end(command: &mut Command) -> Check<String> {
+    let program = command.get_program().to_owned();
+    let mut run = || -> std::io::Result<_> {
         let output = tempfile::NamedTempFile::new()?;
-        let mut process = Command::new(&recipe.program)
-            .args(&recipe.arguments)
-            .envs(recipe.environment.iter().cloned())
-            .env("AMQP_URL", format!("amqp://{}", cell.broker.amqp()))
+        let mut process = command
             .stdin(Stdio::null())
             .stdout(output.reopen()?)
             .spawn()?;
@@ -63,7 +71,7 @@ fn run(recipe: &Recipe, cell: &Cell<'_>) -> Check<String> {
         Ok((process.wait()?, fs::read_to_string(output)?))
     };
 
-    let (status, output) = run().map_err(|error| format!("{}: {error}", recipe.program))?;
+    let (status, output) = run().map_err(|error| format!("{}: {error}", program.display()))?;
     if status.success() {
         Ok(output)
     } else {

@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod exchange;
 pub(crate) mod faults;
+pub(crate) mod fixtures;
 pub(crate) mod flow;
 pub(crate) mod guide;
 pub(crate) mod jms;
