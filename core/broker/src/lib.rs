@@ -76,6 +76,8 @@ pub use packhorse_engine::command::{
 };
 pub use packhorse_engine::command::{TraceQuery, TraceReply, UnroutableReport};
 pub use packhorse_engine::config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
+#[doc(hidden)]
+pub use packhorse_engine::coordinator;
 pub use packhorse_engine::delivery_marker::DeliveryMarker;
 pub use packhorse_engine::greeting::{GREETING_BYTES, Greeting};
 pub use packhorse_engine::io::{

@@ -49,7 +49,8 @@ pub enum Nodes<'a> {
 }
 
 impl Nodes<'_> {
-    fn list(self, cx: &Context) -> Vec<BrokerId> {
+    /// Returns the ids of the nodes.
+    pub fn list(self, cx: &Context) -> Vec<BrokerId> {
         let others = &cx.members.others;
         match self {
             Nodes::All => {

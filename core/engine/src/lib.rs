@@ -16,6 +16,7 @@
 pub mod command;
 pub mod config;
 pub mod context;
+pub mod coordinator;
 pub mod delivery_marker;
 pub mod error;
 pub mod gather;
