@@ -108,6 +108,13 @@ impl Nodes {
         self.others.is_empty()
     }
 
+    /// Returns the name of this node, and then those of the others.
+    pub(super) fn all(&self) -> Vec<String> {
+        let mut names = vec![self.app.node.name.clone()];
+        names.extend_from_slice(&self.others);
+        names
+    }
+
     pub(super) fn contains(&self, node: &str) -> bool {
         node == self.app.node.name || self.others.iter().any(|other| other == node)
     }

@@ -8,6 +8,7 @@ use crate::problem::Problem;
 use crate::values::count_messages;
 use axum::http::{Method, StatusCode};
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use serde_json::{Value, json};
 
 /// Returns the answer for a change that only this node was asked to make.
@@ -47,14 +48,20 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         return answers.swap_remove(0);
     }
 
+    let nodes = Vec::from_iter(answers.iter().map(|answer| answer.node.clone()));
+    let mut coordinator = Coordinator::new(Operation::Change, Scope::All, nodes);
+
     let mut entries = Vec::new();
     let mut errors = Vec::new();
     let mut done = Vec::new();
     let mut messages = 0_u64;
     for answer in &answers {
-        let outcome = outcome(answer, call);
+        let result = result_of(answer, call);
+        coordinator.record(answer.node.clone(), result);
+
+        let outcome = outcome(result);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });
-        if matches!(outcome, "unknown" | "failed") {
+        if result.is_unknown() {
             entry["error"] = answer.error().into();
             errors.push(answer.error());
         } else {
@@ -64,7 +71,8 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         entries.push(entry);
     }
 
-    let mut combined = if errors.is_empty() {
+    let is_complete = coordinator.decide() == Decision::Proceed;
+    let mut combined = if is_complete {
         let running = answers.iter().position(|answer| answer.status == 202);
         let succeeded = answers.iter().position(NodeAnswer::is_ok);
         let index = running.or(succeeded).unwrap_or(0);
@@ -72,7 +80,7 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     } else {
         NodeAnswer::refusal("", incomplete(&answers, &done, &errors, messages))
     };
-    combined.body[CLUSTER] = json!({ "complete": errors.is_empty(), NODES: entries });
+    combined.body[CLUSTER] = json!({ "complete": is_complete, NODES: entries });
     if answers
         .iter()
         .any(|answer| answer.body["messages"].is_u64())
@@ -82,18 +90,31 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
     combined
 }
 
-/// Returns the `outcome` in a node's entry.
-fn outcome(answer: &NodeAnswer, call: &Call) -> &'static str {
+fn result_of(answer: &NodeAnswer, call: &Call) -> NodeResult<Counts> {
     if answer.is_unavailable() {
-        return "unknown";
+        return NodeResult::Silent;
     }
 
     let state = answer.body["state"].as_str();
     match answer.status {
-        202 => "running",
-        200 if state.is_none_or(|state| state == "done") => "ok",
-        404 if lacks_subject(answer, call) => "absent",
-        _ => "failed",
+        202 => NodeResult::Running,
+        200 if state.is_none_or(|state| state == "done") => NodeResult::Done(Counts {
+            messages: answer.body["messages"].as_u64().unwrap_or(0),
+            consumers: 0,
+        }),
+        404 if lacks_subject(answer, call) => NodeResult::Absent,
+        _ => NodeResult::Failed,
+    }
+}
+
+/// Returns the `outcome` in a node's entry.
+fn outcome(result: NodeResult<Counts>) -> &'static str {
+    match result {
+        NodeResult::Done(_) => "ok",
+        NodeResult::Running => "running",
+        NodeResult::Absent => "absent",
+        NodeResult::Failed => "failed",
+        NodeResult::Silent => "unknown",
     }
 }
 

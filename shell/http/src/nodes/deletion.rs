@@ -1,7 +1,7 @@
 //! Deleting a queue, topic or subscription that all nodes share.
 //!
-//! The broker deletes it on all nodes in one step. This module adds to the answer what each of them
-//! held, and keeps a request for one node from destroying the messages of others.
+//! The broker deletes it on all nodes in one step. Before that, this module asks each node what it
+//! holds, so that the [`Coordinator`] can apply the request's scope, and adds that to the answer.
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
@@ -10,6 +10,7 @@ use crate::problem::Problem;
 use axum::http::Method;
 use futures_util::future::{BoxFuture, join_all};
 use packhorse_api::nodes::{CLUSTER, NODES, WARNINGS};
+use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::QueueName;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -28,11 +29,20 @@ struct Part {
 }
 
 impl Part {
-    fn may_be_in_use(&self) -> bool {
-        let has_consumers = self.answer.body["consumers"]
-            .as_u64()
-            .is_some_and(|count| count > 0);
-        self.messages > 0 || has_consumers || self.answer.is_unknown()
+    fn result(&self) -> NodeResult<Counts> {
+        let answer = &self.answer;
+        if answer.is_ok() {
+            NodeResult::Done(Counts {
+                messages: self.messages,
+                consumers: answer.body["consumers"].as_u64().unwrap_or(0),
+            })
+        } else if answer.is_unavailable() {
+            NodeResult::Silent
+        } else if answer.is_unknown() {
+            NodeResult::Failed
+        } else {
+            NodeResult::Absent
+        }
     }
 }
 
@@ -68,28 +78,31 @@ pub(super) async fn run(
     request: &ClusterRequest,
     local: BoxFuture<'_, NodeAnswer>,
 ) -> Result<NodeAnswer, Problem> {
-    let parts = survey(request).await;
-    let scope = &request.scope;
-    if scope.needs_all
-        && let Some(part) = parts.iter().find(|part| part.answer.is_unavailable())
-    {
-        let detail = format!("carried out on no node; {}", part.answer.error());
-        return Err(Problem::unavailable("cluster-incomplete", detail));
+    let is_forced = request.query.flag("force");
+    let operation = Operation::Delete {
+        force: matches!(is_forced, Ok(true)),
+    };
+    let mut coordinator = Coordinator::new(operation, scope_of(request), request.nodes.all());
+
+    let parts = survey(request, &coordinator.nodes()).await;
+    for part in &parts {
+        coordinator.record(part.answer.node.clone(), part.result());
     }
 
-    let is_forced = request.query.flag("force")?;
-    if scope.is_for_one && is_forced {
-        let node = scope
-            .remote
-            .as_ref()
-            .unwrap_or(&request.nodes.app.node.name);
-        let mut others = parts.iter().filter(|part| part.answer.node != *node);
-        if others.any(Part::may_be_in_use) {
-            let named = parts.iter().find(|part| part.answer.node == *node);
-            return Ok(purge(request, named.ok_or_else(Problem::unexpected_reply)?).await);
+    let part_of = |node: String| {
+        let part = parts.iter().find(|part| part.answer.node == node);
+        part.ok_or_else(Problem::unexpected_reply)
+    };
+    match coordinator.decide() {
+        Decision::Proceed => {}
+        Decision::Incomplete(node) => {
+            let detail = format!("carried out on no node; {}", part_of(node)?.answer.error());
+            return Err(Problem::unavailable("cluster-incomplete", detail));
         }
+        Decision::PurgeInstead(node) => return Ok(purge(request, part_of(node)?).await),
     }
 
+    let is_forced = is_forced?;
     let answer = local.await;
     if !answer.is_ok() {
         return Ok(answer);
@@ -106,17 +119,29 @@ pub(super) async fn run(
 
     let mut answer = answer.labeled();
     answer.body[CLUSTER] = json!({
-        "complete": !parts.iter().any(|part| part.answer.is_unknown()),
+        "complete": coordinator.is_complete(),
         "messages": answer.body["messages"],
         NODES: entries,
     });
 
-    let unchecked = parts.iter().filter(|part| part.answer.is_unavailable());
-    let warnings = Vec::from_iter(unchecked.map(|part| warning(&part.answer.node, is_forced)));
+    let warnings = Vec::from_iter(coordinator.silent().map(|node| warning(node, is_forced)));
     if !warnings.is_empty() {
         answer.body[CLUSTER][WARNINGS] = warnings.into();
     }
     Ok(answer)
+}
+
+/// Translates the parameters `cluster` and `node`.
+fn scope_of(request: &ClusterRequest) -> Scope<String> {
+    let asked = &request.scope;
+    if asked.needs_all {
+        Scope::All
+    } else if asked.is_for_one {
+        let here = &request.nodes.app.node.name;
+        Scope::Node(asked.remote.as_ref().unwrap_or(here).clone())
+    } else {
+        Scope::Reachable
+    }
 }
 
 /// Says what a deletion does to the messages of a node that has not answered.
@@ -161,12 +186,10 @@ async fn purge(request: &ClusterRequest, part: &Part) -> NodeAnswer {
     result.labeled()
 }
 
-async fn survey(request: &ClusterRequest) -> Vec<Part> {
-    let nodes = &request.nodes;
+async fn survey(request: &ClusterRequest, nodes: &[String]) -> Vec<Part> {
     let call = Call::get(request.uri.split('?').next().unwrap_or_default());
-    let answers = nodes
-        .ask_all(nodes.ask(&nodes.app.node.name, &call), &call)
-        .await;
+    let asked = nodes.iter().map(|node| request.nodes.ask(node, &call));
+    let answers = join_all(Vec::from_iter(asked)).await;
 
     let counted = answers.into_iter().map(|answer| count(request, answer));
     join_all(Vec::from_iter(counted)).await
