@@ -17,7 +17,7 @@ mod hosts;
 mod refusals;
 mod usage;
 
-use deletions::{Coordinator, Deletions};
+use deletions::{DeletionDriver, Deletions};
 use hosts::KnownHosts;
 use packhorse_catalog::{DeclaredQueue, Disposal, Key, Kind, LogPhase, Mode};
 use packhorse_engine::context::Context;
@@ -137,12 +137,12 @@ impl Reconciler<'_> {
                 token,
                 from,
                 result,
-            } => self.coordinator().on_response(token, from, &result),
-            ServiceEvent::Decided { token, result } => self.coordinator().on_decided(token, result),
+            } => self.deletions().on_response(token, from, &result),
+            ServiceEvent::Decided { token, result } => self.deletions().on_decided(token, result),
             ServiceEvent::Timer(token) if Topology::is_policy_timer(token) => {
                 self.topology.on_policy_timer(self.cx, token)
             }
-            ServiceEvent::Timer(token) => self.coordinator().on_timer(token),
+            ServiceEvent::Timer(token) => self.deletions().on_timer(token),
             _ => {}
         }
     }
@@ -176,8 +176,8 @@ impl Reconciler<'_> {
             DefinitionsMail::Kept(id) => self.on_kept(id),
             DefinitionsMail::FindProducer { queue, then } => self.find_producer(queue, then),
 
-            DefinitionsMail::Idle(id) => self.coordinator().on_idle(id),
-            DefinitionsMail::Delete(deletion) => self.coordinator().begin(*deletion),
+            DefinitionsMail::Idle(id) => self.deletions().on_idle(id),
+            DefinitionsMail::Delete(deletion) => self.deletions().begin(*deletion),
             DefinitionsMail::Inquire(caller, id, inquiry) => {
                 usage::answer(self.cx, self.queues, caller, id, &inquiry)
             }
@@ -198,8 +198,8 @@ impl Reconciler<'_> {
         }
     }
 
-    fn coordinator(&mut self) -> Coordinator<'_> {
-        Coordinator {
+    fn deletions(&mut self) -> DeletionDriver<'_> {
+        DeletionDriver {
             deletions: &mut self.state.deletions,
             cx: self.cx,
             topology: self.topology,

@@ -17,9 +17,10 @@ use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
 use bytes::Bytes;
-use packhorse_catalog::{Command, Condition, Decision, Disposal, Key, Kind, Lease, Mode};
+use packhorse_catalog::{Command, Decision, Disposal, Key, Kind, Mode};
 use packhorse_engine::command::{By, Reply, TopicReply};
 use packhorse_engine::context::Context;
+use packhorse_engine::coordinator::{self, Coordinator, NodeResult, Operation, Scope};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::gather::{self, Call, Gather, Nodes};
 use packhorse_engine::mail::{Answer, CallError, Deleter, Deletion, Inquiry, Service, UndoRecord};
@@ -71,17 +72,31 @@ struct Task {
     generation: u64,
     phase: DeletionPhase,
     calls: Gather<Request>,
-    parts: SortedMap<BrokerId, Usage>,
-    silent: Vec<BrokerId>,
+    coordinator: Coordinator<BrokerId, Usage>,
     /// The [`digest`] of each subscription that the command deletes with its topic.
     subscriptions: Vec<u64>,
 }
 
-impl Task {
-    fn is_conditional(&self) -> bool {
-        self.deletion.if_unused || self.deletion.if_empty
-    }
+fn is_conditional(deletion: &Deletion) -> bool {
+    deletion.if_unused || deletion.if_empty
+}
 
+/// Returns the coordinator for one attempt at a deletion.
+fn coordinator_for(cx: &Context, deletion: &Deletion) -> Coordinator<BrokerId, Usage> {
+    let force = !is_conditional(deletion);
+    let scope = match deletion.deleter {
+        // No client waits for an automatic deletion, so it waits for the clients of a silent node.
+        Deleter::AutoDelete => Scope::RecentlyLeased,
+        _ if force => Scope::Reachable,
+        _ => Scope::Leased,
+    };
+
+    let mut members = Nodes::All.list(cx);
+    members.sort_unstable();
+    Coordinator::new(Operation::Delete { force }, scope, members)
+}
+
+impl Task {
     fn is_automatic(&self) -> bool {
         matches!(self.deletion.deleter, Deleter::AutoDelete)
     }
@@ -96,9 +111,10 @@ impl Task {
     }
 
     fn disposal(&self) -> Disposal {
+        let has_silent = self.coordinator.has_silent();
         if self.is_automatic() {
             Disposal::Keep
-        } else if self.deletion.if_empty || (self.deletion.if_unused && !self.silent.is_empty()) {
+        } else if self.deletion.if_empty || (self.deletion.if_unused && has_silent) {
             Disposal::DeadLetter
         } else {
             Disposal::Discard
@@ -122,8 +138,8 @@ impl Task {
         inquiry: impl Fn(&Usage) -> Inquiry,
     ) {
         self.phase = phase;
-        for (node, usage) in std::mem::take(&mut self.parts) {
-            let request = self.request(inquiry(&usage));
+        for (&node, usage) in self.coordinator.parts() {
+            let request = self.request(inquiry(usage));
             self.calls.ask(cx, token, node, &request);
         }
     }
@@ -132,7 +148,7 @@ impl Task {
     fn unseal(&mut self, cx: &mut Context, attempt: u64) {
         if std::mem::replace(&mut self.phase, DeletionPhase::Count) == DeletionPhase::Seal {
             let request = self.request(Inquiry::Unseal { attempt });
-            for &node in self.parts.keys().chain(&self.silent) {
+            for node in self.coordinator.nodes() {
                 gather::send(cx, NO_TASK, node, &request);
             }
         }
@@ -141,8 +157,8 @@ impl Task {
     /// Returns the most important objection, with the name of its node.
     fn objection(&self, cx: &Context) -> Option<(String, Usage)> {
         let objecting = self
-            .parts
-            .iter()
+            .coordinator
+            .parts()
             .filter(|(_, usage)| usage.obstacle.is_some());
         let named = objecting.map(|(node, usage)| (node_name(cx, *node), *usage));
         named.min_by_key(|(node, usage)| (usage.obstacle, node.clone()))
@@ -160,14 +176,14 @@ pub(super) struct Deletions {
 }
 
 /// Takes deletions through their rounds.
-pub(super) struct Coordinator<'a> {
+pub(super) struct DeletionDriver<'a> {
     pub(super) deletions: &'a mut Deletions,
     pub(super) cx: &'a mut Context,
     pub(super) topology: &'a Topology,
     pub(super) queues: &'a QueueSet,
 }
 
-impl Coordinator<'_> {
+impl DeletionDriver<'_> {
     /// Deletes a queue that is idle here, if it is so on all nodes. The queue asks again after each
     /// delay, so a failure needs no retry.
     pub(super) fn on_idle(&mut self, queue: QueueId) {
@@ -186,6 +202,7 @@ impl Coordinator<'_> {
         };
 
         let task = Task {
+            coordinator: coordinator_for(self.cx, &deletion),
             deletion,
             key,
             name: queue.name.clone(),
@@ -193,8 +210,6 @@ impl Coordinator<'_> {
             generation: 0,
             phase: DeletionPhase::Count,
             calls: Gather::default(),
-            parts: SortedMap::new(),
-            silent: Vec::new(),
             subscriptions: Vec::new(),
         };
         self.deletions.last_token += 1;
@@ -227,16 +242,13 @@ impl Coordinator<'_> {
             return self.retry(token, task, "the cluster has not registered it yet");
         };
 
-        let others = self.cx.members.others.keys().copied();
-        let nodes = others.chain([self.cx.storage.broker_id()]);
-        task.parts = nodes.map(|node| (node, Usage::default())).collect();
-        task.silent.clear();
         task.generation = generation;
+        task.phase = DeletionPhase::Count;
+        task.coordinator = coordinator_for(self.cx, &task.deletion);
 
-        let terms = task.deletion.terms();
-        task.ask(self.cx, token, DeletionPhase::Count, |_| {
-            Inquiry::Count(terms)
-        });
+        let nodes = task.coordinator.nodes();
+        let request = task.request(Inquiry::Count(task.deletion.terms()));
+        task.calls = Gather::begin(self.cx, token, Nodes::Only(&nodes), &request);
         self.deletions.tasks.insert(token, task);
     }
 
@@ -254,8 +266,15 @@ impl Coordinator<'_> {
             self.deletions.tasks.insert(token, task);
             return;
         };
-        task.parts.extend(gathered.answers);
-        task.silent.extend(gathered.missing);
+        for (node, usage) in gathered.answers {
+            task.coordinator.record(node, NodeResult::Done(usage));
+        }
+        // A node that misses the recount keeps its first count.
+        if task.phase != DeletionPhase::Recount {
+            for node in gathered.missing {
+                task.coordinator.record(node, NodeResult::Silent);
+            }
+        }
 
         if task.phase == DeletionPhase::Recount {
             self.succeed(&task);
@@ -281,22 +300,8 @@ impl Coordinator<'_> {
     }
 
     fn on_agreement(&mut self, token: u64, mut task: Task) {
-        let state = self.cx.catalog.state();
-        let now_ms = self.cx.now.mono_ms();
-        let is_alive = |node: &&BrokerId| {
-            let is_awaited = task.is_automatic() && self.cx.log.is_within_grace(**node, now_ms);
-            **node == self.cx.storage.broker_id()
-                || state.lease(**node) != Lease::None
-                || is_awaited
-        };
-        if task.is_conditional()
-            && let Some(&node) = task.silent.iter().find(is_alive)
-        {
-            // No client waits for an automatic deletion, so it takes nothing from that node's.
-            if !task.is_automatic() {
-                self.cx.want_claims_of(node);
-            }
-
+        let decision = task.coordinator.decide_by_leases(self.cx);
+        if let coordinator::Decision::Incomplete(node) = decision {
             let why = format!(
                 "node {} does not answer, and may be using it",
                 node_name(self.cx, node)
@@ -305,7 +310,7 @@ impl Coordinator<'_> {
         }
 
         if task.deletion.if_empty {
-            for node in task.silent.clone() {
+            for node in Vec::from_iter(task.coordinator.silent().copied()) {
                 let name = node_name(self.cx, node);
                 match holdings::find(self.cx, node, &task.key, task.generation) {
                     Recorded::Nothing => {}
@@ -365,11 +370,9 @@ impl Coordinator<'_> {
         command
             .conditions
             .extend_from_slice(&task.deletion.conditions);
+        command.conditions.extend(task.coordinator.conditions());
 
-        if task.is_conditional() {
-            let silent = task.silent.iter().copied();
-            command.conditions.extend(silent.map(Condition::NoLease));
-        } else if task.deletion.queue.kind() == QueueKind::Topic {
+        if !is_conditional(&task.deletion) && task.deletion.queue.kind() == QueueKind::Topic {
             for id in self.queues.topics().exact_subscriptions(&task.name) {
                 if let Some(key) = self.topology.key_of(id)
                     && let Some(generation) = self.topology.generation(id)
@@ -407,8 +410,7 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Asks the nodes that have applied the deletion what it has removed. A node that gives no
-    /// answer keeps its first count.
+    /// Asks the nodes that have applied the deletion what it has removed.
     fn recount(&mut self, token: u64, mut task: Task, behind: &[String]) {
         let mut nodes = vec![self.cx.storage.broker_id()];
         for (node, member) in self.cx.members.others.iter() {
@@ -430,8 +432,7 @@ impl Coordinator<'_> {
     }
 
     fn succeed(&mut self, task: &Task) {
-        let counts = task.parts.values().map(|usage| usage.messages);
-        let messages = counts.fold(0, u64::saturating_add);
+        let messages = task.coordinator.messages();
         self.answer(&task.deletion, task.name.as_str(), Ok(messages));
     }
 

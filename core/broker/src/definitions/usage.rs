@@ -5,6 +5,7 @@ use super::{find_local, send_unless_produced};
 use packhorse_catalog::Key;
 use packhorse_engine::command::{By, Command};
 use packhorse_engine::context::Context;
+use packhorse_engine::coordinator::Part;
 use packhorse_engine::mail::{
     Attempt, Caller, CommandStep, DefinitionsMail, DeletionTerms, FinalCount, Inquiry,
     ROLLBACK_COMMANDS, UsageRules,
@@ -45,6 +46,16 @@ wire_struct! {
         /// See [`queues::arrivals`].
         pub(super) arrivals: u64,
         pub(super) obstacle: Option<Obstacle>,
+    }
+}
+
+impl Part for Usage {
+    fn messages(&self) -> u64 {
+        self.messages
+    }
+
+    fn consumers(&self) -> u64 {
+        self.consumers
     }
 }
 
