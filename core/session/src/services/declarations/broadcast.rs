@@ -4,8 +4,9 @@ use super::find;
 use super::request::Request;
 use crate::links::Broker;
 use bytes::Bytes;
+use packhorse_engine::coordinator::{Coordinator, Decision, NodeResult, Operation, Scope};
 use packhorse_engine::gather::{self, Gather, Nodes};
-use packhorse_engine::mail::{CallError, QueueCounts, RemovalIntent, Service};
+use packhorse_engine::mail::{CallError, QueueAction, QueueCounts, RemovalIntent, Service};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueName};
 
@@ -15,9 +16,8 @@ const OWNER_TIMEOUT_MS: u64 = 1_000;
 
 packhorse_lane::wire_enum! {
     /// What a task asks of every node.
-    #[derive(Copy, Default)]
+    #[derive(Copy)]
     pub(super) enum Call {
-        #[default]
         0 => Count,
         1 => Purge,
         /// Deletes a single broker's queue. Without `force`, this fails if a message or a consumer
@@ -31,6 +31,12 @@ packhorse_lane::wire_enum! {
         5 => NoteConsumer,
         /// As `Count`. A consumer counts from its admission on, before its link is open.
         6 => CountRivals,
+    }
+}
+
+impl Call {
+    fn is_change(self) -> bool {
+        matches!(self, Call::Purge | Call::Delete { .. })
     }
 }
 
@@ -77,17 +83,42 @@ impl gather::Call for QueueCall {
     }
 }
 
-#[derive(Default)]
+/// Returns what a task's call amounts to, and which nodes it needs. AMQP 0-9-1 cannot report a
+/// partial result, so only a deletion depends on a silent node.
+fn operation_of(call: Call, action: &QueueAction) -> (Operation, Scope<BrokerId>) {
+    match action {
+        _ if call.is_change() => (Operation::Change, Scope::Reachable),
+        QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => {
+            (Operation::Delete { force: false }, Scope::Leased)
+        }
+        _ => (Operation::Count, Scope::Reachable),
+    }
+}
+
 pub(super) struct Broadcast {
     pub(super) call: Call,
     pub(super) counts: QueueCounts,
-    pub(super) is_refused: bool,
-    /// The nodes whose counts are missing.
-    pub(super) silent: Vec<BrokerId>,
+    pub(super) coordinator: Coordinator<BrokerId, QueueCounts>,
     calls: Gather<QueueCall>,
 }
 
+impl Default for Broadcast {
+    fn default() -> Broadcast {
+        Broadcast {
+            call: Call::Count,
+            counts: QueueCounts::default(),
+            coordinator: Coordinator::new(Operation::Count, Scope::Reachable, Vec::new()),
+            calls: Gather::default(),
+        }
+    }
+}
+
 impl Broadcast {
+    /// Returns whether a node has refused to purge or delete its part.
+    pub(super) fn is_refused(&self) -> bool {
+        self.call.is_change() && self.coordinator.decide() != Decision::Proceed
+    }
+
     /// Sends a call to every node, including this one. The responses add to the earlier counts.
     pub(super) fn begin(
         &mut self,
@@ -104,12 +135,12 @@ impl Broadcast {
             intent: request.intent.clone(),
         };
 
-        *self = Broadcast {
-            call,
-            counts: self.counts,
-            calls: Gather::begin(broker.cx, id, Nodes::All, &queue_call),
-            ..Broadcast::default()
-        };
+        let (operation, scope) = operation_of(call, &request.action);
+        self.call = call;
+        self.coordinator = Coordinator::new(operation, scope, Nodes::All.list(broker.cx));
+
+        let nodes = self.coordinator.nodes();
+        self.calls = Gather::begin(broker.cx, id, Nodes::Only(&nodes), &queue_call);
     }
 
     /// Takes in a node's response. Returns whether it was the last.
@@ -122,15 +153,20 @@ impl Broadcast {
             return false;
         };
 
-        self.silent = gathered.missing;
+        for node in gathered.missing {
+            self.coordinator.record(node, NodeResult::Silent);
+        }
         for (node, answer) in gathered.answers {
-            match answer {
-                QueueAnswer::Counts(counts) => self.counts.add(counts),
-                QueueAnswer::Refused => {
-                    self.is_refused |= matches!(self.call, Call::Purge | Call::Delete { .. });
-                    self.silent.push(node);
+            let result = match answer {
+                QueueAnswer::Counts(counts) => {
+                    self.counts.add(counts);
+                    NodeResult::Done(counts)
                 }
-            }
+                QueueAnswer::Refused if self.call.is_change() => NodeResult::Failed,
+                // Only an older release refuses a count, and it may have consumers.
+                QueueAnswer::Refused => NodeResult::Silent,
+            };
+            self.coordinator.record(node, result);
         }
         true
     }

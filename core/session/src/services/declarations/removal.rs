@@ -8,6 +8,7 @@ use super::{editor, find, is_clustered, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Condition, Disposal, Kind, Lease, Unavailable};
+use packhorse_engine::coordinator::{Coordinator, Decision};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{DefinitionsMail, Eviction, QueueAction, QueueCounts};
 use packhorse_engine::topology::check_current;
@@ -88,7 +89,7 @@ impl QueueRemoval {
 
         match self.closed_on.take() {
             Some(shard) => Ok(Step::Wait(Wait::Mail(shard))),
-            None => self.delete_queue(request, broker, &[], disposal),
+            None => self.delete_queue(request, broker, None, disposal),
         }
     }
 
@@ -107,6 +108,7 @@ impl QueueRemoval {
             is_recent,
             ..
         } = broadcast.counts;
+        let counted = &broadcast.coordinator;
         let refuse = |why| Err(request.error(ErrorKind::Invalid, why));
 
         // A quorum queue is also in use while a `basic.get` or a cancelled consumer holds one of
@@ -125,9 +127,7 @@ impl QueueRemoval {
                 !if_empty || consumers > 0 || unacknowledged > 0
             }
             // A node that has not answered may have messages too.
-            QueueAction::Collect
-                if self.keeps_backlog && (depth > 0 || !broadcast.silent.is_empty()) =>
-            {
+            QueueAction::Collect if self.keeps_backlog && (depth > 0 || counted.has_silent()) => {
                 return Ok(Step::Done);
             }
             QueueAction::Collect if consumers == 0 => true,
@@ -143,7 +143,7 @@ impl QueueRemoval {
             return refuse("in use by a prepared transaction");
         }
 
-        let awaited = silent_users(request, broker, &broadcast.silent);
+        let awaited = silent_users(request, broker, counted);
         let is_within_grace =
             |node: &BrokerId| broker.cx.log.is_within_grace(*node, broker.mono_ms());
         if awaited.iter().any(is_within_grace) {
@@ -156,9 +156,9 @@ impl QueueRemoval {
             _ => false,
         };
         if has_lost_consumer || !awaited.is_empty() {
-            self.delete_queue(request, broker, &broadcast.silent, Disposal::DeadLetter)
+            self.delete_queue(request, broker, Some(counted), Disposal::DeadLetter)
         } else if force {
-            self.delete_queue(request, broker, &broadcast.silent, Disposal::Discard)
+            self.delete_queue(request, broker, Some(counted), Disposal::Discard)
         } else {
             Ok(call(Call::Delete { force }))
         }
@@ -195,12 +195,12 @@ impl QueueRemoval {
         Step::Wait(Wait::Eviction)
     }
 
-    /// Returns the step that deletes the queue. The `silent` nodes were not counted.
+    /// Returns the step that deletes the queue. `counted` has the nodes' counts, if they were asked.
     fn delete_queue(
         &mut self,
         request: &Request,
         broker: &mut Broker<'_>,
-        silent: &[BrokerId],
+        counted: Option<&Coordinator<BrokerId, QueueCounts>>,
         disposal: Disposal,
     ) -> Result<Step, Error> {
         let name = request.name.as_str();
@@ -217,9 +217,6 @@ impl QueueRemoval {
             return Err(Unavailable::NotSent.into());
         }
 
-        // An exclusive queue has its consumers on one node.
-        let is_owned_here = local_owner(broker, name).is_some();
-        let silent = if is_owned_here { &[] } else { silent };
         let mut command = records::deletion(broker.cx, name, disposal);
         if let Some(untouched) = &self.untouched
             && !command.conditions.contains(untouched)
@@ -227,13 +224,14 @@ impl QueueRemoval {
             return Ok(Step::Done);
         }
 
-        // A node that has not answered may have consumers, until the cluster gives up on it.
-        for &node in silent {
-            if broker.cx.catalog.state().lease(node) != Lease::None {
-                broker.cx.want_claims_of(node);
+        // An exclusive queue has its consumers on one node. Any other may have some on a silent one.
+        if let Some(counted) = counted
+            && local_owner(broker, name).is_none()
+        {
+            if counted.decide_by_leases(broker.cx) != Decision::Proceed {
                 return Err(may_be_in_use(request));
             }
-            command = command.require(Condition::NoLease(node));
+            command.conditions.extend(counted.conditions());
         }
         Ok(propose(Purpose::Delete, command))
     }
@@ -244,8 +242,12 @@ fn may_be_in_use(request: &Request) -> Error {
     request.error(ErrorKind::NotJoined, why)
 }
 
-/// Returns the `silent` nodes whose consumers may keep a queue from being deleted automatically.
-fn silent_users(request: &Request, broker: &Broker<'_>, silent: &[BrokerId]) -> Vec<BrokerId> {
+/// Returns the silent nodes whose consumers may keep a queue from being deleted automatically.
+fn silent_users(
+    request: &Request,
+    broker: &Broker<'_>,
+    counted: &Coordinator<BrokerId, QueueCounts>,
+) -> Vec<BrokerId> {
     let name = request.name.as_str();
     let is_automatic = matches!(request.action, QueueAction::Collect | QueueAction::Expire);
     // An exclusive queue has its consumers on one node.
@@ -263,5 +265,9 @@ fn silent_users(request: &Request, broker: &Broker<'_>, silent: &[BrokerId]) -> 
             knows_queue && !node.is_stopped
         })
     };
-    silent.iter().copied().filter(may_have_consumers).collect()
+    counted
+        .silent()
+        .copied()
+        .filter(may_have_consumers)
+        .collect()
 }

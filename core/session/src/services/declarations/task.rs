@@ -208,7 +208,7 @@ impl Task {
         leases: &mut Leases,
         admissions: &mut Admissions,
     ) -> Result<Step, Error> {
-        if self.broadcast.is_refused {
+        if self.broadcast.is_refused() {
             return Err(self.request.error(
                 ErrorKind::Invalid,
                 "in use, or part of a prepared transaction",
