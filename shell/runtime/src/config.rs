@@ -5,11 +5,9 @@ use crate::load::{Effective, Mistake, Origin};
 use crate::network::{self, Reachable};
 use crate::{addresses, paths};
 use packhorse_broker::{Config, IdBounds, Options, TransactionConfig};
-use packhorse_http::DefinitionsFile;
 use packhorse_journal::Checkpoints;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The journal writes in units of this size.
@@ -49,9 +47,6 @@ pub struct ServeConfig {
     pub http_max_connections: usize,
     /// The file to write when the broker is ready.
     pub ready_file: Option<PathBuf>,
-    /// The definitions to import before any client is served. They need
-    /// [a single broker](Effective::check_single_broker).
-    pub definitions: Option<Arc<DefinitionsFile>>,
     /// The format of log lines.
     pub log_format: LogFormat,
     /// The minimum log level.
@@ -132,7 +127,6 @@ impl ServeConfig {
             http,
             http_max_connections: effective.number("http.max_connections") as usize,
             ready_file,
-            definitions: None,
             log_format: if effective.text("log.format") == "json" {
                 LogFormat::Json
             } else {

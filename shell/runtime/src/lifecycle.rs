@@ -240,7 +240,7 @@ impl Running {
             await_verification(&process.registry, &events, messages > 0)?;
         }
 
-        if let Some(file) = &config.definitions {
+        if let Some(file) = &config.effective.definitions {
             definitions::import(file, &process, &events)?;
         }
 

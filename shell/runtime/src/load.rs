@@ -9,6 +9,7 @@ use crate::secret::redact;
 use crate::settings::{self, SETTINGS, Setting};
 use crate::value::Value;
 use crate::{addresses, logging, paths};
+use packhorse_http::DefinitionsFile;
 use packhorse_http::values::UNLIMITED_RETENTION;
 use packhorse_model::AddressRule;
 use packhorse_sql::Database;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
 /// `PACKHORSE_` variables that are not settings but are read elsewhere.
@@ -129,6 +131,8 @@ pub struct Effective {
     pub(crate) source: Option<PathBuf>,
     /// Only [`Effective::make_temporary`] sets this, together with `data.dir`.
     pub(crate) is_temporary: bool,
+    /// The file to import before any client is served.
+    pub(crate) definitions: Option<Arc<DefinitionsFile>>,
 }
 
 impl Effective {
@@ -212,11 +216,18 @@ impl Effective {
         self.put(known(name, &origin)?, value, origin)
     }
 
-    /// Checks the precondition of a `flag` that only a single broker with a journal supports.
+    /// Makes the broker import `file` before it serves any client.
     ///
     /// # Errors
     /// The settings name a database, a cluster or a replica set.
-    pub fn check_single_broker(&self, flag: &str) -> Result<(), Mistake> {
+    pub fn import_at_start(&mut self, file: DefinitionsFile) -> Result<(), Mistake> {
+        self.check_single_broker("--definitions")?;
+        self.definitions = Some(Arc::new(file));
+        Ok(())
+    }
+
+    /// Checks the precondition of a `flag` that only a single broker with a journal supports.
+    pub(crate) fn check_single_broker(&self, flag: &str) -> Result<(), Mistake> {
         for (name, shorthand) in [
             ("store.url", "--store"),
             ("store.url_file", "--store"),
@@ -370,6 +381,7 @@ impl Effective {
             warnings: Vec::new(),
             source: None,
             is_temporary: false,
+            definitions: None,
         }
     }
 

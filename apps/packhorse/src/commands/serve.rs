@@ -5,7 +5,6 @@ use clap::Args;
 use packhorse_http::DefinitionsFile;
 use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// The flags of `serve`: the settings, and two that only the command line can give.
 #[derive(Args)]
@@ -118,15 +117,11 @@ pub(crate) fn serve(args: &Start) -> CommandResult {
     if args.temporary {
         settings.make_temporary()?;
     }
-
-    let mut definitions = None;
     if let Some(file) = &args.definitions {
-        settings.check_single_broker("--definitions")?;
-        definitions = Some(Arc::new(read_definitions(file)?));
+        settings.import_at_start(read_definitions(file)?)?;
     }
 
-    let mut config = ServeConfig::new(settings)?;
-    config.definitions = definitions;
+    let config = ServeConfig::new(settings)?;
     let exit = packhorse_runtime::serve(config);
     Err(End::Code(exit.code()))
 }
