@@ -149,6 +149,7 @@ const PARTS: &[Part] = &[
     Part::new("sim-retention", "sim --retention --seeds 1000"),
     Part::new("kills-retention", "crash --kills 60 --retention"),
     Part::new("sim-cluster", "sim --cluster --seeds 5000"),
+    Part::new("sim-cluster", "sim --removals --seeds 500"),
     Part::new("amqp091", "test openwire -- --feature rabbitmq"),
     Part::new("amqp091", "sim --amqp091 --seeds 1000"),
     Part::new("amqp091", "sim --amqp091 --cluster --seeds 1000"),

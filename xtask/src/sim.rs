@@ -15,6 +15,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
   --topics       only worlds in which a topic feeds eight subscriptions on four shards
   --cluster      only worlds in which clients and operators pick a random node of a changing cluster
+  --removals     as --cluster, and an operator purges and deletes the queue across the nodes
   --retention    all queues retain their messages; operators replay them before crashes, and change the retention
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: campaign]
@@ -32,11 +33,12 @@ pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
 /// The folder for a campaign's state, within the target folder.
 pub(crate) const FOLDER: &str = "sim";
 /// The same for the flags that select one kind of world, so that the totals count only that kind.
-const SELECTIONS: [(&str, &str); 4] = [
+const SELECTIONS: [(&str, &str); 5] = [
     ("--retention", "sim-retention"),
     ("--network", "sim-network"),
     ("--topics", "sim-topics"),
     ("--cluster", "sim-cluster"),
+    ("--removals", "sim-removals"),
 ];
 
 /// Builds and starts the simulation that the arguments select.
@@ -86,6 +88,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
 
     let kind = if has_flag("--cluster") {
         "simulated cluster behind a balancer"
+    } else if has_flag("--removals") {
+        "simulated purges and deletions across a cluster"
     } else if has_flag("--retention") {
         "simulation with retention"
     } else {

@@ -46,7 +46,7 @@ pub use coverage::Coverage;
 pub use fault::Kind;
 pub use host::NodeSetup;
 pub use message::Shape;
-pub use plan::cluster::CLUSTER_SEEDS;
+pub use plan::cluster::{CLUSTER_SEEDS, REMOVAL_SEEDS};
 pub use plan::{AMQP091_SEEDS, NETWORK_SEEDS, Settings, address_of, bridge_to, cluster_member};
 #[cfg(feature = "planted")]
 pub use planted::{one as planted_one, plant, planted};
@@ -56,7 +56,7 @@ pub use story::story;
 pub use times::backoff_rule;
 pub use topics::TOPIC_SEEDS;
 pub use trial::trial;
-pub use verdict::{Breach, Occurred, Totals, Verdict};
+pub use verdict::{Breach, Occurred, RemovalTotals, Totals, Verdict};
 pub use world::retention::RETENTION_SEEDS;
 pub use world::run;
 pub use world::script::{

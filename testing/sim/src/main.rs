@@ -25,6 +25,7 @@ packhorse-sim --seeds N [--from S] [--jobs J] [--dir DIR] [--report FILE] [--com
   --network      only worlds of 2 to 4 linked brokers: adds 1000000000 to each seed. Otherwise every fifth seed is one
   --topics       only worlds in which a topic feeds eight subscriptions on four shards: adds 2000000000 to each seed
   --cluster      only worlds in which clients and operators pick random nodes of a cluster: adds 3000000000 to each seed
+  --removals     as --cluster, and an operator purges and deletes the queue across the nodes: adds 3125000000 to each seed
   --amqp091      most clients speak AMQP 0-9-1, and an exchange takes the place of the topic: adds 500000000 to each seed
   --retention    all queues retain their messages, and operators replay them before crashes: adds 250000000 to each seed
   --jobs J       processes side by side; 2 by default
@@ -100,6 +101,7 @@ fn main() -> ExitCode {
         ("--network", NETWORK_SEEDS),
         ("--topics", TOPIC_SEEDS),
         ("--cluster", CLUSTER_SEEDS),
+        ("--removals", CLUSTER_SEEDS + packhorse_sim::REMOVAL_SEEDS),
     ];
     selected.retain(|(flag, _)| arguments.flag(flag));
 

@@ -9,7 +9,7 @@ use std::fmt;
 pub struct Breach {
     /// One of the checker's invariants, `I1` to `I16`, or one of the simulator's own checks: `start`, `exit`,
     /// `liveness`, `audit`, `topic`, `protocol`, `history` or `panic`. Cluster worlds add `owner`, `order`, `waiting`,
-    /// `catalog`, `loss`, `duplicate` and `phantom`.
+    /// `catalog`, `scope`, `loss`, `duplicate` and `phantom`.
     pub code: String,
     /// A readable description.
     pub what: String,
@@ -62,11 +62,32 @@ pub struct Totals {
     pub virtual_us: u64,
     /// Journal segments that compaction emptied.
     pub compacted: u64,
+    /// Purges and deletions across a cluster.
+    pub removals: RemovalTotals,
+}
+
+/// How many purges and deletions an operator has begun across a cluster, and what became of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RemovalTotals {
+    /// Purges begun.
+    pub purges: u64,
+    /// Deletions begun.
+    pub deletions: u64,
+    /// Those of both kinds that began during a partition.
+    pub in_partition: u64,
+    /// Those of both kinds that were refused, or reported as incomplete.
+    pub refused: u64,
+    /// Deletions that have deleted the queue.
+    pub deleted: u64,
+    /// Deletions for one node that became a purge of that node.
+    pub limited_to_purge: u64,
+    /// Forced deletions and purges of one node whose count is unknown. The checker lets them explain any number of messages.
+    pub uncounted: u64,
 }
 
 impl Totals {
-    /// The number of fields.
-    pub(crate) const COUNT: usize = 12;
+    /// The number of counters.
+    pub(crate) const COUNT: usize = 19;
 
     /// Returns references to the fields, in declaration order.
     fn each(&mut self) -> [&mut u64; Totals::COUNT] {
@@ -87,6 +108,7 @@ impl Totals {
             steps,
             virtual_us,
             compacted,
+            removals,
             ..
         } = self;
         [
@@ -102,6 +124,13 @@ impl Totals {
             steps,
             virtual_us,
             compacted,
+            &mut removals.purges,
+            &mut removals.deletions,
+            &mut removals.in_partition,
+            &mut removals.refused,
+            &mut removals.deleted,
+            &mut removals.limited_to_purge,
+            &mut removals.uncounted,
         ]
     }
 

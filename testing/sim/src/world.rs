@@ -33,7 +33,7 @@ use crate::operator::{Action, ActionKind};
 use crate::plan::{Fault, Plan, PlannedClient, Protocols, Settings, Topology, speaks_amqp091};
 use crate::times::Timing;
 use crate::verdict::{Breach, Occurred, Totals, Verdict};
-use cluster::Director;
+use cluster::{Director, Removals};
 use faults::ActiveFault;
 use operators::Operators;
 use packhorse_broker::{Effect, Reply};
@@ -97,6 +97,8 @@ pub(crate) struct World {
     aim: peers::Aim,
     /// Only a cluster world has one.
     director: Option<Director>,
+    /// Only a cluster world whose operator purges and deletes the queue has them.
+    removals: Option<Removals>,
     /// Only a world whose queues retain their messages has it.
     retention: Option<Retention>,
     people: Vec<Person>,
@@ -190,6 +192,8 @@ impl World {
         let mut world = World::of(settings, Plan::draw(settings));
         if settings.seed > crate::CLUSTER_SEEDS {
             world.director = Some(Director::new(settings));
+            world.removals = Removals::of(settings);
+            world.books.contents.cluster_deletes = world.removals.is_some();
         } else {
             world.press.matching = Matching::of_seed(settings.seed);
             world.press.timing = Timing::of_seed(settings.seed);
@@ -231,6 +235,7 @@ impl World {
             partitions: peers::Partitions::default(),
             aim: peers::Aim::default(),
             director: None,
+            removals: None,
             retention: None,
             people: Vec::new(),
             books,
@@ -362,6 +367,7 @@ impl World {
         self.books.set_now(at);
         self.steps += 1;
         self.handle(due, at);
+        Removals::read_replies(self);
         true
     }
 
@@ -463,6 +469,11 @@ impl World {
             steps: self.steps,
             virtual_us: self.now_us,
             compacted: self.hosts.iter().map(Host::compacted).sum(),
+            removals: self
+                .removals
+                .as_ref()
+                .map(|removals| removals.totals)
+                .unwrap_or_default(),
         }
     }
 

@@ -12,7 +12,7 @@ use crate::books::host_name;
 use crate::digest::Digest;
 use crate::fault::Kind;
 use crate::plan::{Fault, faults_of};
-use crate::verdict::{Breach, Occurred};
+use crate::verdict::{Breach, Occurred, RemovalTotals};
 use outcome::Outcome;
 use state::{Failure, State};
 use std::fs;
@@ -169,11 +169,31 @@ fn print_summary(run: &Run, gaps: &[String]) {
         cpu / seeds.max(1) as f64,
         totals.events as f64 / cpu
     );
+    print_removals(&totals.removals);
     println!(
         "{} passed, {} failed",
         seeds - state.failed(),
         state.failed() + gaps.len() as u64
     );
+}
+
+fn print_removals(removals: &RemovalTotals) {
+    let RemovalTotals {
+        purges,
+        deletions,
+        in_partition,
+        refused,
+        deleted,
+        limited_to_purge,
+        uncounted,
+    } = removals;
+    if purges + deletions > 0 {
+        println!(
+            "{purges} purges and {deletions} deletions across a cluster: {in_partition} during a partition, \
+             {refused} refused or incomplete, {deleted} deleted the queue, {limited_to_purge} became a purge of one node, \
+             {uncounted} have no count"
+        );
+    }
 }
 
 /// Formats the campaign's results as JSON.

@@ -9,8 +9,16 @@ use packhorse_workload::cluster::QUEUE;
 /// Every seed above this one has such a world. `--cluster` adds it to the seeds.
 pub const CLUSTER_SEEDS: u64 = 3_000_000_000;
 
+/// In cluster worlds from this seed on, an operator purges and deletes the queue. `--removals` adds it to the seeds.
+pub const REMOVAL_SEEDS: u64 = 125_000_000;
+
 /// The period in which faults begin.
 pub(crate) const FAULTS_US: u64 = 2_000_000;
+
+/// Returns whether an operator purges and deletes the queue in the cluster world of a seed.
+pub(crate) fn has_removals(seed: u64) -> bool {
+    seed / REMOVAL_SEEDS % 2 == 1 && seed < 2 * CLUSTER_SEEDS
+}
 
 /// Returns the relative probability of a fault. No fault destroys stored messages.
 pub(crate) fn weight(kind: Kind) -> u64 {

@@ -2,7 +2,10 @@
 //! a node, and heals. A calm period then bounds how long messages wait, and at last the catalogs are compared.
 
 mod catalog;
+mod removals;
 mod replacement;
+
+pub(super) use removals::Removals;
 
 use super::World;
 use crate::books::host_name;
@@ -58,7 +61,7 @@ pub(super) struct Director {
     draw: Draw,
     /// A world has the visitors of one rule, which keeps it cheap.
     rule: Rule,
-    /// Without this there are no partitions, replacements or changes to the catalog.
+    /// Without this there are no partitions, replacements, removals or changes to the catalog.
     has_operators: bool,
     operator: Operator,
     partition: Option<Partition>,
@@ -121,7 +124,8 @@ impl Director {
         match self.stage {
             Stage::Forming if is_meshed(world) => {
                 self.operator.declare(world, self.rule, &mut self.draw);
-                if self.draw.chance(40) {
+                // Removals need the ordinary queue, which a world with a topic does not use.
+                if world.removals.is_none() && self.draw.chance(40) {
                     let subscribers = cluster::subscribers(&mut world.books.topics, true);
                     self.add_clients(world, subscribers);
                 }
@@ -152,7 +156,9 @@ impl Director {
                 self.disturb(world);
                 None
             }
-            Stage::Healing if self.is_healed(world) => Some(self.begin_calm(world)),
+            Stage::Healing if self.is_healed(world) => {
+                Removals::try_finish(world).then(|| self.begin_calm(world))
+            }
             Stage::Calm(before) if elapsed_us >= self.calm_us() && self.partition.is_none() => {
                 let oracle = &mut world.books.cluster.oracle;
                 if self.rule.count(oracle.checks()) == before {
@@ -222,6 +228,8 @@ impl Director {
             let links = if draw.chance(65) { count - 1 } else { 1 };
             self.separate(world, links, us);
         }
+
+        Removals::maybe_begin(world, self.partition.is_some());
     }
 
     /// Breaks so many links of one node.

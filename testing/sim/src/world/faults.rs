@@ -107,6 +107,10 @@ impl World {
         if let Some(kind) = kind {
             self.coverage.change(kind, start);
         }
+
+        if start && let Some(removals) = &mut self.removals {
+            removals.on_fault();
+        }
     }
 
     pub(super) fn next_fault(&mut self) {

@@ -128,6 +128,12 @@ impl Operators {
         }
     }
 
+    /// Returns a new number for a purge, deletion or move in the history.
+    pub(super) fn next_operation(&mut self) -> u64 {
+        self.operations += 1;
+        self.operations
+    }
+
     /// Returns whether no action is left, no command is pending and no queue has limits.
     pub(super) fn are_done(&self) -> bool {
         self.actions.is_empty() && self.asked.is_empty() && self.limited.is_empty()
@@ -342,9 +348,8 @@ impl World {
     }
 
     fn operate(&mut self, host: usize, draw: &mut Draw, name: &str, what: Operation) {
-        self.operators.operations += 1;
         let recorded = Recorded {
-            operation: self.operators.operations,
+            operation: self.operators.next_operation(),
             queue: queue_name(host, name),
             what: what.clone(),
         };

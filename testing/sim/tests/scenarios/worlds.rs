@@ -3,7 +3,8 @@
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
 use packhorse_sim::{
-    AMQP091_SEEDS, CLUSTER_SEEDS, NETWORK_SEEDS, RETENTION_SEEDS, Settings, TOPIC_SEEDS, run,
+    AMQP091_SEEDS, CLUSTER_SEEDS, NETWORK_SEEDS, REMOVAL_SEEDS, RETENTION_SEEDS, Settings,
+    TOPIC_SEEDS, run,
 };
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -68,6 +69,32 @@ fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
             verdict.breaches
         );
     }
+}
+
+#[test]
+fn purges_and_deletions_across_a_partitioned_cluster_lose_no_other_message() {
+    let mut purges = 0;
+    let mut deleted = 0;
+    let mut in_partition = 0;
+    let mut refused = 0;
+
+    for seed in 1..=8 {
+        let verdict = run(&Settings::new(CLUSTER_SEEDS + REMOVAL_SEEDS + seed));
+        assert!(
+            verdict.breaches.is_empty(),
+            "removal seed {seed}: {:?}",
+            verdict.breaches
+        );
+
+        let removals = verdict.totals.removals;
+        purges += removals.purges;
+        deleted += removals.deleted;
+        in_partition += removals.in_partition;
+        refused += removals.refused;
+    }
+
+    let counts = [purges, deleted, in_partition, refused];
+    assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
 }
 
 #[test]
