@@ -23,6 +23,7 @@ mod propagation;
 mod replay;
 mod replies;
 mod revocation;
+mod scopes;
 mod services;
 mod shutdown;
 mod stranded;

@@ -1,0 +1,151 @@
+//! The scope of a count, purge or deletion decides which nodes are asked, and what a silent one means.
+
+use super::catalog::{delete, exists, heal, isolate};
+use super::{A, B, C, cluster};
+use crate::address_settings::declaration;
+use crate::amqp091::client::Rabbit;
+use crate::world::Mesh;
+use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
+use packhorse_broker::{Command, Reply};
+
+const FORCED: Operation = Operation::Delete { force: true };
+
+/// Declares `q`, and gives each node so many messages.
+fn fill(mesh: &mut Mesh, depths: [u64; 3]) {
+    mesh.execute(A, declaration("q", ""));
+    for (node, depth) in depths.into_iter().enumerate() {
+        mesh[node].fill("q", 0..depth);
+    }
+}
+
+/// Purges or counts `q` on the nodes that the coordinator selects, except those that are isolated.
+fn coordinate(
+    mesh: &mut Mesh,
+    operation: Operation,
+    scope: Scope<usize>,
+) -> Coordinator<usize, Counts> {
+    let mut coordinator = Coordinator::new(operation, scope, vec![A, B, C]);
+    for node in coordinator.nodes() {
+        if mesh.isolated.contains(&node) {
+            continue;
+        }
+
+        let name = "q".into();
+        let command = match operation {
+            Operation::Change => Command::QueuePurge { name, by: None },
+            Operation::Count | Operation::Delete { .. } => Command::QueueGet { name },
+        };
+        let counts = match mesh.execute(node, command) {
+            Reply::Purged { messages } => Counts {
+                messages,
+                consumers: 0,
+            },
+            Reply::Queue(queue) => Counts {
+                messages: queue.counters.depth,
+                consumers: queue.counters.consumers,
+            },
+            other => panic!("{other:?}"),
+        };
+        coordinator.record(node, NodeResult::Done(counts));
+    }
+    coordinator
+}
+
+#[test]
+fn a_purge_for_one_node_leaves_the_others_alone() {
+    cluster(|mesh| {
+        fill(mesh, [1, 2, 4]);
+
+        let purge = coordinate(mesh, Operation::Change, Scope::Node(B));
+
+        assert_eq!(purge.decide(), Decision::Proceed);
+        assert_eq!(purge.messages(), 2);
+        assert_eq!(mesh.depths("q"), [1, 0, 4]);
+    });
+}
+
+#[test]
+fn a_silent_node_makes_only_the_operations_incomplete_whose_scope_needs_it() {
+    cluster(|mesh| {
+        fill(mesh, [1, 2, 4]);
+        isolate(mesh, C);
+
+        for (operation, scope, expected) in [
+            (Operation::Count, Scope::Reachable, Decision::Proceed),
+            (Operation::Count, Scope::All, Decision::Incomplete(C)),
+            (FORCED, Scope::Reachable, Decision::Proceed),
+            (FORCED, Scope::All, Decision::Incomplete(C)),
+            (Operation::Change, Scope::Node(A), Decision::Proceed),
+            (Operation::Change, Scope::Node(C), Decision::Incomplete(C)),
+            (Operation::Change, Scope::Reachable, Decision::Proceed),
+            (Operation::Change, Scope::All, Decision::Incomplete(C)),
+        ] {
+            let decision = coordinate(mesh, operation, scope.clone()).decide();
+            assert_eq!(decision, expected, "{operation:?} for {scope:?}");
+        }
+        assert_eq!(mesh.depths("q"), [0, 0, 4]);
+    });
+}
+
+#[test]
+fn a_forced_deletion_for_one_node_becomes_a_purge_while_another_may_use_the_queue() {
+    cluster(|mesh| {
+        let decide = |mesh: &mut Mesh, node| coordinate(mesh, FORCED, Scope::Node(node)).decide();
+        fill(mesh, [0, 2, 0]);
+
+        assert_eq!(decide(mesh, A), Decision::PurgeInstead(A));
+        assert_eq!(decide(mesh, B), Decision::Proceed);
+
+        isolate(mesh, C);
+        assert_eq!(decide(mesh, B), Decision::PurgeInstead(B));
+        heal(mesh);
+
+        let client = mesh[C].client("consumer");
+        mesh[C][client].receiver("q", 0);
+        mesh.run();
+        assert_eq!(decide(mesh, B), Decision::PurgeInstead(B));
+    });
+}
+
+#[test]
+fn a_refusal_makes_a_purge_incomplete_and_an_absent_queue_does_not() {
+    let decide = |result| {
+        let mut purge = Coordinator::new(Operation::Change, Scope::Reachable, vec![A, B]);
+        purge.record(A, NodeResult::Done(Counts::default()));
+        purge.record(B, result);
+        purge.decide()
+    };
+
+    assert_eq!(decide(NodeResult::Failed), Decision::Incomplete(B));
+    assert_eq!(decide(NodeResult::Absent), Decision::Proceed);
+    assert_eq!(decide(NodeResult::Running), Decision::Proceed);
+}
+
+#[test]
+fn amqp_091_counts_and_purges_the_reachable_nodes() {
+    cluster(|mesh| {
+        fill(mesh, [1, 2, 4]);
+        isolate(mesh, C);
+
+        let mut client = Rabbit::connect(&mut mesh[A]);
+        client.write(&mut mesh[A], "count q; purge q");
+        mesh.pass(1_000);
+
+        assert_eq!(client.exchange(&mut mesh[A], ""), "3/0");
+        assert_eq!(mesh.depths("q"), [0, 0, 4]);
+    });
+}
+
+#[test]
+fn a_forced_deletion_counts_the_reachable_nodes_and_reaches_the_others_later() {
+    cluster(|mesh| {
+        fill(mesh, [1, 2, 4]);
+        isolate(mesh, C);
+
+        assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 3 });
+        assert_eq!(exists(mesh, "q"), [false, false, true]);
+
+        heal(mesh);
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+    });
+}
