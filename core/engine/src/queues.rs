@@ -709,10 +709,17 @@ impl QueueSet {
         &mut self.unchecked_ids
     }
 
-    /// Begins a purge, which ends with `CommandStep::Purged`.
-    pub fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64, remover: &Remover) {
+    /// Begins a purge of the sequence numbers `below` a limit. It ends with `CommandStep::Purged`.
+    pub fn purge(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        command: u64,
+        remover: &Remover,
+        below: u64,
+    ) {
         self.driver.change(cx, id, |queue, _, _| {
-            queue.remove_as(remover).purge(command)
+            queue.remove_as(remover).purge_below(command, below)
         });
     }
 

@@ -35,7 +35,7 @@ use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, PUBLICATION_LINK, Pacing,
-    Payload, Principal, ProducerSignal, REGISTRY, Service, ServiceEvent, TxnHandle,
+    Payload, Principal, ProducerSignal, QueueCounts, REGISTRY, Service, ServiceEvent, TxnHandle,
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
@@ -137,7 +137,9 @@ impl Agent {
             }
             AgentMail::Count(caller, queue, mut counts) => {
                 let local = broker.queues.consumers(broker.cx).queue_counts(queue);
-                counts.add(local.unwrap_or_default());
+                let local = local.unwrap_or_else(QueueCounts::absent);
+                counts.add(local);
+                counts.next_sequence = local.next_sequence;
                 broker.cx.respond(caller, counts.encode());
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),

@@ -200,8 +200,12 @@ impl Executor<'_> {
 
         let queue = queue.id();
         self.admin.emptying.insert(id, queue);
+        let intent = self.admin.intents.get(&id);
+        let below = intent
+            .and_then(|intent| intent.keeps_from)
+            .unwrap_or(u64::MAX);
         let remover = self.take_intent(id, queue);
-        self.queues.purge(self.cx, queue, id, &remover);
+        self.queues.purge(self.cx, queue, id, &remover, below);
         Ok(None)
     }
 

@@ -134,17 +134,28 @@ wire_struct! {
         pub unacknowledged: u64,
         /// A prepared transaction has work in the queue, so the queue cannot be deleted.
         pub is_in_doubt: bool,
+        /// In one node's count, the sequence number that its next message gets. An older release
+        /// sends none.
+        pub next_sequence: Option<u64>,
     }
 }
 
 impl QueueCounts {
-    /// Decodes a node's response. An older release omits `unacknowledged` and `is_in_doubt`, so the
+    /// Decodes a node's response. An older release omits the fields from `unacknowledged` on, so the
     /// payload is padded with zero values for them.
     pub fn from_response(payload: &[u8]) -> Option<QueueCounts> {
         use packhorse_lane::wire::Wire;
 
-        let padded = [payload, &(0_u64, false).encode()].concat();
+        let padded = [payload, &((0_u64, false), None::<u64>).encode()].concat();
         QueueCounts::get(&mut &padded[..]).ok()
+    }
+
+    /// Returns the count of a node that lacks the queue.
+    pub fn absent() -> QueueCounts {
+        QueueCounts {
+            next_sequence: Some(0),
+            ..QueueCounts::default()
+        }
     }
 
     /// Returns whether the counted consumers rule out a new one.
@@ -194,7 +205,8 @@ mod tests {
             ..QueueCounts::default()
         };
         let response = counts.encode();
-        let older_response = &response[..response.len() - (0_u64, false).encode().len()];
+        let newer_fields = ((0_u64, false), None::<u64>).encode();
+        let older_response = &response[..response.len() - newer_fields.len()];
 
         assert_eq!(QueueCounts::from_response(&response), Some(counts));
         assert_eq!(

@@ -40,6 +40,8 @@ pub struct RemovalIntent {
     /// On a single broker, the queue that the command deletes. Its shard has no catalog to make the
     /// undo record from.
     pub undo: Option<(QueueId, Box<UndoRecord>)>,
+    /// A purge leaves the messages from this sequence number on.
+    pub keeps_from: Option<u64>,
 }
 
 impl RemovalIntent {
@@ -81,6 +83,7 @@ impl RemovalIntent {
             },
             id,
             undo: None,
+            keeps_from: None,
         }
     }
 

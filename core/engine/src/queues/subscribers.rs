@@ -368,6 +368,7 @@ impl Consumers<'_> {
             depth: stats.depth + hidden,
             unacknowledged: stats.acquired,
             is_in_doubt: queue.in_doubt(),
+            next_sequence: Some(queue.next_sequence()),
             consumers: active().count() as u64,
             has_sole_consumer: active()
                 .any(|subscriber| subscriber.role == Some(ConsumerRole::Sole)),

@@ -8,7 +8,6 @@ use super::Commands;
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
-use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
@@ -58,10 +57,10 @@ impl Purge {
 
 impl Commands {
     #[cold]
-    pub(crate) fn begin_purge(&mut self, entries: &Entries, token: u64, remover: Remover) {
+    pub(crate) fn begin_purge(&mut self, below: Sequence, token: u64, remover: Remover) {
         self.purges.push_back(Purge {
             token,
-            below: entries.next_sequence(),
+            below,
             count: 0,
             delayed: Timer::default(),
             remover,

@@ -26,8 +26,15 @@ impl Removals<'_> {
     /// As [`Input::Purge`](crate::Input::Purge).
     #[cold]
     pub fn purge(self, token: u64) {
+        self.purge_below(token, u64::MAX);
+    }
+
+    /// As [`Removals::purge`], but leaves the entries from the sequence number `below` on.
+    #[cold]
+    pub fn purge_below(self, token: u64, below: u64) {
+        let below = below.min(self.entries.base.next_sequence());
         self.commands
-            .begin_purge(&self.entries.base, token, self.remover.clone());
+            .begin_purge(below, token, self.remover.clone());
         *self.has_pending_work = true;
     }
 

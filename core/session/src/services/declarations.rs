@@ -562,11 +562,11 @@ impl Declarations {
         }
 
         let Some(queue) = find(broker, &name) else {
-            return broker.cx.respond(caller, QueueCounts::default().encode());
+            return broker.cx.respond(caller, QueueCounts::absent().encode());
         };
 
         // A late purge must not reach a successor.
-        if call == Call::Purge
+        if call.is_purge()
             && let Some(named) = generation
             && broker
                 .topology
@@ -610,7 +610,7 @@ impl Declarations {
                 return broker.cx.respond(caller, counts.encode());
             }
             Call::NoteConsumer => return broker.cx.respond(caller, counts.encode()),
-            Call::Purge => Command::QueuePurge {
+            Call::Purge | Call::PurgeCounted { .. } => Command::QueuePurge {
                 name: address,
                 by: None,
             },
@@ -627,7 +627,12 @@ impl Declarations {
 
         let id = self.next_id();
         self.changes.insert(id, caller);
-        let mail = match RemovalIntent::get_trailing(&broker.cx.access, payload) {
+
+        let mut intent = RemovalIntent::get_trailing(&broker.cx.access, payload);
+        if let Call::PurgeCounted { next_sequence } = call {
+            intent.get_or_insert_default().keeps_from = Some(next_sequence);
+        }
+        let mail = match intent {
             Some(intent) => ReplayMail::Remove(id, intent, command).into(),
             None => CommandStep::Run(command).of(id),
         };

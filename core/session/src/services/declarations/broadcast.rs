@@ -31,12 +31,18 @@ packhorse_lane::wire_enum! {
         5 => NoteConsumer,
         /// As `Count`. A consumer counts from its admission on, before its link is open.
         6 => CountRivals,
+        /// Purges the messages that the node had when it answered a count.
+        7 => PurgeCounted { next_sequence: u64 },
     }
 }
 
 impl Call {
     fn is_change(self) -> bool {
-        matches!(self, Call::Purge | Call::Delete { .. })
+        self.is_purge() || matches!(self, Call::Delete { .. })
+    }
+
+    pub(super) fn is_purge(self) -> bool {
+        matches!(self, Call::Purge | Call::PurgeCounted { .. })
     }
 }
 
@@ -46,6 +52,8 @@ struct QueueCall {
     call: Call,
     generation: Option<u64>,
     intent: RemovalIntent,
+    /// The call is a purge, or the count before one.
+    is_for_purge: bool,
 }
 
 #[derive(Debug)]
@@ -61,11 +69,13 @@ impl gather::Call for QueueCall {
 
     fn timeout_ms(&self) -> u64 {
         match self.call {
+            // A node that is only slow must not be left out of a purge.
+            Call::Count if self.is_for_purge => CHANGE_TIMEOUT_MS,
             Call::Count | Call::CountUsers | Call::CountRivals | Call::NoteConsumer => {
                 COUNT_TIMEOUT_MS
             }
             Call::FindOwner => OWNER_TIMEOUT_MS,
-            Call::Purge | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
+            Call::Purge | Call::PurgeCounted { .. } | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
         }
     }
 
@@ -133,7 +143,11 @@ impl Broadcast {
             call,
             generation: queue.and_then(|queue| broker.topology.generation(queue)),
             intent: request.intent.clone(),
+            is_for_purge: matches!(request.action, QueueAction::Purge),
         };
+        if call == Call::Purge {
+            return self.begin_purge(broker, id, queue_call);
+        }
 
         let (operation, scope) = operation_of(call, &request.action);
         self.call = call;
@@ -141,6 +155,29 @@ impl Broadcast {
 
         let nodes = self.coordinator.nodes();
         self.calls = Gather::begin(broker.cx, id, Nodes::Only(&nodes), &queue_call);
+    }
+
+    /// Purges this node, and on each other one the messages that it has just counted.
+    ///
+    /// The client gets its answer without a node that falls silent, and the call can reach that node
+    /// later. It must then leave the messages that were confirmed there meanwhile.
+    fn begin_purge(&mut self, broker: &mut Broker<'_>, id: u64, mut queue_call: QueueCall) {
+        let own = broker.cx.storage.broker_id();
+        self.calls = Gather::default();
+        for (&node, counts) in self.coordinator.parts().filter(|(node, _)| **node != own) {
+            queue_call.call = match counts.next_sequence {
+                Some(next_sequence) => Call::PurgeCounted { next_sequence },
+                None => Call::Purge,
+            };
+            self.calls.ask(broker.cx, id, node, &queue_call);
+        }
+        queue_call.call = Call::Purge;
+        self.calls.ask(broker.cx, id, own, &queue_call);
+
+        let nodes = Vec::from_iter(self.calls.awaited().iter().copied());
+        self.call = Call::Purge;
+        self.counts = QueueCounts::default();
+        self.coordinator = Coordinator::new(Operation::Change, Scope::Reachable, nodes);
     }
 
     /// Takes in a node's response. Returns whether it was the last.

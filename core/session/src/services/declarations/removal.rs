@@ -48,7 +48,9 @@ impl QueueRemoval {
             if_empty,
         } = request.action
         else {
-            return Ok(call(Call::Purge));
+            // The count fixes which messages the other nodes purge.
+            let is_alone = broker.cx.members.others.is_empty();
+            return Ok(call(if is_alone { Call::Purge } else { Call::Count }));
         };
         // An own queue has its consumers here, but its messages can be on any node.
         if is_clustered(broker) && (!is_own || if_empty) {

@@ -216,13 +216,16 @@ impl Task {
         }
 
         match self.broadcast.call {
-            Call::Purge | Call::Delete { .. } | Call::NoteConsumer => Ok(Step::Done),
+            Call::Purge | Call::PurgeCounted { .. } | Call::Delete { .. } | Call::NoteConsumer => {
+                Ok(Step::Done)
+            }
             Call::FindOwner if self.broadcast.counts.consumers == 0 => Ok(Step::Wait(Wait::Lock)),
             Call::FindOwner => self
                 .request
                 .check_not_exclusive(broker)
                 .map(|()| Step::Begin),
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
+                QueueAction::Purge => Ok(call(Call::Purge)),
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
                     .on_counted(&self.request, &self.broadcast, broker, leases),

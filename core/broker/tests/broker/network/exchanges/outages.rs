@@ -49,6 +49,46 @@ fn a_purge_succeeds_without_the_messages_of_an_unreachable_node() {
 }
 
 #[test]
+fn a_purge_that_has_ended_without_a_paused_node_does_not_reach_it_later() {
+    cluster(|mesh| {
+        let mut client = Client::connect(mesh, A);
+        client.expect(mesh, "queue q; send - q x", "");
+        run(mesh, C, "send - q y", "");
+
+        mesh.pause(C);
+        client.write(mesh, "purge q; count q");
+        mesh.pass(3_100);
+        assert_eq!(client.read(mesh), "0/0");
+
+        mesh.resume();
+        mesh.pass(2_000);
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+    });
+}
+
+#[test]
+fn a_late_purge_leaves_the_messages_that_a_node_has_taken_since_it_was_counted() {
+    cluster(|mesh| {
+        let [mut purger, mut publisher] = [A, C].map(|node| Client::connect(mesh, node));
+        purger.expect(mesh, "queue q", "");
+        publisher.expect(mesh, "send - q old", "");
+
+        // The purge waits for the count of B.
+        mesh.muted.push(B);
+        purger.write(mesh, "purge q");
+        mesh.pass(100);
+        publisher.write(mesh, "send - q new");
+        mesh.pass(100);
+        assert_eq!(mesh.depths("q"), [0, 0, 2]);
+
+        mesh.muted.clear();
+        mesh.pass(2_000);
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+        publisher.expect(mesh, "get q +no-ack", "new");
+    });
+}
+
+#[test]
 fn unused_queues_are_deleted_while_a_node_is_down() {
     cluster(|mesh| {
         end_grace_with_leases(mesh);
