@@ -49,6 +49,11 @@ pub(super) fn global_parameters(translator: &mut Translator<'_>, root: &Value) {
         let name = text(&parameter["name"]);
         let what = format!("global parameter {name:?}");
         let fields = json!({ "name": name, "json": parameter["value"].to_string() });
-        translator.define("global_parameter", name.into(), &what, &fields);
+
+        // RabbitMQ adds parameters by itself, so one that is refused must not fail the whole file.
+        match translator.checked_table("global_parameter", &fields) {
+            Ok(_) => translator.define("global_parameter", name.into(), &what, &fields),
+            Err(why) => translator.omit(&what, &why),
+        }
     }
 }

@@ -127,6 +127,27 @@ fn a_start_restores_a_setting_and_says_so() {
 }
 
 #[test]
+fn the_parameters_that_rabbitmq_adds_cause_at_most_a_warning() {
+    let content = r#"{"global_parameters": [
+      {"name": "cluster_name", "value": "rabbit@shop"},
+      {"name": "cluster_tags", "value": []},
+      {"name": "imported_definition_hash_value", "value": "5f3a"},
+      {"name": "internal_cluster_id", "value": "rabbitmq-cluster-id-9ahfQenB8xKFuya1zBU8oQ"}
+    ]}"#;
+
+    let dir = tempfile::tempdir().unwrap();
+    let broker = start(dir.path(), content);
+    let exported = broker.done_line("definitions export");
+    assert!(exported.contains("rabbit@shop"), "{exported}");
+
+    let log = stop(dir.path(), broker);
+    assert!(
+        log.contains("WARN file: global parameter \"internal_cluster_id\""),
+        "{log}"
+    );
+}
+
+#[test]
 fn an_empty_file_causes_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), "");
