@@ -80,6 +80,8 @@ pub trait Backend: Send + 'static {
 pub struct Opened<H> {
     pub(crate) broker: BrokerId,
     pub(crate) messages: u64,
+    /// False only if the store is known to have no queue, not even one of retained messages.
+    pub(crate) has_queues: bool,
     pub(crate) handles: Vec<H>,
     pub(crate) holder: Option<Arc<Holder>>,
     /// The catalog log that belongs to the store. Without one, a node keeps a Raft log in memory.
@@ -97,6 +99,7 @@ impl<H> Opened<H> {
         Opened {
             broker,
             messages,
+            has_queues: true,
             handles,
             holder: None,
             catalog_log: None,

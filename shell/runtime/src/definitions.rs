@@ -8,8 +8,12 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 /// Imports the file, and logs what has changed.
+///
+/// Any stored queue counts as having messages. The number of recovered messages would not do,
+/// because it lacks retained messages and those of prepared transactions.
 pub(crate) fn import(
     file: &DefinitionsFile,
+    has_queues: bool,
     process: &Process,
     events: &Receiver<Event>,
 ) -> Result<(), ExitReason> {
@@ -17,6 +21,7 @@ pub(crate) fn import(
         Arc::clone(&process.gateway),
         Arc::clone(&process.accounts),
         process.checker.clone(),
+        has_queues,
     );
 
     // The import sees a failed store only as a shard that does not answer.
@@ -34,7 +39,8 @@ pub(crate) fn import(
 
     // A failed export leaves an empty file.
     let name = file.name();
-    if summary.created.is_empty() && summary.updated.is_empty() && summary.unchanged == 0 {
+    let count = summary.created.len() + summary.updated.len() + summary.unchanged as usize;
+    if count == 0 && summary.warnings.is_empty() {
         tracing::warn!("{name} has no definitions");
     }
 

@@ -100,6 +100,7 @@ impl Backend for JournalBackend {
         }
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
+            has_queues: report.queues > 0,
             catalog_log: Some(Box::new(move |request| log.request(request))),
             crashed_queue: last_exit.crashed_queue(),
             ..Opened::new(BrokerId(report.store), report.messages, handles)

@@ -169,6 +169,7 @@ impl Running {
         let Opened {
             broker,
             messages,
+            has_queues,
             handles,
             holder,
             catalog_log,
@@ -241,7 +242,7 @@ impl Running {
         }
 
         if let Some(file) = &config.effective.definitions {
-            definitions::import(file, &process, &events)?;
+            definitions::import(file, has_queues, &process, &events)?;
         }
 
         // Accept clients. An adopter drops its listeners instead.

@@ -1,6 +1,7 @@
 //! The file of `serve --definitions`, which is imported before the broker serves anyone.
 
-use super::{import, parse, plan_import};
+use super::import::Change;
+use super::{Definition, import, parse, plan_import};
 use crate::access::Caller;
 use crate::api::App;
 use crate::messages::QueueHandle;
@@ -13,6 +14,7 @@ use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_auth::{Accounts, Checker};
 use packhorse_import::rabbitmq::{self, SourceLines};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -75,11 +77,14 @@ impl DefinitionsFile {
 
     /// Imports the file into a broker whose shards are running, and blocks until the changes are
     /// durable. The warnings of the result name the file.
+    ///
+    /// If the broker `may_have_messages`, each change that could remove some is only a warning.
     pub fn import(
         &self,
         gateway: Arc<Gateway>,
         accounts: Arc<Accounts>,
         checker: Checker,
+        may_have_messages: bool,
     ) -> Result<Imported, ImportError> {
         // The node of the process is still recovering, so that HTTP clients are refused. The import
         // has a node of its own, which lets its commands pass.
@@ -93,13 +98,51 @@ impl DefinitionsFile {
             .enable_time()
             .build()
             .map_err(|error| ImportError::Failed(self.locate(&error.to_string())))?;
+        let restrict = |changes: &mut Vec<Change>, summary: &mut Imported| {
+            if may_have_messages {
+                self.keep_only_safe_changes(changes, summary);
+            }
+        };
         let mut summary = runtime
-            .block_on(import_as_system(app, document))
+            .block_on(import_as_system(app, document, restrict))
             .map_err(|problem| self.explain(&problem))?;
 
         let warnings = self.omissions.iter().chain(&summary.warnings);
         summary.warnings = warnings.map(|warning| self.locate(warning)).collect();
         Ok(summary)
+    }
+
+    /// Replaces each change that could remove stored messages with a warning.
+    fn keep_only_safe_changes(&self, changes: &mut Vec<Change>, summary: &mut Imported) {
+        let mut differences: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for difference in summary.changes.drain(..) {
+            let text = format!(
+                "{} is {}, not {}",
+                difference.setting, difference.old, difference.new
+            );
+            let of_definition = differences.entry(difference.definition).or_default();
+            of_definition.push(text);
+        }
+
+        for change in changes.extract_if(.., |change| can_remove_messages(change)) {
+            let identity = change.definition.identity();
+            let outcome = match differences.get(&identity) {
+                Some(settings) => format!("stays as it is ({})", settings.join("; ")),
+                None if change.is_new => "is not created".into(),
+                None => "stays as it is".into(),
+            };
+            summary.warnings.push(format!(
+                "line {}: {identity} {outcome}, because the broker may have messages; to apply \
+                 the file, run `packhorse definitions import {}`",
+                change.line, self.name
+            ));
+        }
+
+        summary.updated.clear();
+        summary.created = changes
+            .iter()
+            .map(|change| change.definition.identity())
+            .collect();
     }
 
     fn document(&self) -> Result<parse::Document, String> {
@@ -143,8 +186,27 @@ fn split_line(message: &str) -> Option<(usize, &str)> {
     Some((line.parse().ok()?, rest))
 }
 
-async fn import_as_system(app: Arc<App>, document: parse::Document) -> Result<Imported, Problem> {
-    let (changes, summary) = plan_import(&app, document).await?;
+/// Returns whether a change alters an existing definition, or can act on existing queues.
+fn can_remove_messages(change: &Change) -> bool {
+    match change.definition {
+        Definition::Policy(_) | Definition::Bridge(_) | Definition::Forward(_) => true,
+        Definition::Queue(..)
+        | Definition::Topic(_)
+        | Definition::Subscription(..)
+        | Definition::Vhost(_)
+        | Definition::Parameter(_)
+        | Definition::Exchange(_)
+        | Definition::Binding(_)
+        | Definition::User(..) => !change.is_new,
+    }
+}
+
+async fn import_as_system(
+    app: Arc<App>,
+    document: parse::Document,
+    restrict: impl FnOnce(&mut Vec<Change>, &mut Imported),
+) -> Result<Imported, Problem> {
+    let (changes, summary) = plan_import(&app, document, restrict).await?;
     if changes.is_empty() {
         return Ok(summary);
     }

@@ -86,7 +86,7 @@ fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
 
 /// A definition to create or update, with its line in the document.
 pub(super) struct Change {
-    line: usize,
+    pub(super) line: usize,
     pub(super) definition: Definition,
     pub(super) is_new: bool,
 }

@@ -106,24 +106,60 @@ fn both_formats_are_imported_and_a_repeat_changes_nothing() {
 }
 
 #[test]
-fn a_start_restores_a_setting_and_says_so() {
+fn a_start_keeps_the_messages_that_a_limit_of_the_file_would_drop() {
+    let content = r#"{
+      "queues": [{"name": "billing", "vhost": "/", "durable": true}],
+      "policies": [{"name": "short", "vhost": "/", "pattern": "^b", "definition": {"max-length": 5}}]
+    }"#;
+
+    for (change, outcome) in [
+        (
+            "policy set short --regex ^b max-length=500",
+            "stays as it is",
+        ),
+        ("policy delete short", "is not created"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let broker = start(dir, content);
+        broker.done_line(change);
+        broker.done_line("send billing saddle --count 50");
+        let exported = broker.done_line("definitions export");
+        stop(dir, broker);
+
+        let broker = start(dir, content);
+        assert_eq!(broker.done_line("definitions export"), exported);
+        assert_eq!(broker.queue("billing")["depth"], 50);
+
+        let log = stop(dir, broker);
+        assert!(log.contains("file: line 3: policy \"short\""), "{log}");
+        assert!(log.contains(outcome), "{log}");
+        assert!(log.contains("`packhorse definitions import file`"), "{log}");
+    }
+}
+
+/// The queue is empty, but the file would turn its retention off.
+#[test]
+fn a_start_keeps_retained_messages_and_creates_what_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let broker = start(dir, TOML);
-    broker.done_line("queue update billing --max-messages 9");
+    broker.done_line("queue update billing --retain 24h");
+    broker.done_line("send billing saddle");
+    broker.done_line("receive billing");
     stop(dir, broker);
 
-    let broker = start(dir, TOML);
-    assert!(
-        broker
-            .done_line("definitions export")
-            .contains("max_messages = 7")
-    );
+    let broker = start(dir, format!("{TOML}[[queue]]\nname = 'audit'"));
+    let retained = broker.done_line("message show billing 1 --retained");
+    assert!(retained.contains("saddle"), "{retained}");
+    assert_eq!(broker.queue("audit")["depth"], 0);
+
     let log = stop(dir, broker);
     assert!(
-        log.contains("queue \"billing\": max_messages changed from 9 to 7"),
+        log.contains("\"billing\" stays as it is (retain_ms is "),
         "{log}"
     );
+    assert!(log.contains("imported: 1 created, 0 updated"), "{log}");
 }
 
 #[test]
