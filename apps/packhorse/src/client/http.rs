@@ -181,13 +181,18 @@ fn incomplete_change(status: u16, bytes: &[u8]) -> Option<Value> {
 
 /// Gets something for a hint, which a command can do without. Covers all nodes and prints nothing.
 pub(crate) fn try_get<T: Response>(online: &Online, path: &str) -> Option<T> {
+    Some(try_get_answer(online, path)?.body)
+}
+
+/// Like [`try_get`], with what the response says about each node.
+pub(crate) fn try_get_answer<T: Response>(online: &Online, path: &str) -> Option<Answer<T>> {
     let silent = Online {
         json: false,
         scope: Scope::default(),
         ..online.clone()
     };
     let reply = call(&silent, Method::GET, path, "").ok()?;
-    Some(reply.widened().decode().ok()?.body)
+    reply.widened().decode().ok()
 }
 
 /// Returns the body of a response that may have any size and take any time.

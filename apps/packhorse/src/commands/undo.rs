@@ -6,15 +6,18 @@ pub(crate) use list::List;
 
 use super::suggestion;
 use crate::CommandResult;
-use crate::client::http::try_get;
+use crate::client::http::{try_get, try_get_answer};
 use crate::client::options::Online;
 use crate::client::url::{query, queue_path};
 use crate::output::escape;
 use crate::output::format::{count, count_is, quoted, utc};
 use clap::Args;
+use packhorse_api::field;
+use packhorse_api::nodes::{NodePart, items, parts};
 use packhorse_api::retention::{Restorable, RestorableList, RetainedSpace};
 use packhorse_api::status::Status;
 use packhorse_http::values::format_time;
+use serde_json::Value;
 
 const PATH: &str = "/api/v1/restorable";
 
@@ -58,16 +61,16 @@ impl Undo {
             return result;
         }
 
-        let list = || restorable(online, queue);
-        let Some(before) = list() else {
+        let Some(listing) = list_restorable(online, queue) else {
             return remove();
         };
-        let since = format!(" --since {}", format_time(before.next_since_ms));
-        let before = before.merged();
+        let since = format!(" --since {}", format_time(listing.removals.next_since_ms));
+        let before = listing.removals.merged();
 
         // A removal that fails or is canceled may still have removed a part.
         let result = remove();
-        for mut removal in list().map(RestorableList::merged).unwrap_or_default() {
+        let after = restorable(online, queue).map(RestorableList::merged);
+        for mut removal in after.unwrap_or_default() {
             let earlier = Vec::from_iter(before.iter().filter(|old| old.queue == removal.queue));
             let is_old = earlier.iter().any(|old| {
                 old.removal == removal.removal && (old.deleted || old.messages == removal.messages)
@@ -84,6 +87,8 @@ impl Undo {
             if let Some(old) = earlier.iter().find(|old| !old.deleted) {
                 removal.messages = removal.messages.saturating_sub(old.messages);
                 filter += &since;
+            } else if listing.lacks_node && !removal.deleted {
+                filter += &since;
             }
             print_offer(online, &removal, &filter);
         }
@@ -91,20 +96,37 @@ impl Undo {
     }
 }
 
+/// All pages of what can be restored.
+struct Listing {
+    removals: RestorableList,
+    /// A node has not answered, and may have further removals.
+    lacks_node: bool,
+}
+
 /// Returns all pages of what can be restored, for one name or for all.
 pub(crate) fn restorable(online: &Online, queue: Option<&str>) -> Option<RestorableList> {
-    let page = |after: Option<&str>| {
+    Some(list_restorable(online, queue)?.removals)
+}
+
+fn list_restorable(online: &Online, queue: Option<&str>) -> Option<Listing> {
+    let mut lacks_node = false;
+    let mut page = |after: Option<&str>| {
         let query = query(&[("queue", queue), ("after", after)]);
-        try_get::<RestorableList>(online, &format!("{PATH}{query}"))
+        let answer = try_get_answer::<RestorableList>(online, &format!("{PATH}{query}"))?;
+        lacks_node |= parts(&answer.json).iter().any(NodePart::is_unknown);
+        Some(answer.body)
     };
 
-    let mut all = page(None)?;
-    while let Some(after) = all.next.take() {
+    let mut removals = page(None)?;
+    while let Some(after) = removals.next.take() {
         let mut further = page(Some(&after))?;
-        all.removals.append(&mut further.removals);
-        all.next = further.next;
+        removals.removals.append(&mut further.removals);
+        removals.next = further.next;
     }
-    Some(all)
+    Some(Listing {
+        removals,
+        lacks_node,
+    })
 }
 
 /// Says what a permanent removal has not freed: the messages that had left the queue before.
@@ -162,9 +184,20 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
     suggestion::print(online, "restore", &removal.queue, &flags);
 }
 
+/// Returns whether the disk of any node is low.
 fn is_disk_low(online: &Online) -> bool {
-    try_get::<Status>(online, "/api/v1/status?cluster=false").is_some_and(|status| {
-        let mut alarms = status.alarms.iter().chain(&status.warnings);
-        alarms.any(|alarm| matches!(alarm.code.as_str(), "disk-full" | "disk-filling"))
-    })
+    let Some(status) = try_get_answer::<Status>(online, "/api/v1/status") else {
+        return false;
+    };
+
+    let mut statuses = vec![&status.json];
+    statuses.extend(parts(&status.json).iter().map(|part| part.json));
+    statuses.into_iter().any(has_disk_alarm)
+}
+
+fn has_disk_alarm(status: &Value) -> bool {
+    let alarms = items(&status[field!(Status.alarms)]);
+    let warnings = items(&status[field!(Status.warnings)]);
+    let mut codes = alarms.iter().chain(warnings).map(|alarm| &alarm["code"]);
+    codes.any(|code| code == "disk-full" || code == "disk-filling")
 }
