@@ -139,7 +139,7 @@ impl Agent {
                 let local = broker.queues.consumers(broker.cx).queue_counts(queue);
                 let local = local.unwrap_or_else(QueueCounts::absent);
                 counts.add(local);
-                counts.next_sequence = local.next_sequence;
+                counts.next_sequence = counts.next_sequence.or(local.next_sequence);
                 broker.cx.respond(caller, counts.encode());
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),

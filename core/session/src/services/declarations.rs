@@ -566,19 +566,19 @@ impl Declarations {
         };
 
         // A late purge must not reach a successor.
-        if call.is_purge()
-            && let Some(named) = generation
-            && broker
-                .topology
-                .generation(queue)
-                .is_some_and(|local| local != named)
-        {
+        let local_generation = broker.topology.generation(queue);
+        let is_other_generation = generation
+            .zip(local_generation)
+            .is_some_and(|(named, local)| named != local);
+        if call.is_purge() && is_other_generation {
             return broker.cx.respond(caller, QueueCounts::default().encode());
         }
 
         let mut counts = QueueCounts {
             is_recent: !self.leases.has_run_out(broker, &name),
             has_sole_consumer: self.admissions.has_exclusive(queue),
+            // The sequence numbers of another generation must not limit a purge.
+            next_sequence: is_other_generation.then_some(0),
             ..QueueCounts::default()
         };
         let address = Address::Queue(name.clone()).qualified();

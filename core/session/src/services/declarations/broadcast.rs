@@ -110,6 +110,8 @@ pub(super) struct Broadcast {
     pub(super) counts: QueueCounts,
     pub(super) coordinator: Coordinator<BrokerId, QueueCounts>,
     calls: Gather<QueueCall>,
+    /// The generation that the count before a purge has named. The purge is meant only for it.
+    counted_generation: Option<u64>,
 }
 
 impl Default for Broadcast {
@@ -119,6 +121,7 @@ impl Default for Broadcast {
             counts: QueueCounts::default(),
             coordinator: Coordinator::new(Operation::Count, Scope::Reachable, Vec::new()),
             calls: Gather::default(),
+            counted_generation: None,
         }
     }
 }
@@ -149,6 +152,10 @@ impl Broadcast {
             return self.begin_purge(broker, id, queue_call);
         }
 
+        if call == Call::Count {
+            self.counted_generation = queue_call.generation;
+        }
+
         let (operation, scope) = operation_of(call, &request.action);
         self.call = call;
         self.coordinator = Coordinator::new(operation, scope, Nodes::All.list(broker.cx));
@@ -163,6 +170,8 @@ impl Broadcast {
     /// later. It must then leave the messages that were confirmed there meanwhile.
     fn begin_purge(&mut self, broker: &mut Broker<'_>, id: u64, mut queue_call: QueueCall) {
         let own = broker.cx.storage.broker_id();
+        queue_call.generation = self.counted_generation.take().or(queue_call.generation);
+
         self.calls = Gather::default();
         for (&node, counts) in self.coordinator.parts().filter(|(node, _)| **node != own) {
             queue_call.call = match counts.next_sequence {

@@ -89,6 +89,27 @@ fn a_late_purge_leaves_the_messages_that_a_node_has_taken_since_it_was_counted()
 }
 
 #[test]
+fn a_purge_that_waits_for_a_count_leaves_the_successor_of_its_queue() {
+    cluster(|mesh| {
+        let [mut purger, mut other] = [A, C].map(|node| Client::connect(mesh, node));
+        purger.expect(mesh, "queue q", "");
+        other.expect(mesh, "send - q old", "");
+
+        // The oldest connection is that of A and B.
+        mesh.frozen_wires = 1;
+        purger.write(mesh, "purge q");
+        mesh.pass(100);
+        other.write(mesh, "delete q; queue q; send - q new");
+        mesh.pass(300);
+        assert_eq!(other.read(mesh), "");
+
+        mesh.frozen_wires = 0;
+        mesh.pass(2_000);
+        other.expect(mesh, "get q +no-ack", "new");
+    });
+}
+
+#[test]
 fn unused_queues_are_deleted_while_a_node_is_down() {
     cluster(|mesh| {
         end_grace_with_leases(mesh);
