@@ -193,17 +193,13 @@ pub(crate) async fn export_definitions(
 }
 
 /// Returns the changes that a document needs, and their summary. Fails if the broker would refuse
-/// any of them. `restrict` can remove changes before the broker's limits are checked.
+/// any of them.
 async fn plan_import(
     app: &App,
     document: parse::Document,
-    restrict: impl FnOnce(&mut Vec<import::Change>, &mut Imported),
 ) -> Result<(Vec<import::Change>, Imported), Problem> {
     let current = export::current(app).await?;
-    let (mut changes, mut summary) =
-        import::plan(document.definitions, current, &app.node.access())?;
-    restrict(&mut changes, &mut summary);
-
+    let (changes, mut summary) = import::plan(document.definitions, current, &app.node.access())?;
     limits::check(app, &changes).await?;
     summary.warnings.extend(document.warnings);
 
@@ -249,7 +245,7 @@ pub(crate) async fn import_definitions(
     })?;
 
     ready(&app)?;
-    let (changes, mut summary) = plan_import(&app, document, |_, _| {}).await?;
+    let (changes, mut summary) = plan_import(&app, document).await?;
 
     if app.node.access().is_open() && changes.iter().any(import::Change::adds_user) {
         // The first user locks the anonymous caller out, who could then not poll for the result.

@@ -14,7 +14,6 @@ use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_auth::{Accounts, Checker};
 use packhorse_import::rabbitmq::{self, SourceLines};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -78,7 +77,8 @@ impl DefinitionsFile {
     /// Imports the file into a broker whose shards are running, and blocks until the changes are
     /// durable. The warnings of the result name the file.
     ///
-    /// If the broker `may_have_messages`, each change that could remove some is only a warning.
+    /// If the broker `may_have_messages`, a change that could remove some refuses the whole file.
+    /// Skipping only that change could leave a queue without its dead-letter policy.
     pub fn import(
         &self,
         gateway: Arc<Gateway>,
@@ -98,51 +98,13 @@ impl DefinitionsFile {
             .enable_time()
             .build()
             .map_err(|error| ImportError::Failed(self.locate(&error.to_string())))?;
-        let restrict = |changes: &mut Vec<Change>, summary: &mut Imported| {
-            if may_have_messages {
-                self.keep_only_safe_changes(changes, summary);
-            }
-        };
         let mut summary = runtime
-            .block_on(import_as_system(app, document, restrict))
+            .block_on(import_as_system(app, document, may_have_messages))
             .map_err(|problem| self.explain(&problem))?;
 
         let warnings = self.omissions.iter().chain(&summary.warnings);
         summary.warnings = warnings.map(|warning| self.locate(warning)).collect();
         Ok(summary)
-    }
-
-    /// Replaces each change that could remove stored messages with a warning.
-    fn keep_only_safe_changes(&self, changes: &mut Vec<Change>, summary: &mut Imported) {
-        let mut differences: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for difference in summary.changes.drain(..) {
-            let text = format!(
-                "{} is {}, not {}",
-                difference.setting, difference.old, difference.new
-            );
-            let of_definition = differences.entry(difference.definition).or_default();
-            of_definition.push(text);
-        }
-
-        for change in changes.extract_if(.., |change| can_remove_messages(change)) {
-            let identity = change.definition.identity();
-            let outcome = match differences.get(&identity) {
-                Some(settings) => format!("stays as it is ({})", settings.join("; ")),
-                None if change.is_new => "is not created".into(),
-                None => "stays as it is".into(),
-            };
-            summary.warnings.push(format!(
-                "line {}: {identity} {outcome}, because the broker may have messages; to apply \
-                 the file, run `packhorse definitions import {}`",
-                change.line, self.name
-            ));
-        }
-
-        summary.updated.clear();
-        summary.created = changes
-            .iter()
-            .map(|change| change.definition.identity())
-            .collect();
     }
 
     fn document(&self) -> Result<parse::Document, String> {
@@ -201,12 +163,32 @@ fn can_remove_messages(change: &Change) -> bool {
     }
 }
 
+fn refuse_change(change: &Change) -> Problem {
+    let difference = if change.is_new {
+        "is new"
+    } else {
+        "differs from the broker's"
+    };
+    let detail = format!(
+        "line {}: {} {difference}, and could remove stored messages; nothing was imported; correct \
+         the file, or start without --definitions and run `packhorse definitions import`",
+        change.line,
+        change.definition.identity()
+    );
+    Problem::conflict("invalid-definitions", detail)
+}
+
 async fn import_as_system(
     app: Arc<App>,
     document: parse::Document,
-    restrict: impl FnOnce(&mut Vec<Change>, &mut Imported),
+    may_have_messages: bool,
 ) -> Result<Imported, Problem> {
-    let (changes, summary) = plan_import(&app, document, restrict).await?;
+    let (changes, summary) = plan_import(&app, document).await?;
+    if may_have_messages
+        && let Some(change) = changes.iter().find(|change| can_remove_messages(change))
+    {
+        return Err(refuse_change(change));
+    }
     if changes.is_empty() {
         return Ok(summary);
     }

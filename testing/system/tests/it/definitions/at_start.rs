@@ -115,9 +115,9 @@ fn a_start_keeps_the_messages_that_a_limit_of_the_file_would_drop() {
     for (change, outcome) in [
         (
             "policy set short --regex ^b max-length=500",
-            "stays as it is",
+            "differs from the broker's",
         ),
-        ("policy delete short", "is not created"),
+        ("policy delete short", "is new"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
@@ -127,14 +127,14 @@ fn a_start_keeps_the_messages_that_a_limit_of_the_file_would_drop() {
         let exported = broker.done_line("definitions export");
         stop(dir, broker);
 
-        let broker = start(dir, content);
-        assert_eq!(broker.done_line("definitions export"), exported);
-        assert_eq!(broker.queue("billing")["depth"], 50);
-
-        let log = stop(dir, broker);
+        let (code, log) = refused(command(dir, content, &[]));
+        assert_eq!(code, Some(64), "{log}");
         assert!(log.contains("file: line 3: policy \"short\""), "{log}");
         assert!(log.contains(outcome), "{log}");
-        assert!(log.contains("`packhorse definitions import file`"), "{log}");
+
+        let broker = start(dir, "");
+        assert_eq!(broker.done_line("definitions export"), exported);
+        assert_eq!(broker.queue("billing")["depth"], 50);
     }
 }
 
@@ -149,17 +149,14 @@ fn a_start_keeps_retained_messages_and_creates_what_is_missing() {
     broker.done_line("receive billing");
     stop(dir, broker);
 
-    let broker = start(dir, format!("{TOML}[[queue]]\nname = 'audit'"));
+    let (code, log) = refused(command(dir, TOML, &[]));
+    assert_eq!(code, Some(64), "{log}");
+    assert!(log.contains("line 1: queue \"billing\" differs"), "{log}");
+
+    let broker = start(dir, "[[queue]]\nname = 'audit'");
     let retained = broker.done_line("message show billing 1 --retained");
     assert!(retained.contains("saddle"), "{retained}");
     assert_eq!(broker.queue("audit")["depth"], 0);
-
-    let log = stop(dir, broker);
-    assert!(
-        log.contains("\"billing\" stays as it is (retain_ms is "),
-        "{log}"
-    );
-    assert!(log.contains("imported: 1 created, 0 updated"), "{log}");
 }
 
 #[test]
