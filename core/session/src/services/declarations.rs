@@ -19,6 +19,7 @@ mod removal;
 mod request;
 mod step;
 mod task;
+mod uncounted_purges;
 mod usage;
 
 use super::DECLARATION_COMMANDS;
@@ -27,7 +28,7 @@ use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
-use broadcast::Call;
+use broadcast::{Call, QueueCall};
 use consumers::Admissions;
 use exchanges::change_exchange;
 use grace_periods::GracePeriods;
@@ -52,6 +53,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use step::Step;
 use task::Task;
+use uncounted_purges::{CountedPurge, UncountedPurges};
 
 /// How long a broker that has been in a cluster waits after its start before it examines its
 /// queues. By then it knows whether it is a node again.
@@ -74,6 +76,7 @@ pub(super) struct Declarations {
     order: SortedSet<(QueueName, u64)>,
     /// The purges and deletions that nodes have asked of this one.
     changes: SortedMap<u64, Caller>,
+    uncounted_purges: UncountedPurges,
     owners: Owners,
     admissions: Admissions,
     quorum_warnings: QuorumWarnings,
@@ -141,6 +144,7 @@ impl Declarations {
     pub(super) fn len(&self) -> usize {
         self.tasks.len()
             + self.changes.len()
+            + self.uncounted_purges.len()
             + self.connections.len()
             + self.removals.len()
             + self.owners.len()
@@ -548,13 +552,32 @@ impl Declarations {
         }
     }
 
-    /// Counts, purges or deletes this node's part of a queue for the calling node.
-    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, mut payload: &[u8]) {
-        let Ok((name, call)) = <(QueueName, Call)>::get(&mut payload) else {
+    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, payload: &[u8]) {
+        let Some(mut request) = QueueCall::decode(&broker.cx.access, payload) else {
             return broker.cx.respond(caller, Vec::new());
         };
-        // An older release names no generation.
-        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
+        if request.call != Call::Purge || caller.node == broker.env().id {
+            return self.carry_out(broker, caller, request);
+        }
+
+        if request.generation.is_none() {
+            let queue = find(broker, &request.name);
+            request.generation = queue.and_then(|queue| broker.topology.generation(queue));
+        }
+        let token = self.next_id();
+        self.uncounted_purges
+            .begin(broker.cx, token, caller, request);
+    }
+
+    /// Counts, purges or deletes this node's part of a queue for the calling node.
+    fn carry_out(&mut self, broker: &mut Broker<'_>, caller: Caller, request: QueueCall) {
+        let QueueCall {
+            name,
+            call,
+            generation,
+            mut intent,
+            ..
+        } = request;
         if call == Call::NoteConsumer
             && let Some(generation) = generation
         {
@@ -628,7 +651,6 @@ impl Declarations {
         let id = self.next_id();
         self.changes.insert(id, caller);
 
-        let mut intent = RemovalIntent::get_trailing(&broker.cx.access, payload);
         if let Call::PurgeCounted { next_sequence } = call {
             intent.get_or_insert_default().keeps_from = Some(next_sequence);
         }
@@ -691,6 +713,14 @@ impl Declarations {
                 }
             }
             ServiceEvent::Request(caller, payload) => self.on_call(broker, caller, &payload),
+            ServiceEvent::Response { token, result, .. }
+                if self.uncounted_purges.contains(token) =>
+            {
+                let counted = self.uncounted_purges.on_response(broker.cx, token, &result);
+                if let Some(CountedPurge { caller, purge }) = counted {
+                    self.carry_out(broker, caller, purge);
+                }
+            }
             ServiceEvent::Response {
                 token,
                 from,

@@ -32,6 +32,8 @@ pub(crate) struct Mesh {
     pub(crate) without_log: Vec<usize>,
     /// The version that each `Hello` is changed to.
     pub(crate) lane_version: Option<u8>,
+    /// A change to the bytes that pass between nodes.
+    pub(crate) rewrite: Option<fn(&mut [u8])>,
     /// All bytes that have passed between nodes.
     pub(crate) traffic: Vec<u8>,
 }
@@ -96,6 +98,7 @@ pub(crate) fn mesh(
         isolated: vec![],
         separated: vec![],
         lane_version: None,
+        rewrite: None,
         muted: vec![],
         frozen_wires: 0,
         paused: None,
@@ -242,6 +245,10 @@ impl Mesh {
             {
                 bytes[at + 3] = version;
             }
+        }
+
+        if let Some(rewrite) = self.rewrite {
+            rewrite(&mut bytes);
         }
 
         self.traffic.extend(&bytes);

@@ -4,6 +4,7 @@ use super::find;
 use super::request::Request;
 use crate::links::Broker;
 use bytes::Bytes;
+use packhorse_access::Access;
 use packhorse_engine::coordinator::{Coordinator, Decision, NodeResult, Operation, Scope};
 use packhorse_engine::gather::{self, Gather, Nodes};
 use packhorse_engine::mail::{CallError, QueueAction, QueueCounts, RemovalIntent, Service};
@@ -47,17 +48,43 @@ impl Call {
 }
 
 /// A [`Call`] about one generation of a queue.
-struct QueueCall {
-    name: QueueName,
-    call: Call,
-    generation: Option<u64>,
-    intent: RemovalIntent,
-    /// The call is a purge, or the count before one.
+pub(super) struct QueueCall {
+    pub(super) name: QueueName,
+    pub(super) call: Call,
+    pub(super) generation: Option<u64>,
+    pub(super) intent: Option<RemovalIntent>,
+    /// The call is a purge, or the count before one, that this node's client waits for.
     is_for_purge: bool,
 }
 
+impl QueueCall {
+    /// Decodes a call. An older release names no generation.
+    pub(super) fn decode(access: &Access, mut payload: &[u8]) -> Option<QueueCall> {
+        let (name, call) = <(QueueName, Call)>::get(&mut payload).ok()?;
+        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
+
+        Some(QueueCall {
+            name,
+            call,
+            generation,
+            intent: RemovalIntent::get_trailing(access, payload),
+            is_for_purge: false,
+        })
+    }
+
+    /// Returns a count of the same queue.
+    pub(super) fn as_count(&self) -> QueueCall {
+        QueueCall {
+            name: self.name.clone(),
+            call: Call::Count,
+            intent: None,
+            ..*self
+        }
+    }
+}
+
 #[derive(Debug)]
-enum QueueAnswer {
+pub(super) enum QueueAnswer {
     Counts(QueueCounts),
     /// An older release also refuses a call that it does not know.
     Refused,
@@ -81,7 +108,9 @@ impl gather::Call for QueueCall {
 
     fn payload(&self) -> Vec<u8> {
         let mut payload = ((self.name.clone(), self.call), self.generation).encode();
-        self.intent.put_trailing(&mut payload);
+        if let Some(intent) = &self.intent {
+            intent.put_trailing(&mut payload);
+        }
         payload
     }
 
@@ -112,6 +141,8 @@ pub(super) struct Broadcast {
     calls: Gather<QueueCall>,
     /// The generation that the count before a purge has named. The purge is meant only for it.
     counted_generation: Option<u64>,
+    /// The nodes of an older release that were asked to purge all their messages.
+    uncounted: Vec<BrokerId>,
 }
 
 impl Default for Broadcast {
@@ -122,6 +153,7 @@ impl Default for Broadcast {
             coordinator: Coordinator::new(Operation::Count, Scope::Reachable, Vec::new()),
             calls: Gather::default(),
             counted_generation: None,
+            uncounted: Vec::new(),
         }
     }
 }
@@ -130,6 +162,12 @@ impl Broadcast {
     /// Returns whether a node has refused to purge or delete its part.
     pub(super) fn is_refused(&self) -> bool {
         self.call.is_change() && self.coordinator.decide() != Decision::Proceed
+    }
+
+    /// Returns a node that has not answered a purge of all its messages, and may still carry it out.
+    pub(super) fn late_purger(&self) -> Option<BrokerId> {
+        let mut silent = self.coordinator.silent().copied();
+        silent.find(|node| self.uncounted.contains(node))
     }
 
     /// Sends a call to every node, including this one. The responses add to the earlier counts.
@@ -145,7 +183,7 @@ impl Broadcast {
             name: request.name.clone(),
             call,
             generation: queue.and_then(|queue| broker.topology.generation(queue)),
-            intent: request.intent.clone(),
+            intent: Some(request.intent.clone()),
             is_for_purge: matches!(request.action, QueueAction::Purge),
         };
         if call == Call::Purge {
@@ -167,7 +205,8 @@ impl Broadcast {
     /// Purges this node, and on each other one the messages that it has just counted.
     ///
     /// The client gets its answer without a node that falls silent, and the call can reach that node
-    /// later. It must then leave the messages that were confirmed there meanwhile.
+    /// later. It must then leave the messages that were confirmed there meanwhile. An older release
+    /// cannot do that, so the purge fails without its answer.
     fn begin_purge(&mut self, broker: &mut Broker<'_>, id: u64, mut queue_call: QueueCall) {
         let own = broker.cx.storage.broker_id();
         queue_call.generation = self.counted_generation.take().or(queue_call.generation);
@@ -176,7 +215,10 @@ impl Broadcast {
         for (&node, counts) in self.coordinator.parts().filter(|(node, _)| **node != own) {
             queue_call.call = match counts.next_sequence {
                 Some(next_sequence) => Call::PurgeCounted { next_sequence },
-                None => Call::Purge,
+                None => {
+                    self.uncounted.push(node);
+                    Call::Purge
+                }
             };
             self.calls.ask(broker.cx, id, node, &queue_call);
         }

@@ -208,6 +208,15 @@ impl Task {
         leases: &mut Leases,
         admissions: &mut Admissions,
     ) -> Result<Step, Error> {
+        if let Some(node) = self.broadcast.late_purger() {
+            let member = broker.cx.members.others.get(&node);
+            let name = member.map_or("", |member| &member.name);
+            let why = format!(
+                "may still be purged on node {name:?}, which has an older release and has not \
+                 answered; send to the queue only once that node is back and a purge has succeeded"
+            );
+            return Err(self.request.error(ErrorKind::NotJoined, &why));
+        }
         if self.broadcast.is_refused() {
             return Err(self.request.error(
                 ErrorKind::Invalid,

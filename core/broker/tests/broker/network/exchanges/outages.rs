@@ -4,6 +4,8 @@ use super::{A, B, C, Client, cluster, heal, isolate, run};
 use crate::forwarding::rule;
 use crate::world::{Mesh, Msg};
 use packhorse_broker::{RefusalKind, Reply};
+use packhorse_engine::mail::QueueCounts;
+use packhorse_lane::wire::Wire;
 
 fn end_grace_with_leases(mesh: &mut Mesh) {
     for node in [A, B, C] {
@@ -106,6 +108,77 @@ fn a_purge_that_waits_for_a_count_leaves_the_successor_of_its_queue() {
         mesh.frozen_wires = 0;
         mesh.pass(2_000);
         other.expect(mesh, "get q +no-ack", "new");
+    });
+}
+
+/// Removes the sequence number from the count of a node with one message. The asking node then takes
+/// that node for an older release, and sends it the purge that an older release sends.
+fn count_as_an_older_release(bytes: &mut [u8]) {
+    let count = QueueCounts {
+        messages: 1,
+        depth: 1,
+        is_recent: true,
+        ..QueueCounts::default()
+    };
+    let older = count.encode();
+    let common = &older[..older.len() - 1];
+
+    let mut windows = bytes.windows(common.len());
+    if let Some(at) = windows.position(|window| window == common) {
+        bytes[at..at + older.len()].copy_from_slice(&older);
+    }
+}
+
+/// Begins a purge on A that reaches C, without a sequence number, only after C has been paused.
+fn purge_uncounted_while_paused(mesh: &mut Mesh) -> Client {
+    let mut purger = Client::connect(mesh, A);
+    purger.expect(mesh, "queue q", "");
+    run(mesh, C, "send - q old", "");
+    mesh.rewrite = Some(count_as_an_older_release);
+
+    // The purge waits for the count of B.
+    mesh.muted.push(B);
+    purger.write(mesh, "purge q");
+    mesh.pass(100);
+
+    mesh.muted.clear();
+    mesh.pause(C);
+    purger
+}
+
+#[test]
+fn a_purge_without_a_sequence_number_works_while_its_caller_waits() {
+    cluster(|mesh| {
+        let mut purger = purge_uncounted_while_paused(mesh);
+        mesh.pass(100);
+
+        mesh.resume();
+        mesh.pass(100);
+        purger.expect(mesh, "count q", "0/0");
+        assert_eq!(mesh.depths("q"), [0, 0, 0]);
+    });
+}
+
+#[test]
+fn a_purge_fails_if_a_node_of_an_older_release_may_carry_it_out_later() {
+    cluster(|mesh| {
+        let mut purger = purge_uncounted_while_paused(mesh);
+
+        mesh.pass(5_000);
+        assert_eq!(purger.read(mesh), "320");
+        mesh.resume();
+    });
+}
+
+#[test]
+fn a_purge_without_a_sequence_number_is_refused_after_its_callers_session() {
+    cluster(|mesh| {
+        purge_uncounted_while_paused(mesh);
+        mesh.pass(60_000);
+
+        mesh.resume();
+        mesh.pass(10_000);
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
     });
 }
 
