@@ -42,7 +42,9 @@ pub enum LogRequest {
         /// The message.
         bytes: Bytes,
     },
-    /// Prepares the others to go on without this node. Answered by [`LogEvent::HandedOver`].
+    /// Prepares the others to go on without this node. Answered by [`LogEvent::HandedOver`]. Even
+    /// after that answer, the log keeps trying to pass on a [needed vote](LogStatus::needs_vote_of)
+    /// until it is closed.
     HandOver,
     /// The last request of a run.
     Close,
@@ -85,7 +87,8 @@ pub enum LogEvent {
         /// The message.
         bytes: Bytes,
     },
-    /// This node can stop without delaying the others.
+    /// The hand-over has got as far as it can for now. The status tells whether the others still
+    /// [need this node's vote](LogStatus::needs_vote_of).
     HandedOver,
 }
 
@@ -103,11 +106,19 @@ pub struct Entry {
 pub struct LogStatus {
     /// The node that orders proposals. A database has none.
     pub leader: Option<BrokerId>,
-    /// The nodes of which a majority must store each entry. A database has none.
+    /// The nodes of which a majority must store each entry. A database has none. This node stays
+    /// listed until the loss of its vote is committed.
     pub voters: Vec<BrokerId>,
     /// Proposals can be expected to commit. While this is false, the node holds commands back.
     pub has_majority: bool,
     /// How long an outage of the log the node's store survives, or 0. Claims last at least this
     /// long, and so does the read lease of a cluster's only member.
     pub tolerated_outage_ms: u64,
+}
+
+impl LogStatus {
+    /// Returns whether the other voters are too few to form a majority without `node`.
+    pub fn needs_vote_of(&self, node: BrokerId) -> bool {
+        self.voters.len() <= 2 && self.voters.contains(&node)
+    }
 }

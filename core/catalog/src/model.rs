@@ -184,6 +184,11 @@ impl ModelLog {
             return self.open(machine, node, is_restored);
         }
 
+        // A leader that has just lost its majority cannot give up its vote.
+        if request == LogRequest::HandOver {
+            self.advance(now_ms);
+        }
+
         let process = self.processes.get_mut(&machine).expect("the log is open");
         match request {
             LogRequest::Open { .. } | LogRequest::Received { .. } => {}
@@ -400,6 +405,7 @@ impl ModelLog {
             for log_id in Vec::from_iter(self.logs.keys().copied()) {
                 self.elect(log_id, now_ms);
                 self.update_voters(log_id);
+                self.continue_hand_over(log_id);
             }
         }
 
@@ -470,6 +476,23 @@ impl ModelLog {
         }
     }
 
+    /// Takes the vote of one of two voters that could not give it up when it handed over.
+    fn continue_hand_over(&mut self, log_id: LogId) {
+        let log = &self.logs[&log_id];
+        let Some(leader) = log.leader.filter(|_| log.voters.len() == 2) else {
+            return;
+        };
+
+        let has_handed_over = |voter: BrokerId| {
+            self.machine_of(log_id, voter)
+                .is_some_and(|machine| self.processes[&machine].has_handed_over)
+        };
+        let mut followers = log.voters.iter().filter(|voter| **voter != leader);
+        if followers.all(|follower| has_handed_over(*follower)) {
+            self.logs.get_mut(&log_id).expect("the log exists").voters = vec![leader];
+        }
+    }
+
     fn can_lead(&self, log_id: LogId, node: BrokerId) -> bool {
         let voters = &self.logs[&log_id].voters;
         let Some(machine) = self.machine_of(log_id, node) else {
@@ -480,9 +503,10 @@ impl ModelLog {
             .iter()
             .filter_map(|voter| self.machine_of(log_id, *voter))
             .filter(|voter| self.are_connected(machine, *voter));
-        voters.contains(&node)
-            && !self.processes[&machine].has_handed_over
-            && votes.count() * 2 > voters.len()
+
+        // The only voter leads even after its hand-over, until another node can take its place.
+        let is_willing = !self.processes[&machine].has_handed_over || voters.len() == 1;
+        voters.contains(&node) && is_willing && votes.count() * 2 > voters.len()
     }
 
     /// Returns the machine on which a node runs with a copy of this log.

@@ -75,6 +75,10 @@ pub struct Participant {
     /// during an upgrade, when there are no leases.
     is_stale: bool,
     is_stopping: bool,
+    /// A stop leaves the log open for as long as the other nodes need this node's vote.
+    stays_while_needed: bool,
+    /// The log has answered [`LogRequest::HandOver`].
+    has_handed_over: bool,
     has_prepared_branches: bool,
     has_news: bool,
 }
@@ -99,6 +103,8 @@ impl Participant {
             unavailable_since_ms: None,
             is_stale: false,
             is_stopping: false,
+            stays_while_needed: false,
+            has_handed_over: false,
             has_prepared_branches: true,
             has_news: false,
         }
@@ -339,6 +345,17 @@ impl Participant {
         self.is_stopping = true;
     }
 
+    /// Sets whether a [stop](Participant::stop) leaves the log open for as long as the other nodes
+    /// need this node's vote.
+    pub fn set_stays_while_needed(&mut self, stays_while_needed: bool) {
+        self.stays_while_needed = stays_while_needed;
+    }
+
+    /// Returns whether the log must stay open, because the other nodes need this node's vote.
+    pub fn must_stay(&self) -> bool {
+        self.stays_while_needed && self.status().needs_vote_of(self.own.node)
+    }
+
     /// Closes the log at once.
     pub fn close(&mut self) {
         self.is_stopping = true;
@@ -420,7 +437,7 @@ impl Participant {
             }
             LogEvent::Status(_) | LogEvent::Send { .. } => {}
             LogEvent::Read { number, position } => self.extender.on_read(number, position),
-            LogEvent::HandedOver => self.close(),
+            LogEvent::HandedOver => self.has_handed_over = true,
             event => self.log.push_event(event),
         }
     }
@@ -611,9 +628,14 @@ impl Participant {
 
         if self.phase() == LogPhase::HandingOver {
             self.requests.refuse_commands(Unavailable::NotSent);
+            if self.has_handed_over && !self.must_stay() {
+                self.close();
+            }
         } else if !self.has_entered() || !self.status().has_majority || self.is_superseded() {
             self.requests.refuse_commands(Unavailable::NotSent);
-            self.close();
+            if !self.must_stay() {
+                self.close();
+            }
         } else if has_left {
             self.send(LogRequest::HandOver);
             self.log.set_phase(LogPhase::HandingOver);

@@ -343,6 +343,9 @@ impl Peers {
         if self.stopping || removal::is_recorded(cx) {
             self.hand_over.begin(cx);
         }
+        let is_forgotten = self.node_flags.has(node_flags::FORGOTTEN);
+        cx.log
+            .set_stays_while_needed(!self.stopping && !is_forgotten);
         let hand_over_deadline = self.hand_over.update(cx);
 
         self.update_removal(cx);

@@ -14,7 +14,7 @@ use openraft::{Config, Instant as _, SnapshotPolicy};
 use packhorse_catalog::log::{Applied, LogEvent, LogRequest, LogStatus};
 use packhorse_consensus::backoff::ElectionBackoff;
 use packhorse_consensus::rollback::Sighting;
-use packhorse_consensus::types::{Metrics, Proposal, ReplicaId, Vote, random};
+use packhorse_consensus::types::{Metrics, Proposal, ReplicaId, StoredMembership, Vote, random};
 use packhorse_model::BrokerId;
 use std::io;
 use std::sync::Arc;
@@ -451,16 +451,8 @@ impl<'a> Replica<'a> {
     }
 
     fn status(&mut self, metrics: &Metrics) -> LogStatus {
-        // A vote of this broker's earlier replica is not this node's.
-        let is_own_predecessor = |voter: &ReplicaId| {
-            voter.broker == self.identity.replica.broker && *voter != self.identity.replica
-        };
         let membership = &metrics.membership_config;
-        let voters: Vec<_> = membership
-            .voter_ids()
-            .filter(|voter| !is_own_predecessor(voter))
-            .map(|voter| voter.broker)
-            .collect();
+        let voters = voting_brokers(self.identity.replica, membership);
         let own = self.identity.replica.broker;
 
         if metrics.state.is_leader() && voters == [own] {
@@ -493,10 +485,38 @@ impl<'a> Replica<'a> {
         }
         LogStatus {
             leader,
-            voters,
+            voters: reported_voters(
+                self.identity.replica,
+                membership,
+                &metrics.committed_membership_config,
+            ),
             has_majority,
             tolerated_outage_ms: 0,
         }
+    }
+}
+
+/// Returns the brokers that vote. A vote of this broker's earlier replica is not this node's.
+fn voting_brokers(own: ReplicaId, membership: &StoredMembership) -> Vec<BrokerId> {
+    membership
+        .voter_ids()
+        .filter(|voter| voter.broker != own.broker || *voter == own)
+        .map(|voter| voter.broker)
+        .collect()
+}
+
+/// Returns the voters for the status. This replica counts as one until the loss of its vote is
+/// committed: a leader that crashes before it has flushed that change needs the vote again.
+pub(crate) fn reported_voters(
+    own: ReplicaId,
+    latest: &StoredMembership,
+    committed: &StoredMembership,
+) -> Vec<BrokerId> {
+    let has_vote = |membership: &StoredMembership| membership.voter_ids().any(|voter| voter == own);
+    if has_vote(committed) && !has_vote(latest) {
+        voting_brokers(own, committed)
+    } else {
+        voting_brokers(own, latest)
     }
 }
 

@@ -3,12 +3,15 @@
 mod cluster;
 
 use crate::message::Message;
+use crate::replica::reported_voters;
 use crate::transport::PART_BYTES;
 use cluster::{Cluster, LOG_ID, RealLogs};
 use packhorse_catalog::contract::{self, Logs, node_id};
 use packhorse_catalog::log::{Applied, LogRequest};
 use packhorse_catalog::{Command, Kind};
 use packhorse_consensus::codec::Codec;
+use packhorse_consensus::types::{Membership, ReplicaId, StoredMembership};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
@@ -44,6 +47,60 @@ fn either_of_two_voters_leaves_the_other_a_majority() {
         cluster.await_queue("restarted");
         cluster.await_voters(&[0, 1]);
     }
+}
+
+#[test]
+fn an_interrupted_hand_over_of_a_vote_continues_while_the_log_is_open() {
+    for (leaving, staying) in [(0, 1), (1, 0)] {
+        let mut cluster = cluster(2);
+        cluster.silenced = Some(leaving);
+        cluster.logs.request(leaving, LogRequest::HandOver);
+        cluster.until("the answer", |cluster| {
+            cluster.nodes[&leaving].has_handed_over
+        });
+        let status = &cluster.nodes[&leaving].status;
+        assert!(status.needs_vote_of(node_id(leaving)));
+
+        cluster.silenced = None;
+        cluster.until("the loss of the vote", |cluster| {
+            let status = &cluster.nodes[&leaving].status;
+            !status.needs_vote_of(node_id(leaving))
+        });
+        cluster.kill(leaving);
+        cluster.create(staying, "alone");
+    }
+}
+
+#[test]
+fn the_only_voter_hands_over_to_a_node_that_returns_later() {
+    let mut cluster = cluster(2);
+    cluster.stop(1);
+    cluster.await_voters(&[0]);
+    cluster.logs.request(0, LogRequest::HandOver);
+    cluster.until("the answer", |cluster| cluster.nodes[&0].has_handed_over);
+    assert!(cluster.nodes[&0].status.needs_vote_of(node_id(0)));
+
+    cluster.start(1);
+    cluster.await_voters(&[1]);
+    cluster.kill(0);
+    cluster.create(1, "alone");
+}
+
+#[test]
+fn a_replica_reports_its_vote_until_the_loss_of_it_is_committed() {
+    let [own, other] = [1, 2].map(ReplicaId::from);
+    let with_voters = |voters: &[ReplicaId]| {
+        let voters = BTreeSet::from_iter(voters.iter().copied());
+        StoredMembership::new(None, Membership::new_with_defaults(vec![voters], []))
+    };
+    let before = with_voters(&[own, other]);
+    let after = with_voters(&[other]);
+
+    assert_eq!(
+        reported_voters(own, &after, &before),
+        [own.broker, other.broker]
+    );
+    assert_eq!(reported_voters(own, &after, &after), [other.broker]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ impl Closure {
             ),
             Closure::Removed => (
                 "node-removed",
-                "this node was removed from its cluster and can be stopped; connect to another node",
+                "this node was removed from its cluster; connect to another node",
             ),
             Closure::Copy => (
                 "copied-directory",

@@ -1,6 +1,9 @@
 //! Lets the other nodes go on at once when this one shuts down or is removed. It gives up its
 //! homes and non-persistent messages, and then its lease, claims and vote. Its sessions stay open
 //! until the log is closed.
+//!
+//! A shutdown closes the log in bounded time. A removed node does not return, so it keeps the log
+//! open for as long as the others need its vote.
 
 use crate::lanes::HAND_OVER_MS;
 use packhorse_engine::context::Context;
@@ -67,6 +70,7 @@ impl HandOver {
                 Some(deadline_ms)
             }
             HandOver::LeavingLog { deadline_ms } if now_ms < deadline_ms => Some(deadline_ms),
+            HandOver::LeavingLog { .. } if cx.log.must_stay() => None,
             HandOver::LeavingLog { .. } => {
                 cx.log.close();
                 cx.outbox.post(ClusterMail::Wake.into());

@@ -1,6 +1,7 @@
 //! The removal of a node from its cluster. The node closes its clients' connections, drains, and
 //! only then records its own removal in the catalog. So the others never forget a node that still
 //! has messages. It then hands over its vote and disconnects, and another node ends its membership.
+//! The removal is complete only once the other nodes no longer need that vote.
 
 use super::calls::{Request, call};
 use super::commands::reply_when_replicated;
@@ -203,8 +204,8 @@ fn check_versions(cx: &Context) -> Result<(), Refusal> {
 }
 
 const UNANSWERED: &str = "the node has not answered";
-const UNANNOUNCED: &str =
-    "the node is empty, and must keep running until the cluster has recorded its removal";
+const UNANNOUNCED: &str = "the node is empty, and must keep running until the cluster has recorded its removal \
+     and no longer needs its vote";
 const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
 
@@ -300,7 +301,9 @@ impl Peers {
         }
 
         for (node, _) in removed_nodes(cx) {
-            if !is_complete(cx, node) && !is_reachable(cx, node) {
+            // A former member cannot connect, so it could never hand over its vote.
+            let is_needed = cx.log.status().needs_vote_of(node);
+            if !is_complete(cx, node) && !is_reachable(cx, node) && !is_needed {
                 command = command.remove_node(node).delete(
                     Kind::Node,
                     &mark(DRAINING_NODE, node),
@@ -380,8 +383,10 @@ impl Peers {
             }
         }
 
-        if cx.log.phase() == LogPhase::Closed && is_marked(cx, REMOVED_NODE, cx.storage.broker_id())
-        {
+        // A shutdown closes the log even if the others need this node's vote. The removal then
+        // continues in the next run.
+        let has_left_log = cx.log.phase() == LogPhase::Closed && !self.stopping;
+        if has_left_log && is_marked(cx, REMOVED_NODE, cx.storage.broker_id()) {
             self.node_flags.insert(cx, node_flags::FORGOTTEN);
         }
     }

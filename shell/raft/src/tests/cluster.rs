@@ -76,7 +76,7 @@ pub(super) struct Node {
     pub(super) status: LogStatus,
     pub(super) snapshots: usize,
     pub(super) is_missing: bool,
-    has_handed_over: bool,
+    pub(super) has_handed_over: bool,
 }
 
 pub(super) struct Cluster {

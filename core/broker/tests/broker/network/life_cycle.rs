@@ -2,8 +2,10 @@
 
 use super::{A, B, C, fresh, send};
 use crate::address_settings::declaration;
-use crate::world::{Mesh, Msg, meshes};
+use crate::world::{Mesh, Msg, address, meshes};
 use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand, NetworkReply, Reply};
+use packhorse_catalog::{Kind, State};
+use packhorse_model::BrokerId;
 
 fn join(mesh: &mut Mesh, nodes: &[usize]) {
     nodes
@@ -150,6 +152,120 @@ fn a_removal_is_complete_only_when_another_node_knows_of_it() {
             (remove(mesh, B, "b"), mesh.cluster(A).peers.len()),
             (Ok(None), 0)
         );
+    });
+}
+
+/// Begins the removal of one of two nodes, and returns as soon as the log's state meets `is_reached`.
+/// The nodes hear of that state later.
+fn remove_until(mesh: &mut Mesh, node: usize, is_reached: impl Fn(&State, BrokerId) -> bool) {
+    join(mesh, &[A, B]);
+    mesh.ask(node, NetworkCommand::RemoveNode(address(node).host))
+        .unwrap();
+
+    let id = BrokerId([node as u8 + 1; 16]);
+    for _ in 0..100_000 {
+        if is_reached(mesh.log().state(node).unwrap(), id) {
+            return;
+        }
+
+        // `Mesh::pass` would run on to the end of the removal.
+        if !mesh.turn() {
+            for node in [A, B] {
+                mesh[node].now.mono_us += 1_000;
+                mesh[node].now.wall_ms += 1;
+            }
+        }
+    }
+    panic!("the removal does not get that far");
+}
+
+/// Cuts a leaving node off when the log has its stop, and before it hands over its vote.
+fn interrupt_hand_over(mesh: &mut Mesh, node: usize) {
+    remove_until(mesh, node, |state, id| state.node(id).unwrap().is_stopped);
+    mesh.without_log = vec![node];
+    mesh.isolated = vec![node];
+    mesh.cut(node);
+    mesh.pass(10_000);
+    mesh.without_log.clear();
+}
+
+fn assert_removal_waits(mesh: &mut Mesh, leaving: usize) {
+    for at in [A, B] {
+        let obstacle = remove(mesh, at, &address(leaving).host).unwrap();
+        assert!(
+            obstacle.is_some_and(|text| text.contains("must keep running")),
+            "node {at} must report that the removal waits"
+        );
+    }
+}
+
+/// Checks that the removal completes, and that the other node then changes definitions alone.
+fn assert_removal_completes(mesh: &mut Mesh, leaving: usize, staying: usize) {
+    mesh.pass(15_000);
+    assert_eq!(remove(mesh, leaving, &address(leaving).host), Ok(None));
+
+    mesh.isolated = vec![leaving];
+    mesh.cut(leaving);
+    assert_eq!(remove(mesh, staying, &address(leaving).host), Ok(None));
+    let reply = mesh.execute(staying, declaration("q", "max_deliveries=3"));
+    assert!(matches!(reply, Reply::Created { .. }), "{reply:?}");
+}
+
+#[test]
+fn the_removal_of_one_of_two_voters_waits_through_a_partition() {
+    for (leaving, staying) in [(A, B), (B, A)] {
+        meshes(2, |mesh| {
+            interrupt_hand_over(mesh, leaving);
+            assert_removal_waits(mesh, leaving);
+
+            mesh.isolated.clear();
+            assert_removal_completes(mesh, leaving, staying);
+        });
+    }
+}
+
+#[test]
+fn the_removal_of_one_of_two_voters_waits_while_the_log_loses_every_proposal() {
+    meshes(2, |mesh| {
+        remove_until(mesh, B, |state, _| {
+            state.list(Kind::Node, "removed:").next().is_some()
+        });
+        mesh.log().behavior.loss_percent = 100;
+        mesh.pass(10_000);
+        assert_removal_waits(mesh, B);
+
+        mesh.log().behavior.loss_percent = 0;
+        assert_removal_completes(mesh, B, A);
+    });
+}
+
+#[test]
+fn the_removal_of_one_of_two_voters_allows_a_shutdown_and_continues_after_it() {
+    meshes(2, |mesh| {
+        interrupt_hand_over(mesh, B);
+        stop(mesh, B, 0);
+        mesh.crash(B);
+        assert_removal_waits(mesh, B);
+
+        mesh.isolated.clear();
+        assert_removal_completes(mesh, B, A);
+    });
+}
+
+#[test]
+fn the_removal_of_one_of_two_voters_waits_for_the_other_to_return_from_a_shutdown() {
+    meshes(2, |mesh| {
+        remove_until(mesh, B, |state, _| {
+            state.list(Kind::Node, "removed:").next().is_some()
+        });
+        mesh.log().stalled.insert(B);
+        stop(mesh, A, 3_000);
+        mesh.log().stalled.clear();
+        mesh.pass(10_000);
+        assert!(remove(mesh, B, "b").unwrap().is_some());
+
+        mesh.crash(A);
+        assert_removal_completes(mesh, B, A);
     });
 }
 
