@@ -14,6 +14,7 @@ mod confirms;
 mod drain;
 pub(super) mod duplicate_ids;
 mod home;
+mod in_transit;
 mod loans;
 mod tenure;
 
@@ -25,6 +26,7 @@ use borrowing::Borrowings;
 use confirms::HeldConfirms;
 use drain::GroupDrain;
 use home::Home;
+use in_transit::Targets;
 use loans::Loans;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
@@ -229,7 +231,10 @@ impl Visit<'_, '_> {
         // A home that lacks the queue cannot report. Pushing messages to it creates the queue
         // there.
         let home_accepts = heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists);
-        let pushes = home_accepts && !self.is_bridged();
+
+        // Messages in transit to a former home may come back, and must reach this home first.
+        let must_wait = self.has_former_target(Targets::Home(home));
+        let pushes = home_accepts && !must_wait && !self.is_bridged();
         for restrictions in self.restrictions_for(home) {
             restrictions.send_policy.scope = Scope::NotLentBy(home);
             restrictions.intake = Intake::Unlimited;

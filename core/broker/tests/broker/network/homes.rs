@@ -3,6 +3,7 @@
 mod bridges;
 mod failures;
 mod generations;
+mod in_transit;
 mod overflow;
 
 use super::fairness::clusters;

@@ -1,6 +1,7 @@
-//! Tells operators which queues wait for an unreachable home, lender or borrower.
+//! Tells operators which queues wait for an unreachable home, former home, lender or borrower.
 
 use super::Role;
+use super::in_transit::Targets;
 use crate::lanes::{Lanes, node_name};
 use packhorse_engine::command::Alarm;
 use packhorse_engine::context::Context;
@@ -51,6 +52,14 @@ impl Lanes {
                     for node in ordering.loans.open() {
                         add(LOAN, Some(node));
                     }
+                }
+            }
+
+            if queue.ready() > 0
+                && let Some(targets) = Targets::of(&ordering.role, &ordering.loans)
+            {
+                for node in queue_lanes.former_targets(cx, queue, targets) {
+                    add(LOAN, Some(node));
                 }
             }
         }

@@ -3,6 +3,7 @@
 
 use super::Visit;
 use super::borrowing::{Borrowings, INHERITED_STALE_MS};
+use super::in_transit::Targets;
 use super::loans::Loans;
 use super::tenure::{has_duplicate_ids, is_empty};
 use crate::lanes::pairing::Pairing;
@@ -254,6 +255,11 @@ impl Home {
             return true;
         }
 
+        // Messages that this node sent before it became the home may come back too.
+        if visit.has_former_target(Targets::Borrowers(loans)) {
+            return true;
+        }
+
         // An exclusive consumer waits without a time limit for the messages lent to other nodes.
         self.holder
             .is_some_and(|holder| loans.open().any(|node| node != holder))
@@ -348,8 +354,11 @@ impl Home {
         let best = visit.nodes().filter(is_eligible).max_by_key(rank);
 
         // A handover pauses all consumers until the loans are closed, and the loan of a
-        // disconnected borrower cannot close.
-        let can_finish = loans.open().all(|node| visit.node(node).is_some());
+        // disconnected borrower cannot close. The same holds for messages in transit.
+        let can_finish = loans
+            .open()
+            .chain(visit.former_targets(Targets::Borrowers(loans)))
+            .all(|node| visit.node(node).is_some());
         let below = match self.handover {
             Some(handover) => Some(handover.below),
             None => visit.env.queue().map(|queue| queue.next_sequence()),
@@ -401,9 +410,11 @@ impl Home {
             return false;
         };
 
-        // Sending begins once the successor agrees and no consumer elsewhere holds a message.
+        // Sending begins once the successor agrees, no consumer elsewhere holds a message, and none
+        // can come back from a former home.
         let is_ready = visit.latest_report(successor).takes_over
-            && !is_held_elsewhere(visit, loans, successor);
+            && !is_held_elsewhere(visit, loans, successor)
+            && !visit.has_former_target(Targets::Borrowers(loans));
         let first_in_memory = queue.entries(0).find(|entry| entry.state != State::Damaged);
         let first = first_in_memory
             .map(|entry| entry.sequence)
