@@ -137,6 +137,8 @@ wire_struct! {
         /// In one node's count, the sequence number that its next message gets. An older release
         /// sends none.
         pub next_sequence: Option<u64>,
+        /// In one node's count, its monotonic time in milliseconds.
+        pub clock_ms: u64,
     }
 }
 
@@ -146,7 +148,7 @@ impl QueueCounts {
     pub fn from_response(payload: &[u8]) -> Option<QueueCounts> {
         use packhorse_lane::wire::Wire;
 
-        let padded = [payload, &((0_u64, false), None::<u64>).encode()].concat();
+        let padded = [payload, &((0_u64, false), (None::<u64>, 0_u64)).encode()].concat();
         QueueCounts::get(&mut &padded[..]).ok()
     }
 
@@ -205,7 +207,7 @@ mod tests {
             ..QueueCounts::default()
         };
         let response = counts.encode();
-        let newer_fields = ((0_u64, false), None::<u64>).encode();
+        let newer_fields = ((0_u64, false), (None::<u64>, 0_u64)).encode();
         let older_response = &response[..response.len() - newer_fields.len()];
 
         assert_eq!(QueueCounts::from_response(&response), Some(counts));

@@ -19,7 +19,6 @@ mod removal;
 mod request;
 mod step;
 mod task;
-mod uncounted_purges;
 mod usage;
 
 use super::DECLARATION_COMMANDS;
@@ -28,7 +27,7 @@ use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
-use broadcast::{Call, QueueCall};
+use broadcast::Call;
 use consumers::Admissions;
 use exchanges::change_exchange;
 use grace_periods::GracePeriods;
@@ -53,7 +52,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use step::Step;
 use task::Task;
-use uncounted_purges::{CountedPurge, UncountedPurges};
 
 /// How long a broker that has been in a cluster waits after its start before it examines its
 /// queues. By then it knows whether it is a node again.
@@ -76,7 +74,6 @@ pub(super) struct Declarations {
     order: SortedSet<(QueueName, u64)>,
     /// The purges and deletions that nodes have asked of this one.
     changes: SortedMap<u64, Caller>,
-    uncounted_purges: UncountedPurges,
     owners: Owners,
     admissions: Admissions,
     quorum_warnings: QuorumWarnings,
@@ -144,7 +141,6 @@ impl Declarations {
     pub(super) fn len(&self) -> usize {
         self.tasks.len()
             + self.changes.len()
-            + self.uncounted_purges.len()
             + self.connections.len()
             + self.removals.len()
             + self.owners.len()
@@ -552,32 +548,13 @@ impl Declarations {
         }
     }
 
-    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, payload: &[u8]) {
-        let Some(mut request) = QueueCall::decode(&broker.cx.access, payload) else {
+    /// Counts, purges or deletes this node's part of a queue for the calling node.
+    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, mut payload: &[u8]) {
+        let Ok((name, call)) = <(QueueName, Call)>::get(&mut payload) else {
             return broker.cx.respond(caller, Vec::new());
         };
-        if request.call != Call::Purge || caller.node == broker.env().id {
-            return self.carry_out(broker, caller, request);
-        }
-
-        if request.generation.is_none() {
-            let queue = find(broker, &request.name);
-            request.generation = queue.and_then(|queue| broker.topology.generation(queue));
-        }
-        let token = self.next_id();
-        self.uncounted_purges
-            .begin(broker.cx, token, caller, request);
-    }
-
-    /// Counts, purges or deletes this node's part of a queue for the calling node.
-    fn carry_out(&mut self, broker: &mut Broker<'_>, caller: Caller, request: QueueCall) {
-        let QueueCall {
-            name,
-            call,
-            generation,
-            mut intent,
-            ..
-        } = request;
+        // An older release names no generation.
+        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
         if call == Call::NoteConsumer
             && let Some(generation) = generation
         {
@@ -597,11 +574,29 @@ impl Declarations {
             return broker.cx.respond(caller, QueueCounts::default().encode());
         }
 
+        // Only an older release sends another node a purge that names no messages. It may have
+        // answered its client long ago, and nothing tells which messages have arrived since.
+        if call == Call::Purge && caller.node != broker.env().id {
+            broker.cx.outbox.warn(format!(
+                "refused to purge queue {:?} for a node with an older release; \
+                 send the purge to an upgraded node",
+                name.as_str()
+            ));
+            return broker.cx.respond(caller, Vec::new());
+        }
+
+        if let Call::PurgeCounted { deadline_ms, .. } = call
+            && broker.mono_ms() >= deadline_ms
+        {
+            return broker.cx.respond(caller, Vec::new());
+        }
+
         let mut counts = QueueCounts {
             is_recent: !self.leases.has_run_out(broker, &name),
             has_sole_consumer: self.admissions.has_exclusive(queue),
             // The sequence numbers of another generation must not limit a purge.
             next_sequence: is_other_generation.then_some(0),
+            clock_ms: broker.mono_ms(),
             ..QueueCounts::default()
         };
         let address = Address::Queue(name.clone()).qualified();
@@ -651,7 +646,8 @@ impl Declarations {
         let id = self.next_id();
         self.changes.insert(id, caller);
 
-        if let Call::PurgeCounted { next_sequence } = call {
+        let mut intent = RemovalIntent::get_trailing(&broker.cx.access, payload);
+        if let Call::PurgeCounted { next_sequence, .. } = call {
             intent.get_or_insert_default().keeps_from = Some(next_sequence);
         }
         let mail = match intent {
@@ -713,14 +709,6 @@ impl Declarations {
                 }
             }
             ServiceEvent::Request(caller, payload) => self.on_call(broker, caller, &payload),
-            ServiceEvent::Response { token, result, .. }
-                if self.uncounted_purges.contains(token) =>
-            {
-                let counted = self.uncounted_purges.on_response(broker.cx, token, &result);
-                if let Some(CountedPurge { caller, purge }) = counted {
-                    self.carry_out(broker, caller, purge);
-                }
-            }
             ServiceEvent::Response {
                 token,
                 from,

@@ -4,7 +4,6 @@ use super::find;
 use super::request::Request;
 use crate::links::Broker;
 use bytes::Bytes;
-use packhorse_access::Access;
 use packhorse_engine::coordinator::{Coordinator, Decision, NodeResult, Operation, Scope};
 use packhorse_engine::gather::{self, Gather, Nodes};
 use packhorse_engine::mail::{CallError, QueueAction, QueueCounts, RemovalIntent, Service};
@@ -14,12 +13,15 @@ use packhorse_model::{BrokerId, QueueName};
 const COUNT_TIMEOUT_MS: u64 = 5_000;
 const CHANGE_TIMEOUT_MS: u64 = 600_000;
 const OWNER_TIMEOUT_MS: u64 = 1_000;
+/// The least time after its count in which a node still takes the purge.
+const PURGE_WINDOW_MS: u64 = 5_000;
 
 packhorse_lane::wire_enum! {
     /// What a task asks of every node.
     #[derive(Copy)]
     pub(super) enum Call {
         0 => Count,
+        /// Purges all messages. A node takes this only from itself.
         1 => Purge,
         /// Deletes a single broker's queue. Without `force`, this fails if a message or a consumer
         /// has arrived since they were counted.
@@ -32,8 +34,9 @@ packhorse_lane::wire_enum! {
         5 => NoteConsumer,
         /// As `Count`. A consumer counts from its admission on, before its link is open.
         6 => CountRivals,
-        /// Purges the messages that the node had when it answered a count.
-        7 => PurgeCounted { next_sequence: u64 },
+        /// Purges the messages that the node had when it answered a count. It is refused from
+        /// `deadline_ms` on, which is a time of that node's clock.
+        7 => PurgeCounted { next_sequence: u64, deadline_ms: u64 },
     }
 }
 
@@ -48,43 +51,17 @@ impl Call {
 }
 
 /// A [`Call`] about one generation of a queue.
-pub(super) struct QueueCall {
-    pub(super) name: QueueName,
-    pub(super) call: Call,
-    pub(super) generation: Option<u64>,
-    pub(super) intent: Option<RemovalIntent>,
-    /// The call is a purge, or the count before one, that this node's client waits for.
+struct QueueCall {
+    name: QueueName,
+    call: Call,
+    generation: Option<u64>,
+    intent: RemovalIntent,
+    /// The call is a purge, or the count before one.
     is_for_purge: bool,
 }
 
-impl QueueCall {
-    /// Decodes a call. An older release names no generation.
-    pub(super) fn decode(access: &Access, mut payload: &[u8]) -> Option<QueueCall> {
-        let (name, call) = <(QueueName, Call)>::get(&mut payload).ok()?;
-        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
-
-        Some(QueueCall {
-            name,
-            call,
-            generation,
-            intent: RemovalIntent::get_trailing(access, payload),
-            is_for_purge: false,
-        })
-    }
-
-    /// Returns a count of the same queue.
-    pub(super) fn as_count(&self) -> QueueCall {
-        QueueCall {
-            name: self.name.clone(),
-            call: Call::Count,
-            intent: None,
-            ..*self
-        }
-    }
-}
-
 #[derive(Debug)]
-pub(super) enum QueueAnswer {
+enum QueueAnswer {
     Counts(QueueCounts),
     /// An older release also refuses a call that it does not know.
     Refused,
@@ -108,9 +85,7 @@ impl gather::Call for QueueCall {
 
     fn payload(&self) -> Vec<u8> {
         let mut payload = ((self.name.clone(), self.call), self.generation).encode();
-        if let Some(intent) = &self.intent {
-            intent.put_trailing(&mut payload);
-        }
+        self.intent.put_trailing(&mut payload);
         payload
     }
 
@@ -141,8 +116,10 @@ pub(super) struct Broadcast {
     calls: Gather<QueueCall>,
     /// The generation that the count before a purge has named. The purge is meant only for it.
     counted_generation: Option<u64>,
-    /// The nodes of an older release that were asked to purge all their messages.
-    uncounted: Vec<BrokerId>,
+    /// When the latest call was sent, in monotonic milliseconds.
+    sent_ms: u64,
+    /// From this time on, no other node begins the purge that it was sent.
+    pub(super) purge_ends_ms: Option<u64>,
 }
 
 impl Default for Broadcast {
@@ -153,7 +130,8 @@ impl Default for Broadcast {
             coordinator: Coordinator::new(Operation::Count, Scope::Reachable, Vec::new()),
             calls: Gather::default(),
             counted_generation: None,
-            uncounted: Vec::new(),
+            sent_ms: 0,
+            purge_ends_ms: None,
         }
     }
 }
@@ -164,10 +142,11 @@ impl Broadcast {
         self.call.is_change() && self.coordinator.decide() != Decision::Proceed
     }
 
-    /// Returns a node that has not answered a purge of all its messages, and may still carry it out.
-    pub(super) fn late_purger(&self) -> Option<BrokerId> {
-        let mut silent = self.coordinator.silent().copied();
-        silent.find(|node| self.uncounted.contains(node))
+    /// Returns a node of an older release that has counted messages. It cannot limit a purge to those.
+    pub(super) fn unpurgeable_node(&self) -> Option<BrokerId> {
+        let mut parts = self.coordinator.parts();
+        let part = parts.find(|(_, counts)| counts.next_sequence.is_none() && counts.messages > 0);
+        part.map(|(node, _)| *node)
     }
 
     /// Sends a call to every node, including this one. The responses add to the earlier counts.
@@ -183,7 +162,7 @@ impl Broadcast {
             name: request.name.clone(),
             call,
             generation: queue.and_then(|queue| broker.topology.generation(queue)),
-            intent: Some(request.intent.clone()),
+            intent: request.intent.clone(),
             is_for_purge: matches!(request.action, QueueAction::Purge),
         };
         if call == Call::Purge {
@@ -196,6 +175,7 @@ impl Broadcast {
 
         let (operation, scope) = operation_of(call, &request.action);
         self.call = call;
+        self.sent_ms = broker.mono_ms();
         self.coordinator = Coordinator::new(operation, scope, Nodes::All.list(broker.cx));
 
         let nodes = self.coordinator.nodes();
@@ -205,20 +185,26 @@ impl Broadcast {
     /// Purges this node, and on each other one the messages that it has just counted.
     ///
     /// The client gets its answer without a node that falls silent, and the call can reach that node
-    /// later. It must then leave the messages that were confirmed there meanwhile. An older release
-    /// cannot do that, so the purge fails without its answer.
+    /// later. It must not remove what was sent or returned there meanwhile, so it has a deadline.
     fn begin_purge(&mut self, broker: &mut Broker<'_>, id: u64, mut queue_call: QueueCall) {
         let own = broker.cx.storage.broker_id();
         queue_call.generation = self.counted_generation.take().or(queue_call.generation);
 
         self.calls = Gather::default();
-        for (&node, counts) in self.coordinator.parts().filter(|(node, _)| **node != own) {
-            queue_call.call = match counts.next_sequence {
-                Some(next_sequence) => Call::PurgeCounted { next_sequence },
-                None => {
-                    self.uncounted.push(node);
-                    Call::Purge
-                }
+        for (&node, counts) in self.coordinator.parts() {
+            let next_sequence = counts.next_sequence.unwrap_or(0);
+            if node == own || next_sequence == 0 {
+                continue;
+            }
+
+            // The node has waited for the slowest count, and the purge may be as slow as that.
+            let now_ms = broker.mono_ms();
+            let window_ms = PURGE_WINDOW_MS + 2 * (now_ms - self.sent_ms);
+            self.purge_ends_ms = Some(now_ms + window_ms);
+
+            queue_call.call = Call::PurgeCounted {
+                next_sequence,
+                deadline_ms: counts.clock_ms.saturating_add(window_ms),
             };
             self.calls.ask(broker.cx, id, node, &queue_call);
         }

@@ -27,6 +27,8 @@ pub(super) enum Wait {
     Lock,
     /// An evicted queue may give up its name.
     Eviction,
+    /// At this monotonic time, a silent node can no longer begin its purge.
+    PurgeEnd(u64),
     Proposal(Purpose, Command),
     /// The cluster checks a client's conditions, and deletes the queue.
     Deletion {

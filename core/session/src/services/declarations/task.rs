@@ -80,6 +80,11 @@ impl Task {
         admissions: &mut Admissions,
         id: u64,
     ) -> Result<Step, Error> {
+        let has_purged = self.broadcast.purge_ends_ms.is_some();
+        if has_purged {
+            return self.check_not_refused().map(|()| Step::Done);
+        }
+
         self.broadcast = Broadcast::default();
         let request = &self.request;
         let name = request.name.as_str();
@@ -176,6 +181,7 @@ impl Task {
                 let at_ms = broker.mono_ms() + POLL_MS;
                 broker.cx.set_timer(service, id, Some(at_ms));
             }
+            Wait::PurgeEnd(at_ms) => broker.cx.set_timer(service, id, Some(at_ms)),
 
             Wait::Proposal(purpose, command) => {
                 self.proposed = Some(purpose);
@@ -208,21 +214,12 @@ impl Task {
         leases: &mut Leases,
         admissions: &mut Admissions,
     ) -> Result<Step, Error> {
-        if let Some(node) = self.broadcast.late_purger() {
-            let member = broker.cx.members.others.get(&node);
-            let name = member.map_or("", |member| &member.name);
-            let why = format!(
-                "may still be purged on node {name:?}, which has an older release and has not \
-                 answered; send to the queue only once that node is back and a purge has succeeded"
-            );
-            return Err(self.request.error(ErrorKind::NotJoined, &why));
+        if let Some(ends_ms) = self.broadcast.purge_ends_ms
+            && self.broadcast.coordinator.has_silent()
+        {
+            return Ok(Step::Wait(Wait::PurgeEnd(ends_ms)));
         }
-        if self.broadcast.is_refused() {
-            return Err(self.request.error(
-                ErrorKind::Invalid,
-                "in use, or part of a prepared transaction",
-            ));
-        }
+        self.check_not_refused()?;
 
         match self.broadcast.call {
             Call::Purge | Call::PurgeCounted { .. } | Call::Delete { .. } | Call::NoteConsumer => {
@@ -234,7 +231,7 @@ impl Task {
                 .check_not_exclusive(broker)
                 .map(|()| Step::Begin),
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
-                QueueAction::Purge => Ok(call(Call::Purge)),
+                QueueAction::Purge => self.purge_counted(broker),
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
                     .on_counted(&self.request, &self.broadcast, broker, leases),
@@ -250,6 +247,33 @@ impl Task {
                 }
             },
         }
+    }
+
+    fn check_not_refused(&self) -> Result<(), Error> {
+        if !self.broadcast.is_refused() {
+            return Ok(());
+        }
+
+        let why = if self.broadcast.call.is_purge() {
+            "was not purged on every node; repeat the purge"
+        } else {
+            "in use, or part of a prepared transaction"
+        };
+        Err(self.request.error(ErrorKind::Invalid, why))
+    }
+
+    fn purge_counted(&self, broker: &Broker<'_>) -> Result<Step, Error> {
+        let Some(node) = self.broadcast.unpurgeable_node() else {
+            return Ok(call(Call::Purge));
+        };
+
+        let member = broker.cx.members.others.get(&node);
+        let name = member.map_or("", |member| &member.name);
+        let why = format!(
+            "has messages on node {name:?}, whose older release could also purge later ones; \
+             upgrade that node, or run `packhorse queue purge` on it first"
+        );
+        Err(self.request.error(ErrorKind::Invalid, &why))
     }
 
     fn admit(

@@ -111,8 +111,40 @@ fn a_purge_that_waits_for_a_count_leaves_the_successor_of_its_queue() {
     });
 }
 
-/// Removes the sequence number from the count of a node with one message. The asking node then takes
-/// that node for an older release, and sends it the purge that an older release sends.
+#[test]
+fn a_purge_is_answered_only_when_a_silent_node_can_no_longer_begin_it() {
+    cluster(|mesh| {
+        let mut purger = Client::connect(mesh, A);
+        purger.expect(mesh, "queue q", "");
+        run(mesh, C, "send - q x", "");
+
+        // C answers the count, and is paused before the purge arrives.
+        mesh.muted.push(B);
+        purger.write(mesh, "purge q; count q");
+        mesh.pass(100);
+        mesh.muted.clear();
+        mesh.pause(C);
+
+        mesh.pass(4_500);
+        assert_eq!(purger.read(mesh), "");
+        mesh.pass(1_500);
+        assert_eq!(purger.read(mesh), "0/0");
+
+        mesh.resume();
+        mesh.pass(5_000);
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+    });
+}
+
+/// Replaces the first occurrence of `old` in the bytes between nodes.
+fn replace(bytes: &mut [u8], old: &[u8], new: &[u8]) {
+    let mut windows = bytes.windows(old.len());
+    if let Some(at) = windows.position(|window| window == old) {
+        bytes[at..at + new.len()].copy_from_slice(new);
+    }
+}
+
+/// Removes the sequence number from the count of a node with one message.
 fn count_as_an_older_release(bytes: &mut [u8]) {
     let count = QueueCounts {
         messages: 1,
@@ -121,64 +153,37 @@ fn count_as_an_older_release(bytes: &mut [u8]) {
         ..QueueCounts::default()
     };
     let older = count.encode();
-    let common = &older[..older.len() - 1];
-
-    let mut windows = bytes.windows(common.len());
-    if let Some(at) = windows.position(|window| window == common) {
-        bytes[at..at + older.len()].copy_from_slice(&older);
-    }
+    let common_bytes = older.len() - (None::<u64>, 0_u64).encode().len();
+    replace(bytes, &older[..common_bytes], &older[..=common_bytes]);
 }
 
-/// Begins a purge on A that reaches C, without a sequence number, only after C has been paused.
-fn purge_uncounted_while_paused(mesh: &mut Mesh) -> Client {
-    let mut purger = Client::connect(mesh, A);
-    purger.expect(mesh, "queue q", "");
-    run(mesh, C, "send - q old", "");
-    mesh.rewrite = Some(count_as_an_older_release);
-
-    // The purge waits for the count of B.
-    mesh.muted.push(B);
-    purger.write(mesh, "purge q");
-    mesh.pass(100);
-
-    mesh.muted.clear();
-    mesh.pause(C);
-    purger
+/// Turns the verb 7 of a call about the queue `purged` into the verb 1.
+fn purge_as_an_older_release(bytes: &mut [u8]) {
+    replace(bytes, b"purged\x07", b"purged\x01");
 }
 
 #[test]
-fn a_purge_without_a_sequence_number_works_while_its_caller_waits() {
+fn a_purge_removes_nothing_while_a_node_of_an_older_release_has_messages() {
     cluster(|mesh| {
-        let mut purger = purge_uncounted_while_paused(mesh);
-        mesh.pass(100);
+        run(mesh, A, "queue q; send - q x; send - q y", "");
+        run(mesh, C, "send - q z", "");
 
-        mesh.resume();
-        mesh.pass(100);
-        purger.expect(mesh, "count q", "0/0");
-        assert_eq!(mesh.depths("q"), [0, 0, 0]);
+        mesh.rewrite = Some(count_as_an_older_release);
+        run(mesh, A, "purge q", "406");
+        assert_eq!(mesh.depths("q"), [2, 0, 1]);
     });
 }
 
 #[test]
-fn a_purge_fails_if_a_node_of_an_older_release_may_carry_it_out_later() {
+fn a_node_refuses_the_purge_of_an_older_release() {
     cluster(|mesh| {
-        let mut purger = purge_uncounted_while_paused(mesh);
+        run(mesh, A, "queue purged", "");
+        run(mesh, C, "send - purged x", "");
 
-        mesh.pass(5_000);
-        assert_eq!(purger.read(mesh), "320");
-        mesh.resume();
-    });
-}
-
-#[test]
-fn a_purge_without_a_sequence_number_is_refused_after_its_callers_session() {
-    cluster(|mesh| {
-        purge_uncounted_while_paused(mesh);
-        mesh.pass(60_000);
-
-        mesh.resume();
-        mesh.pass(10_000);
-        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+        mesh.rewrite = Some(purge_as_an_older_release);
+        run(mesh, A, "purge purged", "406");
+        assert_eq!(mesh.depths("purged"), [0, 0, 1]);
+        assert!(mesh[C].logged("send the purge to an upgraded node"));
     });
 }
 
