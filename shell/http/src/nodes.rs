@@ -7,6 +7,7 @@ mod answers;
 pub(crate) mod behind;
 mod calls;
 mod changes;
+mod deadlines;
 mod deletion;
 mod downloads;
 mod explanations;

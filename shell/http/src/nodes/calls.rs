@@ -1,6 +1,7 @@
 //! Sends requests to other nodes (`docs/formats/management.md`).
 
 use super::answers::NodeAnswer;
+use super::deadlines;
 use crate::api::{App, ready};
 use crate::problem::Problem;
 use crate::service::PREFIX;
@@ -55,6 +56,11 @@ impl Call {
             segments[..],
             ["", "queues", _] | ["", "transactions" | "lanes", ..]
         )
+    }
+
+    /// Returns whether the request may remove messages.
+    fn is_removal(&self) -> bool {
+        self.method == Method::DELETE && self.uri.starts_with(PREFIX)
     }
 
     fn timeout_ms(&self) -> u64 {
@@ -148,8 +154,8 @@ impl Nodes {
         join_all(Vec::from_iter(later.map(|node| self.ask(node, call)))).await
     }
 
-    fn encode(&self, call: &Call) -> Bytes {
-        let request = json!({
+    fn request(&self, call: &Call) -> Value {
+        json!({
             "method": call.method.as_str(),
             "uri": call.uri,
             "content_type": call.content_type,
@@ -157,14 +163,13 @@ impl Nodes {
             "node": self.app.node.name,
             "user": self.principal.for_other_node(),
             "account": account_digest(&self.app.node.access(), &self.principal),
-        });
-        request.to_string().into()
+        })
     }
 
     /// Sends a request whose successful response is not JSON.
     pub(super) async fn ask_bytes(&self, node: &str, call: &Call) -> Result<Bytes, NodeAnswer> {
         let app = Arc::clone(&self.app);
-        match exchange(app, node.into(), CHANGE_TIMEOUT_MS, self.encode(call)).await {
+        match exchange(app, node.into(), CHANGE_TIMEOUT_MS, self.request(call)).await {
             Ok(payload) if payload.starts_with(&200_u16.to_be_bytes()) => Ok(payload.slice(2..)),
             failure => {
                 let is_read = true;
@@ -178,19 +183,22 @@ impl Nodes {
         let node = node.to_owned();
         let is_read = call.method.is_safe();
         let has_local_ids = call.has_local_ids();
-        let request = self.encode(call);
+        let is_removal = call.is_removal();
+        let request = self.request(call);
 
         let timeout_ms = call.timeout_ms();
         let is_silent = is_read && app.node.silent.lock().contains(&node);
 
         Box::pin(async move {
-            let result = if is_silent && !probe(&app, &node).await {
-                Err(NoResponse::Unanswered)
+            let answer = if is_removal {
+                ask_to_remove(app, node, request).await
+            } else if is_silent && !probe(&app, &node).await {
+                read_answer(node, Err(NoResponse::Unanswered), is_read)
             } else {
-                exchange(app, node.clone(), timeout_ms, request).await
+                let result = exchange(app, node.clone(), timeout_ms, request).await;
+                read_answer(node, result, is_read)
             };
 
-            let answer = read_answer(node, result, is_read);
             if has_local_ids {
                 answer.with_qualified_ids()
             } else {
@@ -241,6 +249,26 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
     NodeAnswer::unavailable(&node, format!("node {node} {why}"))
 }
 
+/// Sends a request with a [deadline](deadlines). Once this returns, the request cannot begin.
+async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value) -> NodeAnswer {
+    let window_ms = deadlines::WINDOW.as_millis() as u64;
+    let probed = exchange(Arc::clone(&app), node.clone(), window_ms, json!({})).await;
+    let Some((_, clock)) = probed.as_deref().ok().and_then(decode) else {
+        let is_read = true;
+        return read_answer(node, probed, is_read);
+    };
+
+    let expiry = tokio::time::sleep(deadlines::WINDOW);
+    deadlines::set(&mut request, &clock);
+    let result = exchange(app, node.clone(), CHANGE_TIMEOUT_MS, request).await;
+    if result == Err(NoResponse::Unanswered) {
+        expiry.await;
+    }
+
+    let is_read = false;
+    read_answer(node, result, is_read)
+}
+
 /// Returns whether a node promptly answers an empty request. The request continues after the wait,
 /// so that a slow node also stops counting as silent.
 async fn probe(app: &Arc<App>, node: &str) -> bool {
@@ -248,7 +276,7 @@ async fn probe(app: &Arc<App>, node: &str) -> bool {
         Arc::clone(app),
         node.into(),
         READ_TIMEOUT_MS,
-        Bytes::from_static(b"{}"),
+        json!({}),
     ));
     tokio::time::timeout(SILENT_TIMEOUT, task).await.is_ok()
 }
@@ -258,12 +286,12 @@ async fn exchange(
     app: Arc<App>,
     node: String,
     timeout_ms: u64,
-    payload: Bytes,
+    request: Value,
 ) -> Result<Bytes, NoResponse> {
     let ask = ManagementCommand::Ask {
         node: node.clone(),
         timeout_ms,
-        payload,
+        payload: request.to_string().into(),
     };
     let result = match command(&app, ask, Duration::from_millis(timeout_ms + 1000)).await {
         Some(ManagementReply::Response(result)) => result,

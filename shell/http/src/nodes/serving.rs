@@ -1,7 +1,7 @@
 //! Runs the requests of other nodes, under this node's access rules.
 
 use super::calls::{account_digest, command};
-use super::{holds, parameter, previews, streams, survey, with_parameter};
+use super::{deadlines, holds, parameter, previews, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::router::dispatch;
@@ -96,6 +96,12 @@ async fn run(
     request: &Value,
     uri: &str,
 ) -> Result<Response, Problem> {
+    let is_probe = uri.is_empty();
+    if is_probe {
+        return Ok(deadlines::clock().to_string().into_response());
+    }
+    deadlines::check(request)?;
+
     // The status of a node that is still recovering has only zeros.
     crate::api::ready(app)?;
     let text = |field| request[field].as_str().unwrap_or_default();

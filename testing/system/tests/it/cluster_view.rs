@@ -408,6 +408,27 @@ fn a_node_that_is_paused_or_down_is_unknown() {
 }
 
 #[test]
+fn a_purge_that_has_failed_at_a_paused_node_does_not_reach_it_later() {
+    let (_dir, [a, b, _c]) = cluster();
+    run(&a, "queue create orders");
+    run(&a, "send orders x --count 10");
+    await_queue(&b, "orders");
+
+    a.signal(Signal::STOP);
+    has(
+        &fail(&b, "queue purge orders --cluster"),
+        "carried out on b, c only; node a",
+    );
+    a.signal(Signal::CONT);
+
+    // Requests between two nodes keep their order.
+    until("node a to answer", || {
+        api(&b, "queues/orders?node=a")["depth"].is_u64()
+    });
+    assert_eq!(a.queue("orders")["depth"], 10);
+}
+
+#[test]
 fn pages_of_any_size_list_everything_once() {
     let (_dir, nodes) = cluster::<3>();
     for (index, node) in nodes.iter().enumerate() {
