@@ -16,6 +16,7 @@ mod lanes;
 mod lookup;
 mod pages;
 mod queue;
+mod recently_retained;
 mod replay;
 mod retain;
 mod scrub;
@@ -353,6 +354,7 @@ pub(crate) struct Index {
     /// For each segment, the bodies in it that entries (including volatile ones) and transactions
     /// refer to.
     live: SegmentCounts,
+    recently_retained: recently_retained::RecentlyRetained,
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,

@@ -619,8 +619,8 @@ impl Log {
     /// driver should then keep what it writes in the page cache.
     pub fn expects_reads(&self) -> bool {
         let active = self.segments.active().id;
-        let (_, active_bytes) = self.index.occupancy(active);
-        let (_, previous_bytes) = self.index.occupancy(active - 1);
+        let active_bytes = self.index.unconsumed_bytes(active);
+        let previous_bytes = self.index.unconsumed_bytes(active - 1);
 
         active_bytes + previous_bytes >= LAG_BYTES.min(self.preallocator.segment_bytes() / 2)
     }

@@ -42,6 +42,10 @@ impl Index {
         for key in retained_keys(retain) {
             let is_copied = key.sequence <= highest && self.contains(to, key.sequence);
             if !is_copied && let Some(copy) = self.copy_of(key, retain.left_ms, &note) {
+                if !copy.entry.is_large() {
+                    let Entry { place, length, .. } = copy.entry.without_flags();
+                    self.recently_retained.add(place.segment, length.into());
+                }
                 self.restore(to, copy);
             }
         }
@@ -86,6 +90,12 @@ impl Index {
     /// Replay only: supplies a paged entry that the next Retain record copies.
     pub(crate) fn supply_paged(&mut self, key: EntryKey, entry: Entry) {
         self.pager.sources.insert(key, entry);
+    }
+
+    /// Estimates the bytes in one of the last two segments that a consumer has yet to take.
+    pub(crate) fn unconsumed_bytes(&self, segment: u32) -> u64 {
+        let (_, live_bytes) = self.occupancy(segment);
+        live_bytes.saturating_sub(self.recently_retained.bytes_in(segment))
     }
 
     /// Returns whether any retention queue has an entry.

@@ -3,8 +3,8 @@
 use crate::small::{self, HEAD, QUEUE};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{DiskOp, FileName, Lane, Options};
-use packhorse_model::{Now, ShardId};
-use packhorse_store::{Batch, Op, Store, Stored};
+use packhorse_model::{Now, Overlay, RetentionQueue, ShardId};
+use packhorse_store::{Batch, Op, Retain, Store, Stored};
 
 const SEGMENT: u64 = 1 << 20;
 const BLOCK: usize = 4096;
@@ -141,4 +141,27 @@ fn reads_are_expected_only_while_consumers_lag() {
     log.sim.handle(ShardId(0)).submit(batch);
     log.sim.settle();
     assert!(!log.sim.with_log(|log| log.expects_reads()));
+}
+
+#[test]
+fn no_reads_are_expected_for_retained_messages() {
+    let mut log = BusyLog::new();
+    log.send(600_000);
+
+    let mut batch = Batch::default();
+    batch.push(Op::Retain(Box::new(Retain {
+        to: QUEUE.retention_queue(RetentionQueue::History),
+        first: log.sent - 1,
+        count: 1,
+        left_ms: 0,
+        deliveries: 1,
+        overlay: Overlay::default(),
+    })));
+    batch.acknowledge(QUEUE, log.sent - 1);
+    log.sim.handle(ShardId(0)).submit(batch);
+    log.sim.settle();
+    assert!(!log.sim.with_log(|log| log.expects_reads()));
+
+    log.send(600_000);
+    assert!(log.sim.with_log(|log| log.expects_reads()));
 }
