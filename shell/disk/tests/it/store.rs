@@ -1,6 +1,9 @@
 //! The store on real files: what is confirmed is there after a drop without a stop, and a directory
 //! has one user.
 
+#[cfg(feature = "failpoints")]
+mod write_errors;
+
 use bytes::Bytes;
 use packhorse_disk::{Checkpoints, DiskStore, OpenError, OpenOptions, OpenReport, ShardStore};
 use packhorse_model::{
