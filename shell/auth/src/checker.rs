@@ -1,10 +1,11 @@
-//! Checks login attempts on one thread, which bounds the CPU and memory that hashing can take.
+//! Checks login attempts, at most two at a time, which bounds the CPU and memory that hashing takes.
 //!
 //! Attempts that need a hash wait in a fair queue. The rest are decided on arrival. Guessing is
 //! slowed only afterwards, by [`Throttle`], so that a right password does not wait for the
 //! penalties of wrong ones.
 
 use crate::fair::FairQueue;
+use crate::parallel;
 use crate::providers::{BrowserLogin, IdentityProvider, Pool};
 use crate::secrets::{random, verify_password};
 use crate::throttle::{Answer, Throttle};
@@ -23,6 +24,8 @@ use std::time::{Duration, Instant};
 const MAX_WAITING: usize = 1 << 16;
 /// Maximum attempts from one address that wait for a hash.
 const MAX_WAITING_PER_SOURCE: usize = 1 << 14;
+/// Maximum passwords that are hashed at once. Each takes a core and 19 MiB.
+const MAX_PARALLEL_HASHES: usize = 2;
 /// Maximum remembered passwords.
 const MAX_CACHED: usize = 1 << 16;
 /// From this many held answers on, an attempt that is known to be wrong is not hashed.
@@ -46,6 +49,12 @@ pub(crate) struct LoginCheck {
     pub(crate) attempt: Weak<Attempt>,
     pub(crate) reply: Reply,
     pub(crate) arrived: Instant,
+}
+
+/// An attempt that has left the queue, and needs a hash.
+struct Undecided {
+    attempt: Arc<Attempt>,
+    job: LoginCheck,
 }
 
 /// The attempts for one user name from one source. A failure delays the successes with the same
@@ -175,6 +184,7 @@ struct Worker {
     /// Each stored hash has a lane, so all invented names share one.
     waiting: FairQueue<Source, String, LoginCheck>,
     throttle: Throttle<ThrottleKey, LoginCheck>,
+    parallel_hashes: usize,
     /// No password is hashed before this time. It lags the clock by up to [`BURST`], which is the
     /// budget for failures.
     paused_until: Instant,
@@ -186,6 +196,7 @@ struct Worker {
 impl Worker {
     fn new(failure_delay: Duration) -> Worker {
         let now = Instant::now();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Worker {
             cache: Cache {
                 key: random(),
@@ -193,6 +204,7 @@ impl Worker {
             },
             waiting: FairQueue::new(),
             throttle: Throttle::new(failure_delay, now),
+            parallel_hashes: cores.min(MAX_PARALLEL_HASHES),
             paused_until: full_budget(now),
             abandoned: 0,
             next_report: now,
@@ -260,13 +272,49 @@ impl Worker {
         }
     }
 
-    /// Checks the next waiting attempt, unless failures have used up their budget.
-    fn check_next(&mut self, now: Instant, verify: impl FnOnce(&str, &PasswordHash) -> bool) {
+    /// Checks the next waiting attempts, unless failures have used up their budget.
+    fn check_next(&mut self, now: Instant, verify: impl Fn(&str, &PasswordHash) -> bool + Sync) {
         if now < self.paused_until {
             return;
         }
 
-        // An attempt may have been abandoned or become decidable while it waited.
+        let undecided = self.take_undecided();
+        let attempts = Vec::from_iter(undecided.iter().map(|next| &*next.attempt));
+        let results = parallel::map(&attempts, |attempt| {
+            let is_right = match &attempt.proof {
+                Proof::Password(password) => verify(password, &attempt.hash),
+                _ => false,
+            };
+            (is_right, now.elapsed())
+        });
+
+        for (Undecided { attempt, job }, (is_right, took)) in undecided.into_iter().zip(results) {
+            if is_right && let Proof::Password(password) = &attempt.proof {
+                self.cache.insert(password, &attempt.hash);
+            } else {
+                // Charging twice the time of the hash limits failures to half of one core.
+                self.paused_until = self.paused_until.max(full_budget(now)) + 2 * took;
+            }
+            self.conclude(&attempt, is_right, job);
+        }
+    }
+
+    /// Takes the attempts to hash next. They are for different users, because the first hash of a
+    /// user decides the other attempts too.
+    fn take_undecided(&mut self) -> Vec<Undecided> {
+        let mut taken = Vec::from_iter(self.pop_waiting());
+        while (1..self.parallel_hashes).contains(&taken.len())
+            && let Some(hash) = self.waiting.next_lane()
+            && taken.iter().all(|next| next.attempt.hash.argon2id != *hash)
+        {
+            taken.extend(self.pop_waiting());
+        }
+        taken
+    }
+
+    /// Takes the next attempt from the queue, and returns it if it needs a hash. It may have been
+    /// abandoned or become decidable while it waited.
+    fn pop_waiting(&mut self) -> Option<Undecided> {
         let decide =
             |attempt: &Attempt| decide_without_hash(&self.cache, self.throttle.len(), attempt);
         let is_free = |job: &LoginCheck| {
@@ -274,38 +322,14 @@ impl Worker {
                 .upgrade()
                 .is_none_or(|attempt| decide(&attempt).is_some())
         };
-        let Some(job) = self.waiting.pop(is_free) else {
-            return;
-        };
-        let Some(attempt) = job.attempt.upgrade() else {
-            return;
-        };
+        let job = self.waiting.pop(is_free)?;
+        let attempt = job.attempt.upgrade()?;
 
-        let is_right = match decide(&attempt) {
-            Some(is_right) => is_right,
-            None => self.check_by_hash(&attempt, now, verify),
-        };
-        self.conclude(&attempt, is_right, job);
-    }
-
-    /// Hashes the attempt's password. A right one is cached, and a wrong one is charged to the
-    /// budget for failures.
-    fn check_by_hash(
-        &mut self,
-        attempt: &Attempt,
-        started: Instant,
-        verify: impl FnOnce(&str, &PasswordHash) -> bool,
-    ) -> bool {
-        if let Proof::Password(password) = &attempt.proof
-            && verify(password, &attempt.hash)
-        {
-            self.cache.insert(password, &attempt.hash);
-            return true;
+        if let Some(is_right) = decide(&attempt) {
+            self.conclude(&attempt, is_right, job);
+            return None;
         }
-
-        // Charging twice the time that the hash took limits failures to half of the thread's time.
-        self.paused_until = self.paused_until.max(full_budget(started)) + 2 * started.elapsed();
-        false
+        Some(Undecided { attempt, job })
     }
 
     /// Passes a decided attempt to the throttle.
@@ -401,6 +425,7 @@ pub(crate) fn source_of(peer: &str) -> Source {
 mod tests {
     use super::*;
     use packhorse_access::{Access, Channel};
+    use std::sync::atomic::AtomicUsize;
 
     const DELAY: Duration = Duration::from_millis(500);
 
@@ -433,14 +458,14 @@ mod tests {
     fn answer(worker: &mut Worker, pending: &Pending) -> (Verdict, usize, Duration) {
         let started = worker.paused_until;
         let mut now = started;
-        let mut hashes = 0;
+        let hashes = AtomicUsize::new(0);
         loop {
             if let Ok(verdict) = pending.1.try_recv() {
-                return (verdict, hashes, now - started);
+                return (verdict, hashes.into_inner(), now - started);
             }
             now = now.max(worker.deadline().unwrap());
             worker.check_next(now, |password, hash| {
-                hashes += 1;
+                hashes.fetch_add(1, Ordering::Relaxed);
                 password == hash.argon2id
             });
             worker.answer(now);
@@ -451,6 +476,7 @@ mod tests {
     fn new_worker() -> Worker {
         Worker {
             paused_until: Instant::now() + Duration::from_secs(86_400),
+            parallel_hashes: MAX_PARALLEL_HASHES,
             ..Worker::new(DELAY)
         }
     }
@@ -470,6 +496,23 @@ mod tests {
                 .iter()
                 .all(|(_, verdict)| verdict.try_recv() == Ok(Verdict::Right))
         );
+    }
+
+    #[test]
+    fn two_users_are_hashed_at_once_and_each_gets_its_own_verdict() {
+        let worker = &mut new_worker();
+        let wrong = submit(worker, "192.0.2.1:1", "one", "two");
+        let right = submit(worker, "192.0.2.1:2", "two", "two");
+        let later = submit(worker, "192.0.2.1:3", "three", "three");
+
+        worker.check_next(worker.paused_until, |password, hash| {
+            password == hash.argon2id
+        });
+        assert_eq!(worker.waiting.len(), 1);
+
+        assert_eq!(answer(worker, &right).0, Verdict::Right);
+        assert_eq!(answer(worker, &wrong).0, Verdict::Wrong);
+        assert_eq!(answer(worker, &later).0, Verdict::Right);
     }
 
     #[test]

@@ -53,6 +53,12 @@ impl<S: Copy + Ord, L: Eq, T> FairQueue<S, L, T> {
         self.len += 1;
     }
 
+    /// Returns the key of the lane that has the next item.
+    pub(crate) fn next_lane(&self) -> Option<&L> {
+        let lanes = self.sources.get(self.turns.front()?)?;
+        Some(&lanes.front()?.key)
+    }
+
     /// Takes the next item. If that `is_free`, meaning that it costs no work, its source and its
     /// lane keep their turn.
     pub(crate) fn pop(&mut self, is_free: impl FnOnce(&T) -> bool) -> Option<T> {

@@ -11,6 +11,7 @@
 mod accounts;
 mod checker;
 mod fair;
+mod parallel;
 mod providers;
 mod secrets;
 mod throttle;
