@@ -6,8 +6,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
 
-/// Connections that may wait to be accepted.
-const BACKLOG: i32 = 1024;
+/// Connections that may wait to be accepted, which is also Linux's default limit. All clients return
+/// at once after a restart, and one that finds the backlog full tries again only a second later.
+const BACKLOG: i32 = 4096;
 
 /// A bound address, not yet listening.
 pub struct Bound {
