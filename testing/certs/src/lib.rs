@@ -5,7 +5,7 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -29,7 +29,7 @@ pub struct Issued {
 impl Authority {
     /// Creates an authority that writes to the existing directory `dir`.
     pub fn new(dir: impl AsRef<Path>) -> Authority {
-        let (name, key) = (unique("ca"), KeyPair::generate().unwrap());
+        let (name, key) = (unique("ca"), new_key());
         let mut params = params(&name, &[], 2099);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -67,10 +67,7 @@ impl Authority {
 
     fn issue(&self, mut params: CertificateParams) -> Issued {
         params.use_authority_key_identifier_extension = true;
-        let (stem, key) = (
-            self.cert.with_file_name(unique("cert")),
-            KeyPair::generate().unwrap(),
-        );
+        let (stem, key) = (self.cert.with_file_name(unique("cert")), new_key());
         let files = Issued {
             cert: stem.with_extension("pem"),
             key: stem.with_extension("key"),
@@ -83,6 +80,10 @@ impl Authority {
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
         files
     }
+}
+
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
 fn params(common_name: &str, hosts: &[&str], expiry_year: i32) -> CertificateParams {
