@@ -29,6 +29,7 @@ cargo xtask bench KIND
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
   postgres replicated    PostgreSQL with two replicas beside RabbitMQ on three nodes
   replicas [PART…]       a replica set: `rates` beside RabbitMQ, `postgres`, `take-over` with its memory, and `rebuild`
+  deployed [PART…]       `costs` of TLS, retention and threads; `shards`; `logins`; a `replicated` set with TLS and slow disks
   openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
   perftest [ARGS…]       B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
@@ -95,7 +96,7 @@ impl Wanted {
 
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
-            Some("quick" | "console" | "fanout" | "postgres" | "replicas") => {
+            Some("quick" | "console" | "deployed" | "fanout" | "postgres" | "replicas") => {
                 ("packhorse-bench", "release")
             }
             Some("bridge" | "client" | "openwire" | "perftest" | "tls") => {

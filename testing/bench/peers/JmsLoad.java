@@ -24,11 +24,11 @@ import javax.transaction.xa.XAResource;
 import javax.transaction.xa.Xid;
 
 /**
- * B2, B3 and B6 with activemq-client, or with -Dcore=true the Artemis client. Prints the messages received per second.
+ * B2, B3 and B6 with activemq-client, or with -Dcore=true the Artemis client. Prints its rate each second until it is killed.
  *
- * <p>Arguments: HOST:PORT WORKERS BATCH WARM-UP-SECONDS SECONDS. With a batch of 0, the workers send persistent messages
- * one at a time to eight consumers. Otherwise pairs of workers pass batches to each other with two-phase commit.
- * A single worker keeps 1,024 messages in flight.
+ * <p>Arguments: HOST:PORT WORKERS BATCH xa|local. With a batch of 0, the workers send persistent messages one at a time
+ * to eight consumers. Otherwise pairs of workers pass batches to each other, with two-phase commit or in local
+ * transactions. A single worker keeps 1,024 messages in flight.
  */
 public final class JmsLoad {
   private static final boolean CORE = Boolean.getBoolean("core");
@@ -108,6 +108,25 @@ public final class JmsLoad {
     return () -> forwarder.branch(batch, batch);
   }
 
+  private static Step localForwarder(String url, int worker, int batch) throws JMSException {
+    Session session = connect(url).createSession(true, Session.SESSION_TRANSACTED);
+    MessageConsumer consumer = session.createConsumer(queue(worker));
+    MessageProducer producer = session.createProducer(queue(worker ^ 1));
+    for (int i = 0; i < MESSAGES_PER_WORKER; i++) {
+      send(session, producer);
+    }
+    session.commit();
+
+    return () -> {
+      for (int i = 0; i < batch; i++) {
+        Objects.requireNonNull(consumer.receive());
+        send(session, producer);
+      }
+      session.commit();
+      RECEIVED.add(batch);
+    };
+  }
+
   private static Step sender(String url, int worker) throws JMSException {
     if (worker < QUEUES) {
       session(url).createConsumer(queue(worker)).setMessageListener(message -> RECEIVED.increment());
@@ -117,10 +136,14 @@ public final class JmsLoad {
     return () -> send(session, producer);
   }
 
-  private static Session session(String url) throws JMSException {
+  private static Connection connect(String url) throws JMSException {
     Connection connection = create(ConnectionFactory.class, "ActiveMQConnectionFactory", url).createConnection();
     connection.start();
-    return connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
+    return connection;
+  }
+
+  private static Session session(String url) throws JMSException {
+    return connect(url).createSession(false, Session.AUTO_ACKNOWLEDGE);
   }
 
   private static Queue queue(int number) {
@@ -143,8 +166,14 @@ public final class JmsLoad {
     }
   }
 
-  private static void sleep(String seconds) throws InterruptedException {
-    Thread.sleep((long) (Double.parseDouble(seconds) * 1000));
+  private static void printRates() throws InterruptedException {
+    long from = System.nanoTime();
+    while (true) {
+      Thread.sleep(1000);
+      long now = System.nanoTime();
+      System.out.println("received: " + RECEIVED.sumThenReset() * 1e9 / (now - from) + " msg/s");
+      from = now;
+    }
   }
 
   /** Runs the scenario. */
@@ -154,17 +183,24 @@ public final class JmsLoad {
       System.exit(1);
     });
     String url = "tcp://" + arguments[0];
+    int workers = Integer.parseInt(arguments[1]);
     int batch = Integer.parseInt(arguments[2]);
+    boolean isLocal = arguments[3].equals("local");
+
     List<Step> steps = new ArrayList<>();
-    for (int worker = 0; worker < Integer.parseInt(arguments[1]); worker++) {
-      steps.add(arguments[1].equals("1") ? pipeline(url) : batch == 0 ? sender(url, worker) : forwarder(url, worker, batch));
+    for (int worker = 0; worker < workers; worker++) {
+      if (workers == 1) {
+        steps.add(pipeline(url));
+      } else if (batch == 0) {
+        steps.add(sender(url, worker));
+      } else if (isLocal) {
+        steps.add(localForwarder(url, worker, batch));
+      } else {
+        steps.add(forwarder(url, worker, batch));
+      }
     }
+
     steps.forEach(step -> new Thread(() -> repeat(step)).start());
-    sleep(arguments[3]);
-    long receivedBefore = RECEIVED.sum();
-    long started = System.nanoTime();
-    sleep(arguments[4]);
-    System.out.println((RECEIVED.sum() - receivedBefore) * 1e9 / (System.nanoTime() - started));
-    System.exit(0);
+    printRates();
   }
 }

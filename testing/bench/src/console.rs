@@ -195,18 +195,11 @@ fn fetch_ms(broker: &Running, path: &str) -> Result<f64, String> {
 fn throughput(options: &Options, watched: bool) -> Result<f64, String> {
     let (_dir, broker) = start(options)?;
     let mut paths = WATCHED.into_iter().cycle();
-    pipe::measure(
-        &options.broker,
-        &broker,
-        PIPE_1K,
-        options.seconds,
-        &[],
-        || {
-            pause(REFRESH / WATCHED.len() as u32);
-            paths
-                .next()
-                .filter(|_| watched)
-                .map_or(Ok(()), |path| fetch_ms(&broker, path).map(drop))
-        },
-    )
+    pipe::measure(&options.broker, &broker, PIPE_1K, options.seconds, || {
+        pause(REFRESH / WATCHED.len() as u32);
+        paths
+            .next()
+            .filter(|_| watched)
+            .map_or(Ok(()), |path| fetch_ms(&broker, path).map(drop))
+    })
 }

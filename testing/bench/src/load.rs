@@ -153,6 +153,9 @@ fn told(binary: &Path, broker: &Running, addresses: &[String], arguments: &[Stri
     if let Some((name, password)) = &broker.login {
         command.args(["--user", name, "--password", password]);
     }
+    if let Some(ca_file) = &broker.ca_file {
+        command.arg("--ca-file").arg(ca_file);
+    }
     command
 }
 

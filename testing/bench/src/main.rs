@@ -11,8 +11,10 @@ mod bridge;
 mod chart;
 mod client;
 mod console;
+mod deployed;
 mod fanout;
 mod flood;
+mod java;
 mod load;
 mod moving;
 mod openwire;
@@ -24,6 +26,7 @@ mod probe;
 mod proton;
 mod quick;
 mod rabbitmq;
+mod replica_set;
 mod replicas;
 mod report;
 mod round_trips;
@@ -77,6 +80,8 @@ enum Verb {
     Postgres(postgres::Options),
     /// A replica set: rates beside RabbitMQ and PostgreSQL, take-over, memory, and a rebuild
     Replicas(replicas::Options),
+    /// The cost of TLS, retention, shards and logins, and a replica set as it is deployed
+    Deployed(deployed::Options),
     /// B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
     Openwire(openwire::Options),
     /// B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
@@ -94,6 +99,7 @@ fn main() -> ExitCode {
         Verb::Console(options) => console::run(&options),
         Verb::Postgres(options) => postgres::run(&options).map_err(|error| error.to_string()),
         Verb::Replicas(options) => replicas::run(&options).map_err(|error| error.to_string()),
+        Verb::Deployed(options) => deployed::run(&options).map_err(|error| error.to_string()),
         Verb::Openwire(options) => openwire::run(&options).map_err(|error| error.to_string()),
         Verb::Perftest(options) => perftest::run(&options).map_err(|error| error.to_string()),
         Verb::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),

@@ -1,15 +1,14 @@
 //! B3 and B6 with a stock JMS client, beside Classic and Artemis. The load is `peers/JmsLoad.java`.
 
+use crate::java::{self, PEERS, Sample, Seconds};
 use crate::slow_flush::FlushDelay;
 use crate::stats::{print_target, report, rotation};
-use crate::system::{System, listener, text};
+use crate::system::{System, listener};
 use clap::Args;
 use packhorse_test_support::SlowFlush;
 use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
 /// Each case's name, workers, and messages per XA branch.
 const CASES: [(&str, u32, u32); 4] = [
     ("B2", 1, 0),
@@ -39,11 +38,11 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Seconds of each measurement
-    #[arg(long, default_value_t = 10.0)]
-    seconds: f64,
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    seconds: u16,
     /// Seconds of load before it, in which the JVMs compile
-    #[arg(long, default_value_t = 30.0)]
-    warm_up: f64,
+    #[arg(long, default_value_t = 30)]
+    warm_up: u16,
     /// Where the data directories are made
     #[arg(long, default_value = ".")]
     dir: PathBuf,
@@ -70,17 +69,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             continue;
         }
 
-        let mut rounds = vec![vec![0.0; systems.len()]; options.rounds.into()];
-        for (round, rates) in rounds.iter_mut().enumerate() {
+        let mut rounds = vec![vec![Sample::default(); systems.len()]; options.rounds.into()];
+        for (round, samples) in rounds.iter_mut().enumerate() {
             for index in rotation(round, systems.len()) {
                 let system = &systems[index];
-                let rate = measure(options, system, workers, batch)?;
-                println!(
-                    "round {}, {name}, {}: {rate:.0} msg/s",
-                    round + 1,
-                    system.name()
-                );
-                rates[index] = rate;
+                let sample = measure(options, system, workers, batch)?;
+                println!("round {}, {name}, {}: {sample}", round + 1, system.name());
+                samples[index] = sample;
             }
         }
         report_case(name, &systems, &rounds);
@@ -88,21 +83,34 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Prints the median rate of each system, and the ratio of ours, which is the first, to the better peer.
-fn report_case(name: &str, systems: &[System], rounds: &[Vec<f64>]) {
+/// Prints the medians of each system, and the ratios of ours, which is the first, to the better peer.
+fn report_case(name: &str, systems: &[System], rounds: &[Vec<Sample>]) {
     for (index, system) in systems.iter().enumerate() {
-        let rates = rounds.iter().map(|rates| rates[index]);
-        report(&format!("{name}, {}, msg/s", system.name()), rates);
+        let print = |what: &str, figure: fn(&Sample) -> f64| {
+            let figures = rounds.iter().map(|samples| figure(&samples[index]));
+            report(&format!("{name}, {}, {what}", system.name()), figures);
+        };
+
+        print("msg/s", |sample| sample.per_second);
+        print("broker's CPU per message, µs", |sample| sample.server_us);
+        print("client's CPU per message, µs", |sample| sample.client_us);
+    }
+    if systems.len() == 1 {
+        return;
     }
 
-    if systems.len() > 1 {
-        let ratios = rounds.iter().map(|rates| {
-            let best_peer = rates[1..].iter().copied().fold(0.0, f64::max);
-            rates[0] / best_peer
-        });
-        let ratio = report(&format!("{name}, ratio to the better peer"), ratios);
-        print_target("2 × the better peer", ratio >= 2.0);
-    }
+    let rates = rounds.iter().map(|samples| {
+        let peers = samples[1..].iter().map(|sample| sample.per_second);
+        samples[0].per_second / peers.fold(0.0, f64::max)
+    });
+    let ratio = report(&format!("{name}, ratio to the better peer"), rates);
+    print_target("2 × the better peer", ratio >= 2.0);
+
+    let costs = rounds.iter().map(|samples| {
+        let peers = samples[1..].iter().map(|sample| sample.server_us);
+        samples[0].server_us / peers.fold(f64::MAX, f64::min)
+    });
+    report(&format!("{name}, CPU time against the better peer"), costs);
 }
 
 fn measure(
@@ -110,7 +118,7 @@ fn measure(
     system: &System,
     workers: u32,
     batch: u32,
-) -> Result<f64, Box<dyn Error>> {
+) -> Result<Sample, Box<dyn Error>> {
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(&options.dir)?;
@@ -129,38 +137,24 @@ fn measure(
     } else {
         listener(dir.path(), "openwire")?
     };
-    let rate = run_client(options, &address, workers, batch)?;
 
-    if let Some(slow_flush) = slow_flush {
-        let count = slow_flush.library.count();
-        println!("{}: {count} flushes were delayed", system.name());
-    }
-    Ok(rate)
-}
-
-/// Returns the messages that the client received per second.
-fn run_client(
-    options: &Options,
-    address: &str,
-    workers: u32,
-    batch: u32,
-) -> Result<f64, Box<dyn Error>> {
     let script = if options.core {
         "artemis-embedded"
     } else {
         "classic"
     };
-    let numbers = [
-        workers.into(),
-        batch.into(),
-        options.warm_up,
-        options.seconds,
-    ];
+    let mut client = java::client(script);
+    client.args([&address, &workers.to_string(), &batch.to_string(), "xa"]);
 
-    let output = text(
-        Command::new(Path::new(PEERS).join(script))
-            .args(["load", address])
-            .args(numbers.map(|number| number.to_string())),
-    )?;
-    Ok(output.trim().parse()?)
+    let seconds = Seconds {
+        warm_up: options.warm_up,
+        measured: options.seconds,
+    };
+    let sample = java::measure(&mut client, seconds, &[broker.pid])?;
+
+    if let Some(slow_flush) = slow_flush {
+        let count = slow_flush.library.count();
+        println!("{}: {count} flushes were delayed", system.name());
+    }
+    Ok(sample)
 }

@@ -1,5 +1,6 @@
 //! AMQP 0-9-1 with RabbitMQ's PerfTest: B2 and B3 beside RabbitMQ, and the cost of many bindings.
 
+use crate::java::{self, PEERS, Seconds};
 use crate::stats::{print_target, report, rotation};
 use crate::system::{Running, System, text};
 use crate::usage::Snapshot;
@@ -8,11 +9,10 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
 const COMMON: &str =
     "--size 1024 --flag persistent --auto-delete false --qos 1000 --multi-ack-every 100";
-const B2: &str = "--queue bench --confirm 1024";
-const B3: &str = "--queue-pattern bench-%d --queue-pattern-from 1 --queue-pattern-to 8 --producers 64 --consumers 8 --confirm 1";
+pub(crate) const B2: &str = "--queue bench --confirm 1024";
+pub(crate) const B3: &str = "--queue-pattern bench-%d --queue-pattern-from 1 --queue-pattern-to 8 --producers 64 --consumers 8 --confirm 1";
 const ROUTED_MESSAGES: u32 = 200_000;
 
 #[derive(Args)]
@@ -51,12 +51,16 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn perf_test(broker: &Running, flags: &str) -> Result<String, String> {
-    let flags = format!(
-        "load --uri amqp://guest:guest@{} {COMMON} {flags}",
-        broker.amqp
-    );
-    text(Command::new(Path::new(PEERS).join("rabbitmq")).args(flags.split(' ')))
+/// Returns the command that runs PerfTest with persistent messages of 1 KiB.
+pub(crate) fn client(uri: &str, flags: &str) -> Command {
+    let mut command = java::client("rabbitmq");
+    command.args(["--uri", uri]);
+    command.args(COMMON.split(' ')).args(flags.split(' '));
+    command
+}
+
+pub(crate) fn plain_uri(broker: &Running) -> String {
+    format!("amqp://guest:guest@{}", broker.amqp)
 }
 
 /// Compares our rate with that of RabbitMQ's quorum and classic queues. Ratios are taken within rounds.
@@ -105,26 +109,14 @@ fn mean_rate(
     let (broker, _) = system.start(dir.path(), &[])?;
 
     let shape = if case == "B2" { B2 } else { B3 };
-    let seconds = options.warm_up + options.seconds + 1;
-    let flags = format!("{shape} --queue-args x-queue-type={queue_type} --time {seconds}");
-    let output = perf_test(&broker, &flags)?;
+    let flags = format!("{shape} --queue-args x-queue-type={queue_type}");
+    let seconds = Seconds {
+        warm_up: options.warm_up,
+        measured: options.seconds,
+    };
 
-    // PerfTest prints one line per second.
-    let rates: Vec<f64> = output
-        .lines()
-        .filter_map(received_rate)
-        .skip(options.warm_up.into())
-        .take(options.seconds.into())
-        .collect();
-    if rates.is_empty() {
-        return Err(format!("PerfTest has reported no rates:\n{output}").into());
-    }
-    Ok(rates.iter().sum::<f64>() / rates.len() as f64)
-}
-
-fn received_rate(line: &str) -> Option<f64> {
-    let (_, rest) = line.split_once("received: ")?;
-    rest.split(' ').next()?.parse().ok()
+    let mut perf_test = client(&plain_uri(&broker), &flags);
+    Ok(java::measure(&mut perf_test, seconds, &[broker.pid])?.per_second)
 }
 
 fn compare_bindings(options: &Options, ours: &System) -> Result<(), Box<dyn Error>> {
@@ -181,12 +173,9 @@ fn routing_cost(options: &Options, ours: &System, bindings: usize) -> Result<f64
     let before = Snapshot::take()?;
     let route =
         "--predeclared --skip-binding-queues --exchange amq.topic --routing-key order.41.new";
-    perf_test(
-        &broker,
-        &format!(
-            "{B2} {route} --pmessages {ROUTED_MESSAGES} --cmessages {ROUTED_MESSAGES} --time 120"
-        ),
-    )?;
+    let limits = format!("--pmessages {ROUTED_MESSAGES} --cmessages {ROUTED_MESSAGES} --time 120");
+    let flags = format!("{B2} {route} {limits}");
+    text(&mut client(&plain_uri(&broker), &flags))?;
 
     let cpu_us = Snapshot::take()?.cpu_us(&before, broker.pid);
     Ok(cpu_us

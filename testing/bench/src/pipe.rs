@@ -14,7 +14,6 @@ pub(crate) fn measure(
     broker: &Running,
     case: &str,
     seconds: f64,
-    flags: &[String],
     mut meanwhile: impl FnMut() -> Result<(), String>,
 ) -> Result<f64, String> {
     let times = Times {
@@ -22,8 +21,7 @@ pub(crate) fn measure(
         measured: seconds,
         cooldown: 0.0,
     };
-    let mut arguments = scenario::cases(&[case.into()])?[0].arguments(None, monotonic_ns(), &times);
-    arguments.extend_from_slice(flags);
+    let arguments = scenario::cases(&[case.into()])?[0].arguments(None, monotonic_ns(), &times);
 
     let start = |who| Load::start(binary, who, broker, &["bench".into()], &arguments);
     let mut consumer = start("consumer")?;

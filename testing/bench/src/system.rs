@@ -71,6 +71,8 @@ pub(crate) struct Running {
     pub(crate) amqp: String,
     /// Name and password, if it wants any.
     pub(crate) login: Option<(String, String)>,
+    /// What clients must trust, if `amqp` is an `amqps://` URL.
+    pub(crate) ca_file: Option<PathBuf>,
     end: End,
 }
 
@@ -204,6 +206,7 @@ impl System {
                     pid,
                     amqp: String::new(),
                     login: None,
+                    ca_file: None,
                     end: End::Peer {
                         script: script.clone(),
                         data: data.clone(),
@@ -293,7 +296,13 @@ impl Running {
             .proxy(None)
             .build()
             .new_agent();
-        let response = agent.get(format!("http://{http}/api/v1/{resource}")).call();
+        let login = match &self.login {
+            Some((name, password)) => format!("{name}:{password}@"),
+            None => String::new(),
+        };
+
+        let url = format!("http://{login}{http}/api/v1/{resource}");
+        let response = agent.get(url).call();
         let body = response
             .and_then(|response| response.into_body().read_to_string())
             .map_err(|error| format!("{http}: {error}"))?;
@@ -347,6 +356,7 @@ fn start_ours(
         pid: process.pid(),
         amqp: text(&facts["amqp"][0]),
         login: None,
+        ca_file: None,
         end: End::Ours {
             process,
             http: text(&facts["http"]),

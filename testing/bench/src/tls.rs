@@ -12,7 +12,6 @@ use clap::Args;
 use packhorse_certs::Authority;
 use packhorse_tls::ClientOptions;
 use packhorse_tls::rustls::client::Resumption;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -63,15 +62,7 @@ struct Sample {
 
 /// Prints each measurement, then the ratios within rounds.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .map_err(|error| error.to_string())?;
+    usage::raise_descriptor_limit()?;
 
     let mut rounds = Vec::new();
     let mut modes = [Mode::Plain, Mode::Tls, Mode::Flood];
@@ -138,9 +129,10 @@ fn measure(options: &Options, mode: Mode) -> Result<Sample, Box<dyn Error>> {
     broker.login = Some((USER.into(), PASSWORD.into()));
     if mode != Mode::Plain {
         broker.amqp = format!("amqps://{address}");
+        broker.ca_file = Some(ca.cert.clone());
     }
 
-    let load = || load(options, &broker, &ca.cert);
+    let load = || load(options, &broker);
     if mode == Mode::Flood {
         during_flood(options, address, &ca.cert, load)
     } else {
@@ -183,15 +175,13 @@ fn during_flood(
     })
 }
 
-fn load(options: &Options, broker: &Running, ca: &Path) -> Result<Sample, String> {
-    let flags = [format!("--ca-file={}", ca.display())];
+fn load(options: &Options, broker: &Running) -> Result<Sample, String> {
     let mut peak_rss_mib = 0.0;
     let per_second = pipe::measure(
         &options.broker,
         broker,
         &options.case,
         options.seconds,
-        &flags,
         || {
             pause(Duration::from_millis(200));
             peak_rss_mib = usage::rss_mib(&[broker.pid]).max(peak_rss_mib);

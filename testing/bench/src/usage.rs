@@ -1,6 +1,7 @@
 //! Measures the CPU time, memory and system calls of processes.
 
 use crate::{pause, system};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Command, Stdio};
@@ -126,6 +127,16 @@ fn busy(text: &str) -> u64 {
         .filter_map(|field| field.parse().ok())
         .collect();
     [0, 1, 2, 7].iter().filter_map(|at| fields.get(*at)).sum()
+}
+
+/// Lets this process and its children open as many files as the system allows.
+pub(crate) fn raise_descriptor_limit() -> Result<(), String> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let limit = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    setrlimit(Resource::Nofile, limit).map_err(|error| error.to_string())
 }
 
 /// Returns the resident memory of these processes, in MiB.

@@ -1,19 +1,12 @@
 //! Three nodes of Packhorse or RabbitMQ, whose connections to each other can cross a slow link.
 
 use super::{Options, await_cluster, words};
-use crate::rabbitmq::join_setting;
+use crate::rabbitmq::{join_setting, start_node};
 use crate::system::{Running, System};
-use packhorse_test_support::{Link, Relay, Wait};
-use std::net::TcpStream;
-use std::path::Path;
-use std::time::Duration;
-use std::{fs, thread};
+use packhorse_test_support::{Link, Relay};
 use tempfile::TempDir;
 
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
-
-/// The address on which RabbitMQ listens for its nodes while a relay has the same port on 127.0.0.1.
-const BEHIND_RELAY: &str = "127.0.0.2";
 
 #[derive(Default)]
 pub(super) struct Cluster {
@@ -59,26 +52,13 @@ impl Cluster {
     pub(super) fn rabbitmq(options: &Options, link: Option<&Link>) -> Result<Cluster, String> {
         let mut cluster = Cluster::default();
         let mut settings = vec![("RABBITMQ_QUEUE", "classic".into())];
-        if link.is_some() {
-            settings.push(("RABBITMQ_DIST_ADDRESS", BEHIND_RELAY.into()));
-        }
+        let system = System::peer(&options.peers, "rabbitmq")?;
+        system.install()?;
 
         for index in 0..NAMES.len() {
-            let system = System::Peer {
-                script: options.peers.join("rabbitmq"),
-                name: "rabbitmq".into(),
-                settings: settings.clone(),
-            };
-            system.install()?;
-
             let dir = options.temporary()?;
-            let (started, relay) = thread::scope(|scope| {
-                let start = scope.spawn(|| system.start(dir.path(), &[]));
-                let relay = link.map(|link| front_rabbitmq(dir.path(), link));
-                (start.join().expect("a start does not panic"), relay)
-            });
-            let (node, _) = started?;
-            cluster.relays.extend(relay.transpose()?);
+            let (node, relay) = start_node(&system, dir.path(), settings.clone(), link)?;
+            cluster.relays.extend(relay);
 
             if index == 0 {
                 settings.push(join_setting(&node)?);
@@ -101,24 +81,4 @@ impl Cluster {
             .position(|name| status["log"]["leader"] == *name);
         leader.ok_or_else(|| format!("there is no leader: {status}"))
     }
-}
-
-/// Puts a relay before the RabbitMQ node that is starting in `dir`. It cannot be there earlier or
-/// later: the node first checks that its port is free on all addresses, and then dials itself.
-fn front_rabbitmq(dir: &Path, link: &Link) -> Result<Relay, String> {
-    let port = Wait::up_to(Duration::from_secs(90)).until_some(|| {
-        let first_port: u16 = fs::read_to_string(dir.join("data/port"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()?;
-        let port = first_port + 1;
-        TcpStream::connect((BEHIND_RELAY, port)).ok()?;
-        Some(port)
-    });
-    let port = port.ok_or("RabbitMQ does not listen for other nodes")?;
-
-    let relay = Relay::unconnected(port, link);
-    relay.redirect(format!("{BEHIND_RELAY}:{port}"));
-    Ok(relay)
 }

@@ -2,13 +2,13 @@
 
 mod rates;
 mod rebuild;
-mod set;
 mod take_over;
 
 use crate::load::Load;
 use crate::rabbitmq;
+use crate::replica_set::{ReplicaSet, SetOptions};
 use crate::scenario::PIPE_1K;
-use crate::system::Running;
+use crate::system::{Running, System};
 use clap::{Args, ValueEnum};
 use std::error::Error;
 use std::path::PathBuf;
@@ -78,7 +78,10 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let mut systems = vec![set::system(options, Vec::new())];
+    let mut systems = vec![System::Ours {
+        binary: options.broker.clone(),
+        arguments: options.serve.clone(),
+    }];
     let is_beside_rabbitmq = |part: &Part| matches!(part, Part::Rates | Part::TakeOver);
     if !options.no_rabbitmq && options.parts.iter().any(is_beside_rabbitmq) {
         systems.push(rabbitmq::system()?);
@@ -100,6 +103,23 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Part::TakeOver => take_over::run(options)?,
             Part::Rebuild => rebuild::run(options)?,
         }
+    }
+    Ok(())
+}
+
+fn start_set(options: &Options) -> Result<ReplicaSet> {
+    ReplicaSet::start(SetOptions {
+        arguments: options.serve.clone(),
+        ..SetOptions::new(&options.broker, &options.dir)
+    })
+}
+
+/// Fails unless the backlog still has as many messages as were sent.
+fn check_backlog(options: &Options, leader: &Running) -> Result<()> {
+    let queue = leader.get(&format!("queues/{BACKLOG}"))?;
+    let expected = options.messages;
+    if queue["depth"] != expected {
+        return Err(format!("the backlog must have {expected} messages, got {queue}").into());
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! The rates of a set beside other ways to keep several copies, in interleaved rounds on fresh data.
 
-use super::set::{ReplicaSet, follower_of};
-use super::{Options, Result};
+use super::{Options, Result, start_set};
 use crate::postgres::ReplicatedPostgres;
 use crate::rabbitmq::{self, RABBITMQ, RabbitCluster};
+use crate::replica_set::follower_of;
 use crate::report::cell;
 use crate::row::Row;
 use crate::run::Order;
@@ -167,7 +167,7 @@ impl Measurement<'_> {
         let options = self.options;
         match setup {
             Setup::Leader | Setup::Follower => {
-                let set = ReplicaSet::start(options)?;
+                let set = start_set(options)?;
                 let mut member = set.await_healthy()?;
                 if setup == Setup::Follower {
                     member = follower_of(member);

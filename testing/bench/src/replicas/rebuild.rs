@@ -1,8 +1,8 @@
 //! A wiped follower copies a backlog from the leader while traffic runs.
 
-use super::set::{ReplicaSet, follower_of};
-use super::{Options, Result, fill};
+use super::{Options, Result, check_backlog, fill, start_set};
 use crate::load::Load;
+use crate::replica_set::{ReplicaSet, follower_of};
 use crate::scenario::{self, Case, Times};
 use crate::stats::{print_target, report};
 use crate::system::Running;
@@ -73,7 +73,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
     println!("\nRebuild of a wiped follower");
     println!("traffic: {}; client: packhorse bench", case.what);
 
-    let mut set = ReplicaSet::start(options)?;
+    let mut set = start_set(options)?;
     let leader = set.await_healthy()?;
     fill(options, &set.members[leader], options.messages)?;
     let mut traffic = Traffic::start(options, &case, &set.members[leader])?;
@@ -90,7 +90,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         }
         rebuilds.push(rebuild);
     }
-    set.check_backlog(leader)?;
+    check_backlog(options, &set.members[leader])?;
 
     let seconds = rebuilds.iter().map(|rebuild| rebuild.seconds);
     report("seconds from its start until it is a follower", seconds);
@@ -105,7 +105,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
 
 fn measure(
     options: &Options,
-    set: &mut ReplicaSet<'_>,
+    set: &mut ReplicaSet,
     leader: usize,
     traffic: &mut Traffic,
 ) -> Result<Rebuild> {

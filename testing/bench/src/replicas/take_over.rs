@@ -1,9 +1,9 @@
 //! How long stock clients wait when the leader is replaced while a backlog waits, and the members' peak memory.
 
-use super::set::ReplicaSet;
-use super::{Options, Result, fill};
+use super::{Options, Result, check_backlog, fill, start_set};
 use crate::monotonic_ns;
 use crate::rabbitmq::{self, RabbitCluster};
+use crate::replica_set::ReplicaSet;
 use crate::round_trips::{QPID_JMS, RoundTrips, recommended_url};
 use crate::stats::{print_target, report};
 use crate::system::Running;
@@ -81,13 +81,13 @@ trait Cluster {
 }
 
 /// A replica set, and the highest resident memory that its members had in each role.
-struct ObservedSet<'a> {
-    set: ReplicaSet<'a>,
+struct ObservedSet {
+    set: ReplicaSet,
     leader_mib: f64,
     follower_mib: f64,
 }
 
-impl ObservedSet<'_> {
+impl ObservedSet {
     /// Must be called before each leadership ends: the member then executes itself, which resets its
     /// peak. For the same reason, a follower's peak never includes a time in which it led.
     fn record_peaks(&mut self, leader: usize) {
@@ -102,7 +102,7 @@ impl ObservedSet<'_> {
     }
 }
 
-impl Cluster for ObservedSet<'_> {
+impl Cluster for ObservedSet {
     fn nodes(&self) -> &[Running] {
         &self.set.members
     }
@@ -187,7 +187,7 @@ fn url_options(options: &Options) -> Result<&str> {
 
 fn measure_set(options: &Options, url_options: &str) -> Result<Vec<Outage>> {
     println!("\nPackhorse");
-    let set = ReplicaSet::start(options)?;
+    let set = start_set(options)?;
     let leader = set.await_healthy()?;
     fill(options, &set.members[leader], options.messages)?;
 
@@ -199,7 +199,7 @@ fn measure_set(options: &Options, url_options: &str) -> Result<Vec<Outage>> {
     let outages = measure_rounds(&mut observed, options.rounds, url_options)?;
 
     let leader = observed.set.await_healthy()?;
-    observed.set.check_backlog(leader)?;
+    check_backlog(options, &observed.set.members[leader])?;
     observed.record_peaks(leader);
 
     print_peak("a leader", observed.leader_mib, MAX_LEADER_MIB);

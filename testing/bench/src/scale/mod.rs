@@ -17,7 +17,6 @@ mod undo;
 use crate::system::System;
 use clap::{Args, ValueEnum, value_parser};
 use results::Results;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::PathBuf;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -97,12 +96,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let rlimit = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    setrlimit(Resource::Nofile, rlimit)?;
+    crate::usage::raise_descriptor_limit()?;
 
     let mut systems = vec![System::Ours {
         binary: options.broker.clone(),
