@@ -4,6 +4,7 @@ mod moves;
 mod purge;
 mod removals;
 mod salvage;
+mod spared;
 
 pub use moves::MoveKind;
 pub use removals::Removals;

@@ -412,7 +412,7 @@ impl Queue {
         };
 
         if let Some(commands) = self.commands.allocated() {
-            commands.restart_purge_of_delayed();
+            commands.rewind_purge();
         }
         missing
     }

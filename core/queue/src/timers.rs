@@ -148,10 +148,19 @@ impl Timers {
         below: Sequence,
         cursor: &mut Timer,
     ) -> Option<(Sequence, u8)> {
+        self.find_delayed(|sequence| sequence < below, cursor)
+    }
+
+    /// Returns the next delayed entry whose sequence number is wanted, and moves `cursor` to it.
+    pub(crate) fn find_delayed(
+        &self,
+        is_wanted: impl Fn(Sequence) -> bool,
+        cursor: &mut Timer,
+    ) -> Option<(Sequence, u8)> {
         *cursor = *self
             .delayed
             .range(*cursor..)
-            .find(|timer| timer.sequence < below)?;
+            .find(|timer| is_wanted(timer.sequence))?;
         Some((cursor.sequence, cursor.level))
     }
 

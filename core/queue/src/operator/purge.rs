@@ -5,6 +5,7 @@
 //! to another queue, unless that is full.
 
 use super::Commands;
+use super::spared::Spared;
 use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
@@ -28,6 +29,7 @@ pub(super) struct Purge {
     /// The purge's cursor in the delay timers. The entries of earlier timers are purged, or arrived
     /// after the request.
     delayed: Timer,
+    spared: Spared,
     remover: Remover,
 }
 
@@ -38,15 +40,12 @@ impl Purge {
         entries: &mut IndexedEntries,
         relocations: &Relocations,
     ) -> Option<(u8, Sequence)> {
-        if let Some((level, sequence, _)) = entries.oldest_ready()
-            && sequence < self.below
-        {
-            return Some((level, sequence));
+        if let Some(ready) = self.spared.next_ready(entries, self.below) {
+            return Some(ready);
         }
 
-        let delayed = entries
-            .timers()
-            .delayed_below(self.below, &mut self.delayed);
+        let is_purged = |sequence| sequence < self.below && !self.spared.contains(sequence);
+        let delayed = entries.timers().find_delayed(is_purged, &mut self.delayed);
         let scheduled = delayed.or_else(|| relocations.waiting_below(self.below));
         match scheduled {
             Some((sequence, level)) => Some((level, sequence)),
@@ -57,12 +56,19 @@ impl Purge {
 
 impl Commands {
     #[cold]
-    pub(crate) fn begin_purge(&mut self, below: Sequence, token: u64, remover: Remover) {
+    pub(super) fn begin_purge(
+        &mut self,
+        below: Sequence,
+        spared: Spared,
+        token: u64,
+        remover: Remover,
+    ) {
         self.purges.push_back(Purge {
             token,
             below,
             count: 0,
             delayed: Timer::default(),
+            spared,
             remover,
         });
     }
@@ -76,6 +82,7 @@ impl Commands {
         work: &mut u32,
     ) -> Progress {
         while let Some(purge) = self.purges.front_mut() {
+            purge.spared.collect(cx.entries);
             while let Some((level, sequence)) = purge.next(cx.entries, relocations) {
                 let place = cx
                     .entries
@@ -120,10 +127,11 @@ impl Commands {
         Progress::Done
     }
 
-    /// Rewinds the running purge after a page was loaded, whose timers may be behind its cursor.
-    pub(crate) fn restart_purge_of_delayed(&mut self) {
+    /// Rewinds the running purge after a page was loaded, whose entries may be behind its cursors.
+    pub(crate) fn rewind_purge(&mut self) {
         if let Some(purge) = self.purges.front_mut() {
             purge.delayed = Timer::default();
+            purge.spared.rewind();
         }
     }
 

@@ -1,5 +1,6 @@
 //! Begins purges, moves and deletions on behalf of one remover.
 
+use super::spared::Spared;
 use super::{Commands, MoveKind};
 use crate::context::Context;
 use crate::discard::DiscardReason;
@@ -26,15 +27,20 @@ impl Removals<'_> {
     /// As [`Input::Purge`](crate::Input::Purge).
     #[cold]
     pub fn purge(self, token: u64) {
-        self.purge_below(token, u64::MAX);
+        self.begin_purge(token, Sequence::MAX, Spared::default());
     }
 
-    /// As [`Removals::purge`], but leaves the entries from the sequence number `below` on.
+    /// As [`Removals::purge`], but leaves the entries from the sequence number `below` on, and those
+    /// that consumers hold now, even if they return before the purge ends.
     #[cold]
     pub fn purge_below(self, token: u64, below: u64) {
+        self.begin_purge(token, below, Spared::held_entries());
+    }
+
+    fn begin_purge(self, token: u64, below: Sequence, spared: Spared) {
         let below = below.min(self.entries.base.next_sequence());
         self.commands
-            .begin_purge(below, token, self.remover.clone());
+            .begin_purge(below, spared, token, self.remover.clone());
         *self.has_pending_work = true;
     }
 

@@ -2,7 +2,7 @@
 
 use crate::rig::{DLQ, Got, Q, Rig, seen};
 use packhorse_model::{Outcome, Reason};
-use packhorse_queue::{ConsumerId, DeliveryKey, Input};
+use packhorse_queue::{ConsumerId, DeliveryKey, Input, Remover};
 
 /// Numbers for choices.
 fn mix(seed: &mut u64) -> u64 {
@@ -813,4 +813,30 @@ fn a_large_one_for_a_consumer_that_settles_nothing_stays_until_it_is_sent() {
     assert!(rig.settle(&got[0], Outcome::Acknowledge));
     rig.flush();
     assert_eq!(rig.queue(Q).stats().depth, 0);
+}
+
+#[test]
+fn a_bounded_purge_leaves_what_a_consumer_held_at_its_start() {
+    for is_paged in [false, true] {
+        let mut rig = Rig::new(10);
+        if is_paged {
+            rig.set_paged();
+        }
+        rig.send_all(40);
+        let consumer = rig.subscribe(Q, 1);
+        let held = rig.receive(Q, consumer, 3);
+
+        rig.lend(Q, |queue, _, _| {
+            queue.remove_as(&Remover::default()).purge_below(1, 38)
+        });
+        rig.dispatch(Q, 2);
+        assert_eq!(rig.queue(Q).purges().count(), 1);
+
+        for got in &held {
+            rig.settle(got, seen());
+        }
+        rig.flush();
+        assert_eq!(rig.queue(Q).purges().count(), 0);
+        assert_eq!(rig.drain(Q, 2), [(0, 1), (1, 1), (2, 1), (38, 0), (39, 0)]);
+    }
 }

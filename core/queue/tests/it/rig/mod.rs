@@ -241,7 +241,7 @@ impl Rig {
         self.lend(id, |queue, turn, out| queue.handle(input, turn, out))
     }
 
-    fn lend<R>(
+    pub(crate) fn lend<R>(
         &mut self,
         id: QueueId,
         act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
