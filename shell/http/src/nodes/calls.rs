@@ -3,6 +3,7 @@
 use super::answers::NodeAnswer;
 use super::deadlines;
 use crate::api::{App, ready};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::service::PREFIX;
 use axum::http::Method;
@@ -61,6 +62,11 @@ impl Call {
     /// Returns whether the request may remove messages.
     fn is_removal(&self) -> bool {
         self.method == Method::DELETE && self.uri.starts_with(PREFIX)
+    }
+
+    fn is_permanent(&self) -> bool {
+        let value = super::parameter(&self.uri, Permanence::PARAMETER);
+        value.is_some_and(|value| value != "false")
     }
 
     fn timeout_ms(&self) -> u64 {
@@ -184,6 +190,7 @@ impl Nodes {
         let is_read = call.method.is_safe();
         let has_local_ids = call.has_local_ids();
         let is_removal = call.is_removal();
+        let is_permanent = call.is_permanent();
         let request = self.request(call);
 
         let timeout_ms = call.timeout_ms();
@@ -191,7 +198,7 @@ impl Nodes {
 
         Box::pin(async move {
             let answer = if is_removal {
-                ask_to_remove(app, node, request).await
+                ask_to_remove(app, node, request, is_permanent).await
             } else if is_silent && !probe(&app, &node).await {
                 read_answer(node, Err(NoResponse::Unanswered), is_read)
             } else {
@@ -250,7 +257,14 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
 }
 
 /// Sends a request with a [deadline](deadlines). Once this returns, the request cannot begin.
-async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value) -> NodeAnswer {
+///
+/// An older release knows no deadlines, so it is sent only what can be undone.
+async fn ask_to_remove(
+    app: Arc<App>,
+    node: String,
+    mut request: Value,
+    is_permanent: bool,
+) -> NodeAnswer {
     let window_ms = deadlines::WINDOW.as_millis() as u64;
     let probed = exchange(Arc::clone(&app), node.clone(), window_ms, json!({})).await;
     let Some((_, clock)) = probed.as_deref().ok().and_then(decode) else {
@@ -259,7 +273,12 @@ async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value) -> NodeA
     };
 
     let expiry = tokio::time::sleep(deadlines::WINDOW);
-    deadlines::set(&mut request, &clock);
+    let has_deadline = deadlines::try_set(&mut request, &clock);
+    if is_permanent && !has_deadline {
+        let is_read = false;
+        return read_answer(node, Err(NoResponse::Legacy), is_read);
+    }
+
     let result = exchange(app, node.clone(), CHANGE_TIMEOUT_MS, request).await;
     if result == Err(NoResponse::Unanswered) {
         expiry.await;

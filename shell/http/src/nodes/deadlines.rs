@@ -25,11 +25,14 @@ pub(super) fn clock() -> Value {
     json!({ CLOCK: clock_ms() })
 }
 
-/// Gives a request its deadline. An older release tells no time, and would ignore the deadline.
-pub(super) fn set(request: &mut Value, probe_response: &Value) {
-    if let Some(clock_ms) = probe_response[CLOCK].as_u64() {
-        request[DEADLINE] = clock_ms.saturating_add(WINDOW.as_millis() as u64).into();
-    }
+/// Gives a request its deadline. Returns false if the node has told no time, as an older release.
+pub(super) fn try_set(request: &mut Value, probe_response: &Value) -> bool {
+    let Some(clock_ms) = probe_response[CLOCK].as_u64() else {
+        return false;
+    };
+
+    request[DEADLINE] = clock_ms.saturating_add(WINDOW.as_millis() as u64).into();
+    true
 }
 
 /// Refuses a request whose deadline has passed.
@@ -53,11 +56,11 @@ mod tests {
     #[test]
     fn only_a_request_past_its_deadline_is_refused() {
         let mut request = json!({});
-        set(&mut request, &json!({ "code": "forbidden" }));
+        assert!(!try_set(&mut request, &json!({ "code": "forbidden" })));
         assert_eq!(request, json!({}));
         assert!(check(&request).is_ok());
 
-        set(&mut request, &json!({ CLOCK: 3_600_000 }));
+        assert!(try_set(&mut request, &json!({ CLOCK: 3_600_000 })));
         assert_eq!(request[DEADLINE], 3_604_000);
         assert!(check(&request).is_ok());
 
