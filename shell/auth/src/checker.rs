@@ -518,9 +518,10 @@ mod tests {
     #[test]
     fn a_cached_password_stops_working_when_it_is_changed() {
         let worker = &mut new_worker();
-        let [before, after] =
-            ["old", "new"].map(|stored| submit(worker, "192.0.2.1:1", stored, "old"));
+        let before = submit(worker, "192.0.2.1:1", "old", "old");
         assert_eq!(answer(worker, &before).0, Verdict::Right);
+
+        let after = submit(worker, "192.0.2.1:1", "new", "old");
         assert_eq!(answer(worker, &after), (Verdict::Wrong, 1, DELAY));
     }
 

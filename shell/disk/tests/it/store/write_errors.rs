@@ -130,7 +130,8 @@ fn fail_one_block(failing: usize, fails_first: bool, is_direct: bool) -> Vec<u64
     }
     drop(store);
 
-    let (_, entries) = open(dir.path()).recovered(0);
+    let mut store = open(dir.path());
+    let entries = [0, 1].map(|shard| store.recovered(shard).1).concat();
     entries.iter().map(|entry| entry.key.sequence).collect()
 }
 
