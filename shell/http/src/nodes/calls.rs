@@ -61,7 +61,12 @@ impl Call {
 
     /// Returns whether the request may remove messages.
     fn is_removal(&self) -> bool {
-        self.method == Method::DELETE && self.uri.starts_with(PREFIX)
+        let path = self.uri.split('?').next().unwrap_or_default();
+        match self.method {
+            Method::DELETE => path.starts_with(PREFIX),
+            Method::POST => path.ends_with("/messages/delete") || path.ends_with("/erase"),
+            _ => false,
+        }
     }
 
     fn is_permanent(&self) -> bool {

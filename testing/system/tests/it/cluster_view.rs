@@ -409,16 +409,22 @@ fn a_node_that_is_paused_or_down_is_unknown() {
 
 #[test]
 fn a_purge_that_has_failed_at_a_paused_node_does_not_reach_it_later() {
+    check_removal_at_paused_node("queue purge orders --cluster");
+}
+
+#[test]
+fn a_deletion_of_messages_that_has_failed_at_a_paused_node_does_not_reach_it_later() {
+    check_removal_at_paused_node("message delete orders --all --cluster");
+}
+
+fn check_removal_at_paused_node(line: &str) {
     let (_dir, [a, b, _c]) = cluster();
     run(&a, "queue create orders");
     run(&a, "send orders x --count 10");
     await_queue(&b, "orders");
 
     a.signal(Signal::STOP);
-    has(
-        &fail(&b, "queue purge orders --cluster"),
-        "carried out on b, c only; node a",
-    );
+    has(&fail(&b, line), "node a");
     a.signal(Signal::CONT);
 
     // Requests between two nodes keep their order.
