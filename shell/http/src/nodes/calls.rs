@@ -3,7 +3,6 @@
 use super::answers::NodeAnswer;
 use super::deadlines;
 use crate::api::{App, ready};
-use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::service::PREFIX;
 use axum::http::Method;
@@ -57,21 +56,6 @@ impl Call {
             segments[..],
             ["", "queues", _] | ["", "transactions" | "lanes", ..]
         )
-    }
-
-    /// Returns whether the request may remove messages.
-    fn is_removal(&self) -> bool {
-        let path = self.uri.split('?').next().unwrap_or_default();
-        match self.method {
-            Method::DELETE => path.starts_with(PREFIX),
-            Method::POST => path.ends_with("/messages/delete") || path.ends_with("/erase"),
-            _ => false,
-        }
-    }
-
-    fn is_permanent(&self) -> bool {
-        let value = super::parameter(&self.uri, Permanence::PARAMETER);
-        value.is_some_and(|value| value != "false")
     }
 
     fn timeout_ms(&self) -> u64 {
@@ -194,8 +178,8 @@ impl Nodes {
         let node = node.to_owned();
         let is_read = call.method.is_safe();
         let has_local_ids = call.has_local_ids();
-        let is_removal = call.is_removal();
-        let is_permanent = call.is_permanent();
+        let is_removal = deadlines::is_removal(call.method.as_str(), &call.uri);
+        let is_permanent = deadlines::is_permanent(&call.uri);
         let request = self.request(call);
 
         let timeout_ms = call.timeout_ms();

@@ -4,7 +4,9 @@
 //! have arrived since. So the caller first reads the other node's clock, and gives the request a
 //! deadline on that clock.
 
+use crate::permanence::Permanence;
 use crate::problem::Problem;
+use crate::service::PREFIX;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -18,6 +20,23 @@ const DEADLINE: &str = "deadline_ms";
 fn clock_ms() -> u64 {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     ORIGIN.elapsed().as_millis() as u64
+}
+
+/// Returns whether a request may take messages out of a queue.
+pub(super) fn is_removal(method: &str, uri: &str) -> bool {
+    let path = uri.split('?').next().unwrap_or_default();
+    let removing_posts = ["/messages/delete", "/messages/move", "/retained/erase"];
+    match method {
+        "DELETE" => path.starts_with(PREFIX),
+        "POST" => removing_posts.iter().any(|end| path.ends_with(end)),
+        _ => false,
+    }
+}
+
+/// Returns whether a removal keeps nothing for a restore.
+pub(super) fn is_permanent(uri: &str) -> bool {
+    let value = super::parameter(uri, Permanence::PARAMETER);
+    value.is_some_and(|value| value != "false")
 }
 
 /// Returns the body of the response to a probe.
@@ -35,9 +54,11 @@ pub(super) fn try_set(request: &mut Value, probe_response: &Value) -> bool {
     true
 }
 
-/// Refuses a request whose deadline has passed.
+/// Refuses a request whose deadline has passed, and a permanent removal that has none.
 pub(super) fn check(request: &Value) -> Result<(), Problem> {
-    let deadline_ms = request[DEADLINE].as_u64().unwrap_or(u64::MAX);
+    let Some(deadline_ms) = request[DEADLINE].as_u64() else {
+        return check_without_deadline(request);
+    };
     if clock_ms() < deadline_ms {
         return Ok(());
     }
@@ -47,6 +68,17 @@ pub(super) fn check(request: &Value) -> Result<(), Problem> {
         WINDOW.as_secs()
     );
     Err(Problem::unavailable("request-late", detail))
+}
+
+fn check_without_deadline(request: &Value) -> Result<(), Problem> {
+    let text = |field| request[field].as_str().unwrap_or_default();
+    if !is_removal(text("method"), text("uri")) || !is_permanent(text("uri")) {
+        return Ok(());
+    }
+
+    let detail = "a permanent removal cannot come from a node with an older release; \
+                  ask this node directly";
+    Err(Problem::unavailable("node-outdated", detail))
 }
 
 #[cfg(test)]
@@ -66,5 +98,19 @@ mod tests {
 
         request[DEADLINE] = clock()[CLOCK].clone();
         assert!(check(&request).is_err());
+    }
+
+    #[test]
+    fn a_permanent_removal_needs_a_deadline() {
+        for (method, route, is_accepted) in [
+            ("DELETE", "messages", true),
+            ("DELETE", "messages?permanent=false", true),
+            ("DELETE", "messages?permanent=true", false),
+            ("POST", "messages/delete?permanent=true", false),
+        ] {
+            let uri = format!("{PREFIX}/queues/orders/{route}");
+            let request = json!({ "method": method, "uri": uri });
+            assert_eq!(check(&request).is_ok(), is_accepted, "{method} {route}");
+        }
     }
 }
