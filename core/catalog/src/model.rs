@@ -479,9 +479,12 @@ impl ModelLog {
     /// Takes the vote of one of two voters that could not give it up when it handed over.
     fn continue_hand_over(&mut self, log_id: LogId) {
         let log = &self.logs[&log_id];
-        let Some(leader) = log.leader.filter(|_| log.voters.len() == 2) else {
+        let Some(leader) = log.leader else {
             return;
         };
+        if log.voters.len() != 2 {
+            return;
+        }
 
         let has_handed_over = |voter: BrokerId| {
             self.machine_of(log_id, voter)

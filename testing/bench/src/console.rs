@@ -197,9 +197,9 @@ fn throughput(options: &Options, watched: bool) -> Result<f64, String> {
     let mut paths = WATCHED.into_iter().cycle();
     pipe::measure(&options.broker, &broker, PIPE_1K, options.seconds, || {
         pause(REFRESH / WATCHED.len() as u32);
-        paths
-            .next()
-            .filter(|_| watched)
-            .map_or(Ok(()), |path| fetch_ms(&broker, path).map(drop))
+        if watched && let Some(path) = paths.next() {
+            fetch_ms(&broker, path)?;
+        }
+        Ok(())
     })
 }

@@ -29,7 +29,8 @@ pub struct Issued {
 impl Authority {
     /// Creates an authority that writes to the existing directory `dir`.
     pub fn new(dir: impl AsRef<Path>) -> Authority {
-        let (name, key) = (unique("ca"), new_key());
+        let name = unique("ca");
+        let key = new_key();
         let mut params = params(&name, &[], 2099);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -67,7 +68,8 @@ impl Authority {
 
     fn issue(&self, mut params: CertificateParams) -> Issued {
         params.use_authority_key_identifier_extension = true;
-        let (stem, key) = (self.cert.with_file_name(unique("cert")), new_key());
+        let stem = self.cert.with_file_name(unique("cert"));
+        let key = new_key();
         let files = Issued {
             cert: stem.with_extension("pem"),
             key: stem.with_extension("key"),
