@@ -7,6 +7,7 @@ pub(crate) mod checker;
 pub(crate) mod clients;
 pub(crate) mod config;
 pub(crate) mod definitions;
+pub(crate) mod deletion;
 pub(crate) mod exchange;
 pub(crate) mod forward;
 pub(crate) mod generate;

@@ -186,13 +186,22 @@ pub(crate) fn try_get<T: Response>(online: &Online, path: &str) -> Option<T> {
 
 /// Like [`try_get`], with what the response says about each node.
 pub(crate) fn try_get_answer<T: Response>(online: &Online, path: &str) -> Option<Answer<T>> {
-    let silent = Online {
+    let reply = call(&without_flags(online), Method::GET, path, "").ok()?;
+    reply.widened().decode().ok()
+}
+
+/// Returns whether any node is known to have the subject of a path.
+pub(crate) fn exists(online: &Online, path: &str) -> bool {
+    call(&without_flags(online), Method::GET, path, "").is_ok()
+}
+
+/// Returns the options for a request that prints nothing and covers all nodes.
+fn without_flags(online: &Online) -> Online {
+    Online {
         json: false,
         scope: Scope::default(),
         ..online.clone()
-    };
-    let reply = call(&silent, Method::GET, path, "").ok()?;
-    reply.widened().decode().ok()
+    }
 }
 
 /// Returns the body of a response that may have any size and take any time.

@@ -5,13 +5,13 @@ pub(super) mod settings;
 
 use crate::CommandResult;
 use crate::client::credentials::operator;
-use crate::client::http::{Answer, Method, change, get, try_get};
+use crate::client::http::{Answer, Method, get, try_get};
 use crate::client::options::Online;
 use crate::client::url::{query, queue_path};
 use crate::client::{operation, scope};
-use crate::commands::messages;
 use crate::commands::parsers::unknown;
 use crate::commands::undo::Undo;
+use crate::commands::{deletion, messages};
 use crate::output::format::{count, count_is, entries, text, utc};
 use crate::output::table::Table;
 use crate::output::{escape, nodes};
@@ -171,17 +171,7 @@ fn show(queue: Answer<api::Queue>) {
 
 /// `audit` is the query from [`audit_query`].
 fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandResult {
-    let path = queue_path(name) + audit;
-    change(
-        online,
-        Method::DELETE,
-        &path,
-        "",
-        |answer: Answer<Removed>| {
-            let name = escape(&answer.body.name);
-            outln!("queue {name} deleted with {}", count(answer.body.messages));
-        },
-    )
+    deletion::run(online, "queue", &(queue_path(name) + audit))
 }
 
 fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {

@@ -1,20 +1,19 @@
 //! `packhorse topic` and `packhorse subscription`.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, call, change, get, request, try_get};
+use crate::client::http::{Answer, Method, body, call, get, request, try_get};
 use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::scope;
 use crate::client::url::{encode, query};
+use crate::commands::deletion;
 use crate::commands::impact::{print_impact, print_warnings};
 use crate::commands::queue::settings::{Changes, change_settings};
 use crate::commands::undo::{self, Undo};
 use crate::output::escape;
-use crate::output::format::count;
 use crate::output::nodes::print_fields;
 use clap::{Args, Subcommand};
 use packhorse_api::field;
-use packhorse_api::queues::Removed;
 use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
 use packhorse_model::SortedSet;
 use packhorse_runtime::{parse_period, parse_size};
@@ -342,16 +341,7 @@ fn delete(
 ) -> CommandResult {
     let queues = undo.is_permanent().then(queues).unwrap_or_default();
     let path = undo.apply(path + &query(&[("force", force.then_some("true"))]));
-    let show = |answer: Answer<Removed>| {
-        outln!(
-            "{noun} {} deleted with {}",
-            escape(&answer.body.name),
-            count(answer.body.messages)
-        );
-    };
-    undo.run(online, None, || {
-        change(online, Method::DELETE, &path, "", show)
-    })?;
+    undo.run(online, None, || deletion::run(online, noun, &path))?;
 
     for queue in queues.iter() {
         undo::print_remains(online, queue);
