@@ -280,16 +280,25 @@ impl Executor<'_> {
             Command::As { user, command } => (user, *command),
             command => (Principal::System, command),
         };
-        if let Command::Messages {
-            command:
-                MessageCommand::ByOperator {
-                    command,
-                    is_permanent,
-                },
-            ..
-        } = command
-        {
-            return self.run_by_operator(id, user, *command, is_permanent);
+        match command {
+            Command::Messages {
+                command:
+                    MessageCommand::ByOperator {
+                        command,
+                        is_permanent,
+                    },
+                ..
+            } => return self.run_by_operator(id, user, *command, is_permanent, Default::default()),
+            Command::Messages {
+                command:
+                    MessageCommand::ByOperatorWithin {
+                        command,
+                        is_permanent,
+                        limits,
+                    },
+                ..
+            } => return self.run_by_operator(id, user, *command, is_permanent, limits),
+            _ => {}
         }
 
         self.authorize(&user, &command)?;

@@ -50,7 +50,7 @@ pub use packhorse_engine::command::{
 pub use packhorse_engine::command::{CatalogConflict, CatalogReport, Hazard, LogMember, LogReport};
 pub use packhorse_engine::command::{
     Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport,
-    NewMessage, Rates, Removal, RoutedLetter, Scan, Slice,
+    NewMessage, Rates, Removal, RemovalLimits, RoutedLetter, Scan, Slice,
 };
 pub use packhorse_engine::command::{
     MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse,

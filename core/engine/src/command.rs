@@ -27,7 +27,7 @@ pub use clients::{
 pub use management::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use messages::{
     Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates,
-    Removal, RoutedLetter, Scan, Slice,
+    Removal, RemovalLimits, RoutedLetter, Scan, Slice,
 };
 pub use network::{
     BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,

@@ -14,6 +14,7 @@ mod access;
 mod api;
 mod arguments;
 mod backup;
+mod bounds;
 mod catalog;
 mod clients;
 mod console;

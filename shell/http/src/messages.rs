@@ -62,7 +62,7 @@ struct QueuePath {
 
 /// Returns the queue that a request names, for its caller.
 fn open(State(app): Shared, request: &ApiRequest) -> Result<QueueHandle, Problem> {
-    Ok(QueueHandle::new(app, &request.caller, request.name()?))
+    Ok(QueueHandle::for_request(app, request, request.name()?))
 }
 
 /// Returns the first sequence number of the page that a query asks for.

@@ -190,7 +190,7 @@ impl ClusterRequest {
         }
         let method = invocation.method.clone();
         if deletion::is_shared(self, &method).await {
-            let answer = deletion::run(self, self.run_here(invocation)).await?;
+            let answer = deletion::run(self, invocation).await?;
             return Ok(answer.into());
         }
 
@@ -396,6 +396,7 @@ fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>)
 pub(crate) async fn explain(nodes: &Nodes, name: &str) -> Result<Explanation, Problem> {
     let queue = QueueHandle {
         permanence: Default::default(),
+        bounds: Default::default(),
         app: nodes.app.clone(),
         user: nodes.principal.clone(),
         name: name.into(),

@@ -1,6 +1,7 @@
 //! Whether an operator's purge or deletion can be undone.
 
 use crate::api::App;
+use crate::bounds::Bounds;
 use crate::problem::Problem;
 use crate::request::Parameters;
 use packhorse_broker::Command;
@@ -23,11 +24,11 @@ impl Permanence {
     }
 
     /// Marks a removal as an operator's.
-    pub(crate) fn apply(self, app: &App, removal: Command) -> Command {
+    pub(crate) fn apply(self, app: &App, removal: Command, bounds: &Bounds) -> Command {
         // A gateway that is embedded without the runtime gets only the plain queue commands.
         if app.node.accounts().is_none() {
             return removal;
         }
-        removal.by_operator(self.permanent)
+        removal.by_operator_within(self.permanent, bounds.limits.clone())
     }
 }

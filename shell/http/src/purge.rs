@@ -61,9 +61,8 @@ pub(crate) async fn purge_queue(
 
     // Only a forced purge may roll back in-doubt work.
     let by = if force { by } else { None };
-    let command = request
-        .caller
-        .command(permanence.apply(&app, Command::QueuePurge { name, by }));
+    let command = permanence.apply(&app, Command::QueuePurge { name, by }, &request.bounds);
+    let command = request.caller.command(command);
     let mut purge = app.gateway.begin(ShardId(0), command);
 
     let progress = loop {

@@ -181,10 +181,9 @@ pub(crate) async fn delete_queue(State(app): Shared, mut request: ApiRequest) ->
     ready(&app)?;
 
     let resolved = resolve(&app, &name).await?;
-    let command = request
-        .caller
-        .command(permanence.apply(&app, Command::QueueDelete { name, force, by }));
-    match app.ask(command).await? {
+    let deletion = Command::QueueDelete { name, force, by };
+    let command = permanence.apply(&app, deletion, &request.bounds);
+    match app.ask(request.caller.command(command)).await? {
         Reply::Deleted { messages } => Ok(Json(Removed {
             name: resolved,
             messages,

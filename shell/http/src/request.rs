@@ -2,6 +2,7 @@
 //! query.
 
 use crate::access::Caller;
+use crate::bounds::Bounds;
 use crate::problem::Problem;
 use axum::http::Uri;
 use packhorse_model::SortedMap;
@@ -19,6 +20,7 @@ pub(crate) struct ApiRequest {
     pub(crate) content_type: String,
     /// Another node of the cluster has sent the request.
     pub(crate) is_forwarded: bool,
+    pub(crate) bounds: Bounds,
 }
 
 impl ApiRequest {

@@ -46,12 +46,12 @@ fn subscription(reply: TopicReply) -> StatusAnswer<Subscription> {
 
 async fn delete(
     app: &App,
-    caller: &Caller,
+    request: &ApiRequest,
     command: TopicCommand,
     permanence: Permanence,
 ) -> Answer<Removed> {
-    let command = permanence.apply(app, Command::Topics(command));
-    match app.ask(caller.command(command)).await? {
+    let command = permanence.apply(app, Command::Topics(command), &request.bounds);
+    match app.ask(request.caller.command(command)).await? {
         Reply::Topics(TopicReply::Deleted(name, messages)) => Ok(Json(Removed { name, messages })),
         other => Err(refusal(other)),
     }
@@ -128,7 +128,7 @@ pub(crate) async fn delete_topic(State(app): Shared, mut request: ApiRequest) ->
         name: request.name()?,
         force,
     };
-    delete(&app, &request.caller, command, permanence).await
+    delete(&app, &request, command, permanence).await
 }
 
 /// List subscriptions in the order of their queues' names
@@ -240,5 +240,5 @@ pub(crate) async fn delete_subscription(
         name: request.name()?,
         force,
     };
-    delete(&app, &request.caller, command, permanence).await
+    delete(&app, &request, command, permanence).await
 }

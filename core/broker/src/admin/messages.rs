@@ -79,7 +79,9 @@ impl Executor<'_> {
                     purged.flatten(),
                 ))))
             }
-            MessageCommand::Replay(_) | MessageCommand::ByOperator { .. } => {
+            MessageCommand::Replay(_)
+            | MessageCommand::ByOperator { .. }
+            | MessageCommand::ByOperatorWithin { .. } => {
                 unreachable!("these run on the registry")
             }
             MessageCommand::Pause(paused) => {
@@ -148,7 +150,9 @@ impl Executor<'_> {
             // These check their rights on the shard that has the messages.
             MessageCommand::Retained(_) => Ok(()),
             // These check their rights once they know what they act on.
-            MessageCommand::Replay(_) | MessageCommand::ByOperator { .. } => Ok(()),
+            MessageCommand::Replay(_)
+            | MessageCommand::ByOperator { .. }
+            | MessageCommand::ByOperatorWithin { .. } => Ok(()),
             MessageCommand::Explain(None)
                 if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) =>
             {

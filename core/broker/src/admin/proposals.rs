@@ -2,13 +2,15 @@
 
 use super::{Executor, Step};
 use packhorse_catalog::{self as catalog, Decision};
-use packhorse_engine::command::{By, Command, Refusal, Reply, conflict};
+use packhorse_engine::command::{By, Command, Refusal, Reply, conflict, missing};
 use packhorse_engine::error::Error;
+use packhorse_engine::gather::Nodes;
 use packhorse_engine::mail::{
     CommandStep, DefinitionsMail, Deleter, Deletion, Principal, REGISTRY,
 };
 use packhorse_engine::storage::Due;
-use packhorse_model::{QueueId, QueueKind};
+use packhorse_model::{BrokerId, QueueId, QueueKind};
+use packhorse_network::lanes::node_name;
 
 impl Executor<'_> {
     pub(super) fn is_in_cluster(&self) -> bool {
@@ -113,14 +115,33 @@ impl Executor<'_> {
             Deleter::Command(id) | Deleter::TopicCommand(id) => self.admin.intents.remove(&id),
             Deleter::Client(_) | Deleter::AutoDelete => None,
         };
+        let intent = intent.unwrap_or_default();
+
+        // A message that is published while its topic is deleted counts as published afterwards.
+        let mut forced_node = None;
+        if force
+            && queue.kind() != QueueKind::Topic
+            && let Some(name) = &intent.limits.node
+        {
+            forced_node = Some(self.node_named(name)?);
+        }
+
+        let is_conditional = !force || forced_node.is_some();
         let deletion = Deletion {
-            intent: intent.unwrap_or_default(),
-            if_unused: !force,
-            if_empty: !force,
+            intent,
+            if_unused: is_conditional,
+            if_empty: is_conditional,
+            forced_node,
             by: if force { by } else { None },
             ..Deletion::new(queue, deleter)
         };
         self.continue_on(REGISTRY, DefinitionsMail::Delete(Box::new(deletion)).into())
+    }
+
+    fn node_named(&self, name: &str) -> Result<BrokerId, Refusal> {
+        let mut nodes = Nodes::All.list(self.cx).into_iter();
+        let found = nodes.find(|node| node_name(self.cx, *node) == name);
+        found.ok_or_else(|| missing("node-not-found", format!("there is no node \"{name}\"")))
     }
 }
 

@@ -202,7 +202,7 @@ impl Executor<'_> {
         self.admin.emptying.insert(id, queue);
         let intent = self.admin.intents.get(&id);
         let below = intent
-            .and_then(|intent| intent.keeps_from)
+            .and_then(|intent| intent.limits.keeps_from)
             .unwrap_or(u64::MAX);
         let remover = self.take_intent(id, queue);
         self.queues.purge(self.cx, queue, id, &remover, below);

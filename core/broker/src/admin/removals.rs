@@ -6,7 +6,8 @@ use super::{Executor, Step, conflict, invalid};
 use crate::replay::new_id;
 use packhorse_access::Right;
 use packhorse_engine::command::{
-    Command, MessageCommand, Refusal, RefusalKind, Removal, RoutingCommand, TopicCommand,
+    Command, MessageCommand, Refusal, RefusalKind, Removal, RemovalLimits, RoutingCommand,
+    TopicCommand,
 };
 use packhorse_engine::mail::{
     CommandStep, Principal, QueueDefinition, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
@@ -19,16 +20,17 @@ use packhorse_model::{QueueId, QueueKind};
 const MAX_UNDO_RECORD_BYTES: usize = 2 << 20;
 
 impl Executor<'_> {
-    /// Runs a command that [`Command::by_operator`] has wrapped.
+    /// Runs a command that [`Command::by_operator`] or [`Command::by_operator_within`] has wrapped.
     pub(super) fn run_by_operator(
         &mut self,
         id: u64,
         user: Principal,
         command: Command,
         is_permanent: bool,
+        limits: RemovalLimits,
     ) -> Step {
         if self.cx.shard() != REGISTRY {
-            let command = Box::new(command.by_operator(is_permanent));
+            let command = Box::new(command.by_operator_within(is_permanent, limits));
             return self.continue_on(
                 REGISTRY,
                 CommandStep::Run(Command::As { user, command }).of(id),
@@ -43,6 +45,7 @@ impl Executor<'_> {
         self.authorize(&user, &command)?;
 
         let mut intent = RemovalIntent::of_operator(user.clone(), new_id(self.cx), is_permanent);
+        intent.limits = limits;
         if is_permanent && let Some(queue) = self.deleted_by(&user, &command) {
             intent.keep = self.authorize_permanent_deletion(&user, queue)?;
         }

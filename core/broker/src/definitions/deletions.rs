@@ -10,6 +10,8 @@
 //! A conditional deletion passes over a silent node when that node's lease has ended, unless the
 //! queue must be empty and the node has recorded messages of it at its shutdown. The other nodes
 //! seal their parts to record that they agree, and what the silent node has becomes dead letters.
+//!
+//! A deletion that is forced on one node is conditional on the others, and passes over none of them.
 
 use super::can_propose;
 use super::final_counts::{MAX_COUNTS, digest};
@@ -23,7 +25,9 @@ use packhorse_engine::context::Context;
 use packhorse_engine::coordinator::{self, Coordinator, NodeResult, Operation, Scope};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::gather::{self, Call, Gather, Nodes};
-use packhorse_engine::mail::{Answer, CallError, Deleter, Deletion, Inquiry, Service, UndoRecord};
+use packhorse_engine::mail::{
+    Answer, CallError, Deleter, Deletion, DeletionTerms, Inquiry, Service, UndoRecord,
+};
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
@@ -83,10 +87,11 @@ fn is_conditional(deletion: &Deletion) -> bool {
 
 /// Returns the coordinator for one attempt at a deletion.
 fn coordinator_for(cx: &Context, deletion: &Deletion) -> Coordinator<BrokerId, Usage> {
-    let force = !is_conditional(deletion);
-    let scope = match deletion.deleter {
+    let force = !is_conditional(deletion) || deletion.forced_node.is_some();
+    let scope = match (deletion.deleter, deletion.forced_node) {
         // No client waits for an automatic deletion, so it waits for the clients of a silent node.
-        Deleter::AutoDelete => Scope::RecentlyLeased,
+        (Deleter::AutoDelete, _) => Scope::RecentlyLeased,
+        (_, Some(node)) => Scope::Node(node),
         _ if force => Scope::Reachable,
         _ => Scope::Leased,
     };
@@ -107,7 +112,7 @@ impl Task {
             self.deletion.deleter,
             Deleter::Command(_) | Deleter::TopicCommand(_)
         );
-        gets_count && !self.deletion.if_empty
+        gets_count && (!self.deletion.if_empty || self.deletion.forced_node.is_some())
     }
 
     fn disposal(&self) -> Disposal {
@@ -129,18 +134,20 @@ impl Task {
         }
     }
 
-    /// Begins a round with the nodes that have answered so far.
+    /// Begins a round with the nodes that have answered so far, if they have an `inquiry`.
     fn ask(
         &mut self,
         cx: &mut Context,
         token: u64,
         phase: DeletionPhase,
-        inquiry: impl Fn(&Usage) -> Inquiry,
+        inquiry: impl Fn(DeletionTerms, &Usage) -> Option<Inquiry>,
     ) {
         self.phase = phase;
         for (&node, usage) in self.coordinator.parts() {
-            let request = self.request(inquiry(usage));
-            self.calls.ask(cx, token, node, &request);
+            if let Some(inquiry) = inquiry(self.deletion.terms(node), usage) {
+                let request = self.request(inquiry);
+                self.calls.ask(cx, token, node, &request);
+            }
         }
     }
 
@@ -152,6 +159,15 @@ impl Task {
                 gather::send(cx, NO_TASK, node, &request);
             }
         }
+    }
+
+    fn has_objection_beyond_forced_node(&self) -> bool {
+        let Some(forced) = self.deletion.forced_node else {
+            return false;
+        };
+
+        let mut parts = self.coordinator.parts();
+        parts.any(|(node, usage)| *node != forced && usage.obstacle.is_some())
     }
 
     /// Returns the most important objection, with the name of its node.
@@ -246,9 +262,11 @@ impl DeletionDriver<'_> {
         task.phase = DeletionPhase::Count;
         task.coordinator = coordinator_for(self.cx, &task.deletion);
 
-        let nodes = task.coordinator.nodes();
-        let request = task.request(Inquiry::Count(task.deletion.terms()));
-        task.calls = Gather::begin(self.cx, token, Nodes::Only(&nodes), &request);
+        task.calls = Gather::default();
+        for node in task.coordinator.nodes() {
+            let request = task.request(Inquiry::Count(task.deletion.terms(node)));
+            task.calls.ask(self.cx, token, node, &request);
+        }
         self.deletions.tasks.insert(token, task);
     }
 
@@ -288,11 +306,15 @@ impl DeletionDriver<'_> {
     }
 
     fn on_objection(&mut self, token: u64, mut task: Task, node: String, usage: Usage) {
-        if usage.obstacle == Some(Obstacle::InDoubt)
+        if task.has_objection_beyond_forced_node() {
+            self.fail(token, task, Failure::MayBeInUse);
+        } else if usage.is_in_doubt()
             && let Some(By { who, reason }) = task.deletion.by.take()
         {
             let inquiry = Inquiry::RollBack { who, reason };
-            task.ask(self.cx, token, DeletionPhase::RollBack, |_| inquiry.clone());
+            task.ask(self.cx, token, DeletionPhase::RollBack, |_, usage| {
+                usage.is_in_doubt().then(|| inquiry.clone())
+            });
             self.deletions.tasks.insert(token, task);
         } else {
             self.fail(token, task, Failure::Objection(node, usage));
@@ -301,15 +323,21 @@ impl DeletionDriver<'_> {
 
     fn on_agreement(&mut self, token: u64, mut task: Task) {
         let decision = task.coordinator.decide_by_leases(self.cx);
-        if let coordinator::Decision::Incomplete(node) = decision {
-            let why = format!(
-                "node {} does not answer, and may be using it",
-                node_name(self.cx, node)
-            );
-            return self.retry(token, task, &why);
+        match decision {
+            coordinator::Decision::Proceed => {}
+            coordinator::Decision::Incomplete(node) => {
+                let why = format!(
+                    "node {} does not answer, and may be using it",
+                    node_name(self.cx, node)
+                );
+                return self.retry(token, task, &why);
+            }
+            coordinator::Decision::PurgeInstead(_) => {
+                return self.fail(token, task, Failure::MayBeInUse);
+            }
         }
 
-        if task.deletion.if_empty {
+        if task.deletion.if_empty && task.deletion.forced_node.is_none() {
             for node in Vec::from_iter(task.coordinator.silent().copied()) {
                 let name = node_name(self.cx, node);
                 match holdings::find(self.cx, node, &task.key, task.generation) {
@@ -331,11 +359,12 @@ impl DeletionDriver<'_> {
         }
 
         if task.phase == DeletionPhase::Count && task.disposal() == Disposal::DeadLetter {
-            let terms = task.deletion.terms();
-            task.ask(self.cx, token, DeletionPhase::Seal, |usage| Inquiry::Seal {
-                terms,
-                attempt: token,
-                arrivals: usage.arrivals,
+            task.ask(self.cx, token, DeletionPhase::Seal, |terms, usage| {
+                Some(Inquiry::Seal {
+                    terms,
+                    attempt: token,
+                    arrivals: usage.arrivals,
+                })
             });
         } else {
             let command = self.command(&mut task);
@@ -423,7 +452,7 @@ impl DeletionDriver<'_> {
         }
 
         let inquiry = Inquiry::Recount {
-            rules: task.deletion.terms().rules,
+            rules: task.deletion.rules(),
             subscriptions: std::mem::take(&mut task.subscriptions),
         };
         task.phase = DeletionPhase::Recount;

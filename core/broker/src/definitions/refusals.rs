@@ -15,13 +15,15 @@ pub(super) enum Failure {
     Changed,
     /// The node of this name objects.
     Objection(String, Usage),
+    /// The deletion is forced on one node, and another objects or does not answer.
+    MayBeInUse,
     Unavailable(Error),
 }
 
 impl Failure {
     /// Returns the refusal of a command.
     pub(super) fn into_refusal(self, deletion: &Deletion, name: &str) -> Refusal {
-        let rules = deletion.terms().rules;
+        let rules = deletion.rules();
         // A queue command may name the queue of a subscription.
         let kind = match rules {
             UsageRules::TopicOperator => deletion.queue.kind(),
@@ -41,9 +43,7 @@ impl Failure {
                 "queue-changed",
                 format!("{kind} \"{name}\" was changed meanwhile; try again"),
             ),
-            Failure::Objection(node, usage) if usage.obstacle == Some(Obstacle::InDoubt) => {
-                in_doubt(kind, name, &node)
-            }
+            Failure::Objection(node, usage) if usage.is_in_doubt() => in_doubt(kind, name, &node),
             Failure::Objection(node, usage) => {
                 let mut refusal = in_use(kind, name, &node, usage);
                 if rules == UsageRules::RabbitMq && usage.obstacle == Some(Obstacle::NotEmpty) {
@@ -51,6 +51,10 @@ impl Failure {
                 }
                 refusal
             }
+            Failure::MayBeInUse => conflict(
+                in_use_code(kind),
+                format!("{kind} \"{name}\" may be in use on another node"),
+            ),
             Failure::Unavailable(error) => error.into(),
         }
     }
@@ -60,7 +64,7 @@ impl Failure {
         match self {
             Failure::Missing => None,
             Failure::Unavailable(error) => Some(error),
-            Failure::Changed | Failure::Objection(..) => {
+            Failure::Changed | Failure::Objection(..) | Failure::MayBeInUse => {
                 let text = format!(
                     "{kind} \"{name}\" cannot be deleted while it has consumers, subscriptions or open work"
                 );
@@ -92,11 +96,6 @@ fn in_use(kind: QueueKind, name: &str, node: &str, usage: Usage) -> Refusal {
         consumers,
         ..
     } = usage;
-    let code = match kind {
-        QueueKind::Topic => "topic-in-use",
-        QueueKind::Subscription => "subscription-in-use",
-        _ => "queue-in-use",
-    };
     let contents = match kind {
         _ if messages + consumers == 0 => "is receiving messages".into(),
         QueueKind::Topic => format!("has {consumers} subscriptions and {messages} messages"),
@@ -106,5 +105,13 @@ fn in_use(kind: QueueKind, name: &str, node: &str, usage: Usage) -> Refusal {
 
     let detail =
         format!("{kind} \"{name}\" {contents} on node {node}; delete with force to lose them");
-    conflict(code, detail)
+    conflict(in_use_code(kind), detail)
+}
+
+fn in_use_code(kind: QueueKind) -> &'static str {
+    match kind {
+        QueueKind::Topic => "topic-in-use",
+        QueueKind::Subscription => "subscription-in-use",
+        _ => "queue-in-use",
+    }
 }

@@ -49,6 +49,12 @@ wire_struct! {
     }
 }
 
+impl Usage {
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.obstacle == Some(Obstacle::InDoubt)
+    }
+}
+
 impl Part for Usage {
     fn messages(&self) -> u64 {
         self.messages

@@ -47,6 +47,15 @@ pub enum MessageCommand {
         /// Nothing is kept.
         is_permanent: bool,
     },
+    /// See [`Command::by_operator_within`](super::Command::by_operator_within).
+    ByOperatorWithin {
+        /// The purge or the deletion.
+        command: Box<super::Command>,
+        /// Nothing is kept.
+        is_permanent: bool,
+        /// What the command must leave.
+        limits: RemovalLimits,
+    },
     /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
     PurgeProgress {
         /// The id of the command that began the purge.
@@ -54,6 +63,17 @@ pub enum MessageCommand {
         /// Ends the purge early. Its command is still answered.
         stop: bool,
     },
+}
+
+/// What a purge or a deletion must leave. The default has no limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemovalLimits {
+    /// A purge leaves the messages from this sequence number on.
+    pub keeps_from: Option<Sequence>,
+    /// The forced deletion of a queue or a subscription takes only the messages of the node with
+    /// this name. It is refused if another node uses the queue or does not answer.
+    pub node: Option<String>,
 }
 
 /// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of

@@ -1,7 +1,7 @@
 //! Commands that bring retained messages back. A *replay* copies them into a queue. A *restore*
 //! moves back what an operator has purged or deleted.
 
-use super::{Command, MessageCommand, MessageReport};
+use super::{Command, MessageCommand, MessageReport, RemovalLimits};
 use packhorse_content::amqp091::Mark;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
@@ -47,6 +47,19 @@ impl Command {
             command: MessageCommand::ByOperator {
                 command: Box::new(self),
                 is_permanent,
+            },
+        }
+    }
+
+    /// As [`Command::by_operator`], with limits on what is removed.
+    #[must_use]
+    pub fn by_operator_within(self, is_permanent: bool, limits: RemovalLimits) -> Command {
+        Command::Messages {
+            queue: String::new(),
+            command: MessageCommand::ByOperatorWithin {
+                command: Box::new(self),
+                is_permanent,
+                limits,
             },
         }
     }

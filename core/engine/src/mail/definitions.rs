@@ -115,6 +115,8 @@ pub struct Deletion {
     pub if_unused: bool,
     /// No node may have a message.
     pub if_empty: bool,
+    /// The conditions above do not apply to this node. All other nodes must answer.
+    pub forced_node: Option<BrokerId>,
     /// Further conditions for the log's command.
     pub conditions: Vec<Condition>,
     /// Allows rolling back the work of in-doubt branches.
@@ -130,25 +132,30 @@ impl Deletion {
             deleter,
             if_unused: false,
             if_empty: false,
+            forced_node: None,
             conditions: Vec::new(),
             by: None,
             intent: RemovalIntent::default(),
         }
     }
 
-    /// Returns what each node must check.
-    pub fn terms(&self) -> DeletionTerms {
-        let rules = match self.deleter {
+    /// Returns what a node must check.
+    pub fn terms(&self, node: BrokerId) -> DeletionTerms {
+        let is_forced = self.forced_node == Some(node);
+        DeletionTerms {
+            rules: self.rules(),
+            if_unused: self.if_unused && !is_forced,
+            if_empty: self.if_empty && !is_forced,
+        }
+    }
+
+    pub fn rules(&self) -> UsageRules {
+        match self.deleter {
             Deleter::Command(id) if AGENT_COMMANDS.contains(&id) => UsageRules::RabbitMq,
             Deleter::Command(_) => UsageRules::Operator,
             Deleter::TopicCommand(_) => UsageRules::TopicOperator,
             Deleter::Client(_) => UsageRules::Client,
             Deleter::AutoDelete => UsageRules::AutoDelete,
-        };
-        DeletionTerms {
-            rules,
-            if_unused: self.if_unused,
-            if_empty: self.if_empty,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What the broker remembers of an operator's removal, so that it can be undone
 //! (`docs/formats/replay.md`).
 
+use crate::command::RemovalLimits;
 use bytes::Bytes;
 use packhorse_access::{Access, Principal};
 use packhorse_catalog::Key;
@@ -40,8 +41,7 @@ pub struct RemovalIntent {
     /// On a single broker, the queue that the command deletes. Its shard has no catalog to make the
     /// undo record from.
     pub undo: Option<(QueueId, Box<UndoRecord>)>,
-    /// A purge leaves the messages from this sequence number on.
-    pub keeps_from: Option<u64>,
+    pub limits: RemovalLimits,
 }
 
 impl RemovalIntent {
@@ -83,7 +83,7 @@ impl RemovalIntent {
             },
             id,
             undo: None,
-            keeps_from: None,
+            limits: RemovalLimits::default(),
         }
     }
 

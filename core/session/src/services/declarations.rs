@@ -648,7 +648,7 @@ impl Declarations {
 
         let mut intent = RemovalIntent::get_trailing(&broker.cx.access, payload);
         if let Call::PurgeCounted { next_sequence, .. } = call {
-            intent.get_or_insert_default().keeps_from = Some(next_sequence);
+            intent.get_or_insert_default().limits.keeps_from = Some(next_sequence);
         }
         let mail = match intent {
             Some(intent) => ReplayMail::Remove(id, intent, command).into(),

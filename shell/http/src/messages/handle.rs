@@ -2,8 +2,10 @@
 
 use crate::access::Caller;
 use crate::api::{App, refusal};
+use crate::bounds::Bounds;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use packhorse_access::{Error, Principal, Role};
 use packhorse_broker::{
     Command, MessageCommand, MessageReply, MessageReport, NewMessage, Removal, Reply, Scan, Slice,
@@ -21,6 +23,8 @@ pub(crate) struct QueueHandle {
     pub(crate) name: String,
     /// Applies to deletions.
     pub(crate) permanence: Permanence,
+    /// Applies to scans, and so to the removals that follow them.
+    pub(crate) bounds: Bounds,
 }
 
 /// The result of a command that changes messages.
@@ -54,6 +58,14 @@ impl QueueHandle {
             user: caller.principal().clone(),
             name,
             permanence: Permanence::default(),
+            bounds: Bounds::default(),
+        }
+    }
+
+    pub(super) fn for_request(app: Arc<App>, request: &ApiRequest, name: String) -> QueueHandle {
+        QueueHandle {
+            bounds: request.bounds.clone(),
+            ..QueueHandle::new(app, &request.caller, name)
         }
     }
 
@@ -70,7 +82,7 @@ impl QueueHandle {
             command,
         };
         if is_deletion {
-            command = self.permanence.apply(&self.app, command);
+            command = self.permanence.apply(&self.app, command, &self.bounds);
         }
 
         let command = Command::As {
@@ -120,6 +132,10 @@ impl QueueHandle {
     /// Reads a slice and advances `scan` past it. Later slices omit what has arrived since the
     /// first.
     pub(super) async fn advance(&self, scan: &mut Scan) -> Result<Slice, Problem> {
+        if let Some(keeps_from) = self.bounds.limits.keeps_from {
+            scan.below = scan.below.min(keeps_from);
+        }
+
         let MessageReply::Slice(slice) = self.ask(MessageCommand::Scan(scan.clone())).await? else {
             return Err(Problem::unexpected_reply());
         };

@@ -53,7 +53,7 @@ impl Subject {
         let [name, sequence] = request.names()?;
         let id = sequence.strip_prefix("id=").unwrap_or(&sequence).into();
         Ok(Subject {
-            queue: QueueHandle::new(app, &request.caller, name),
+            queue: QueueHandle::for_request(app, request, name),
             sequence: sequence.parse().ok(),
             finds_dead_letters: false,
             id,

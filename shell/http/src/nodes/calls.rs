@@ -1,7 +1,7 @@
 //! Sends requests to other nodes (`docs/formats/management.md`).
 
 use super::answers::NodeAnswer;
-use super::deadlines;
+use super::deadlines::{self, Probe, Snapshot};
 use crate::api::{App, ready};
 use crate::problem::Problem;
 use crate::service::PREFIX;
@@ -14,6 +14,7 @@ use packhorse_broker::{
     NetworkReply, NoResponse, Reply,
 };
 use packhorse_model::{ShardId, SortedSet};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -179,7 +180,7 @@ impl Nodes {
         let is_read = call.method.is_safe();
         let has_local_ids = call.has_local_ids();
         let is_removal = deadlines::is_removal(call.method.as_str(), &call.uri);
-        let is_permanent = deadlines::is_permanent(&call.uri);
+        let uri = call.uri.clone();
         let request = self.request(call);
 
         let timeout_ms = call.timeout_ms();
@@ -187,7 +188,7 @@ impl Nodes {
 
         Box::pin(async move {
             let answer = if is_removal {
-                ask_to_remove(app, node, request, is_permanent).await
+                ask_to_remove(app, node, request, &uri).await
             } else if is_silent && !probe(&app, &node).await {
                 read_answer(node, Err(NoResponse::Unanswered), is_read)
             } else {
@@ -248,22 +249,21 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
 /// Sends a request with a [deadline](deadlines). Once this returns, the request cannot begin.
 ///
 /// An older release knows no deadlines, so it is sent only what can be undone.
-async fn ask_to_remove(
-    app: Arc<App>,
-    node: String,
-    mut request: Value,
-    is_permanent: bool,
-) -> NodeAnswer {
+async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value, uri: &str) -> NodeAnswer {
     let window_ms = deadlines::WINDOW.as_millis() as u64;
-    let probed = exchange(Arc::clone(&app), node.clone(), window_ms, json!({})).await;
-    let Some((_, clock)) = probed.as_deref().ok().and_then(decode) else {
-        let is_read = true;
-        return read_answer(node, probed, is_read);
-    };
+    let probe = json!(Probe::for_removal(uri));
+    let response = exchange(Arc::clone(&app), node.clone(), window_ms, probe).await;
+
+    let is_read = true;
+    let probed = read_answer(node.clone(), response, is_read);
+    if probed.status >= 500 {
+        return probed;
+    }
 
     let expiry = tokio::time::sleep(deadlines::WINDOW);
-    let has_deadline = deadlines::try_set(&mut request, &clock);
-    if is_permanent && !has_deadline {
+    if let Ok(snapshot) = Snapshot::deserialize(&probed.body) {
+        snapshot.attach_to(&mut request);
+    } else if deadlines::is_permanent(uri) {
         let is_read = false;
         return read_answer(node, Err(NoResponse::Legacy), is_read);
     }

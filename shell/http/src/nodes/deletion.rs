@@ -5,11 +5,14 @@
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
-use super::{ClusterRequest, segment, with_parameter};
+use super::{ClusterRequest, deadlines, segment, with_parameter};
 use crate::problem::Problem;
+use crate::service::Invocation;
 use axum::http::Method;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
+use packhorse_api::field;
 use packhorse_api::nodes::{CLUSTER, NODES, WARNINGS};
+use packhorse_api::retention::RetainedSpace;
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::QueueName;
@@ -73,16 +76,17 @@ pub(super) async fn is_shared(request: &ClusterRequest, method: &Method) -> bool
     }
 }
 
-/// Runs a deletion for which [`is_shared`] holds. `local` is this node's handler.
+/// Runs a deletion for which [`is_shared`] holds.
 pub(super) async fn run(
     request: &ClusterRequest,
-    local: BoxFuture<'_, NodeAnswer>,
+    mut invocation: Invocation,
 ) -> Result<NodeAnswer, Problem> {
     let is_forced = request.query.flag("force");
     let operation = Operation::Delete {
         force: matches!(is_forced, Ok(true)),
     };
-    let mut coordinator = Coordinator::new(operation, scope_of(request), request.nodes.all());
+    let scope = scope_of(request);
+    let mut coordinator = Coordinator::new(operation, scope.clone(), request.nodes.all());
 
     let parts = survey(request, &coordinator.nodes()).await;
     for part in &parts {
@@ -103,7 +107,26 @@ pub(super) async fn run(
     }
 
     let is_forced = is_forced?;
-    let answer = local.await;
+    if let Scope::Node(node) = &scope
+        && is_forced
+        && would_erase_elsewhere(request, node, &parts).await
+    {
+        return Ok(purge(request, part_of(node.clone())?).await);
+    }
+
+    let forced_node = match scope {
+        Scope::Node(node) if is_forced && request.route != TOPIC => Some(node),
+        _ => None,
+    };
+
+    // Another node may have got a message since the survey, so the broker checks them again.
+    invocation.bounds.limits.node = forced_node.clone();
+    let answer = request.run_here(invocation).await;
+    if let Some(node) = &forced_node
+        && matches!(answer.code(), "queue-in-use" | "subscription-in-use")
+    {
+        return Ok(purge(request, part_of(node.clone())?).await);
+    }
     if !answer.is_ok() {
         return Ok(answer);
     }
@@ -124,7 +147,9 @@ pub(super) async fn run(
         NODES: entries,
     });
 
-    let warnings = Vec::from_iter(coordinator.silent().map(|node| warning(node, is_forced)));
+    let is_unconditional = is_forced && forced_node.is_none();
+    let silent = coordinator.silent();
+    let warnings = Vec::from_iter(silent.map(|node| warning(node, is_unconditional)));
     if !warnings.is_empty() {
         answer.body[CLUSTER][WARNINGS] = warnings.into();
     }
@@ -144,9 +169,28 @@ fn scope_of(request: &ClusterRequest) -> Scope<String> {
     }
 }
 
+/// Returns whether a deletion is permanent, and a node other than `meant` may have retained messages.
+async fn would_erase_elsewhere(request: &ClusterRequest, meant: &str, parts: &[Part]) -> bool {
+    if !deadlines::is_permanent(&request.uri) {
+        return false;
+    }
+
+    for part in parts.iter().filter(|part| part.answer.node != meant) {
+        for queue in &part.queues {
+            let name = utf8_percent_encode(queue, NON_ALPHANUMERIC);
+            let call = Call::get(&format!("/api/v1/queues/{name}/retained"));
+            let answer = request.nodes.ask(&part.answer.node, &call).await;
+            if answer.body[field!(RetainedSpace.retained)] != 0 {
+                return true;
+            }
+        }
+    }
+    false
+}
+
 /// Says what a deletion does to the messages of a node that has not answered.
-fn warning(node: &str, is_forced: bool) -> String {
-    let outcome = if is_forced {
+fn warning(node: &str, is_unconditional: bool) -> String {
+    let outcome = if is_unconditional {
         "are not counted, and are deleted in the same way when it returns; those that it accepts while cut off become dead letters"
     } else {
         "become dead letters when it returns"

@@ -1,16 +1,18 @@
 //! Runs the requests of other nodes, under this node's access rules.
 
 use super::calls::{account_digest, command};
-use super::{deadlines, holds, parameter, previews, streams, survey, with_parameter};
+use super::deadlines::{self, Probe, Snapshot};
+use super::{holds, parameter, previews, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::router::dispatch;
-use axum::Router;
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
 use bytes::Bytes;
 use packhorse_access::{Access, Principal};
 use packhorse_broker::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply};
+use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,9 +100,10 @@ async fn run(
 ) -> Result<Response, Problem> {
     let is_probe = uri.is_empty();
     if is_probe {
-        return Ok(deadlines::clock().to_string().into_response());
+        let probe = Probe::deserialize(request).unwrap_or_default();
+        return Ok(Json(Snapshot::take(app, probe).await?).into_response());
     }
-    deadlines::check(request)?;
+    let bounds = deadlines::admit(app, request).await?;
 
     // The status of a node that is still recovering has only zeros.
     crate::api::ready(app)?;
@@ -134,6 +137,7 @@ async fn run(
         .uri(uri)
         .header(header::CONTENT_TYPE, text("content_type"))
         .extension(origin)
+        .extension(bounds)
         .body(text("body").to_owned())
         .map_err(|error| Problem::bad("invalid-request", error.to_string()))?;
 

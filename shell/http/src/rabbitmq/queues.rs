@@ -3,6 +3,7 @@
 use super::Call;
 use super::rates::MIN_INTERVAL;
 use crate::api::refusal;
+use crate::bounds::Bounds;
 use crate::exchanges::{DeclarationArguments, declarations, show_arguments, show_ignored};
 use crate::forwards::ask_as;
 use crate::permanence::Permanence;
@@ -198,8 +199,8 @@ pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Probl
 
 /// Runs a purge or a deletion so that it can be undone.
 async fn remove(call: &Call, command: RoutingCommand) -> Result<StatusCode, Problem> {
-    let command =
-        Permanence::default().apply(call.app(), Command::Topics(TopicCommand::Routing(command)));
+    let command = Command::Topics(TopicCommand::Routing(command));
+    let command = Permanence::default().apply(call.app(), command, &Bounds::default());
     match call.app().ask(call.caller.command(command)).await? {
         Reply::Topics(_) => Ok(StatusCode::OK),
         other => Err(refusal(other)),

@@ -3,6 +3,7 @@
 use super::{Output, Route};
 use crate::access::Caller;
 use crate::api::App;
+use crate::bounds::Bounds;
 use crate::erased::catch_panic;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
@@ -19,6 +20,7 @@ pub(super) struct Arguments {
     pub(super) content_type: String,
     /// Another node of the cluster has sent the request.
     pub(super) is_forwarded: bool,
+    pub(super) bounds: Bounds,
 }
 
 pub(crate) struct Invocation {
@@ -35,6 +37,7 @@ pub(crate) struct Invocation {
     pub(crate) uri: Uri,
     pub(crate) content_type: String,
     pub(crate) body: Body,
+    pub(crate) bounds: Bounds,
 }
 
 impl Invocation {
@@ -54,6 +57,7 @@ impl Invocation {
             uri: arguments.uri,
             content_type: arguments.content_type,
             body,
+            bounds: arguments.bounds,
         }
     }
 
@@ -106,6 +110,7 @@ impl Invocation {
             path: self.names.clone(),
             content_type: self.content_type.clone(),
             is_forwarded: self.is_forwarded,
+            bounds: self.bounds.clone(),
         })
     }
 

@@ -138,6 +138,7 @@ impl<T, B> Request<T, B> {
             names: Ok(parts.names),
             content_type: parts.content_type.into(),
             is_forwarded: false,
+            bounds: Default::default(),
         };
         Ok(Invocation::new(
             app,

@@ -122,5 +122,6 @@ async fn read_arguments(head: &mut Parts) -> Arguments {
         names,
         content_type: content_type.unwrap_or_default().into(),
         is_forwarded: head.extensions.get::<FromNode>().is_some(),
+        bounds: head.extensions.get().cloned().unwrap_or_default(),
     }
 }

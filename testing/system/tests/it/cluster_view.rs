@@ -408,6 +408,47 @@ fn a_node_that_is_paused_or_down_is_unknown() {
 }
 
 #[test]
+fn a_permanent_deletion_for_one_node_leaves_what_others_can_restore() {
+    const DELETE: &str = "queue delete orders --force --node b --permanent";
+    let (_dir, [a, b]) = cluster();
+    run(&a, "queue create orders");
+    run(&a, "send orders x --count 5");
+    run(&a, "queue purge orders");
+    run(&b, "send orders x --count 3");
+
+    let output = a.run_line(DELETE);
+    has(&String::from_utf8_lossy(&output.stderr), "still exists");
+    assert_eq!(b.queue("orders")["depth"], 0);
+
+    run(&a, "queue restore orders");
+    assert_eq!(a.queue("orders")["depth"], 5);
+
+    run(&a, "queue purge orders --permanent");
+    run(&a, "queue erase orders --all");
+    run(&a, DELETE);
+    assert_eq!(api(&a, "queues/orders")["status"], 404);
+}
+
+#[test]
+fn a_deletion_for_a_node_that_is_down_keeps_its_messages_as_dead_letters() {
+    let (dir, [a, b, _c]) = cluster();
+    run(&a, "queue create orders");
+    run(&a, "send orders x --count 10");
+    await_queue(&b, "orders");
+    a.kill();
+
+    let output = b.run_line("queue delete orders --force --node a");
+    has(
+        &String::from_utf8_lossy(&output.stderr),
+        "any messages that it holds become dead letters",
+    );
+    assert_eq!(api(&b, "queues/orders?cluster=false")["status"], 404);
+
+    let a = start(dir.path(), "a", Some(&b));
+    until("the dead letters", || api(&a, "queues/DLQ")["depth"] == 10);
+}
+
+#[test]
 fn a_purge_that_has_failed_at_a_paused_node_does_not_reach_it_later() {
     check_removal_at_paused_node("queue purge orders --cluster");
 }

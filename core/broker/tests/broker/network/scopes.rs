@@ -4,9 +4,9 @@ use super::catalog::{delete, exists, heal, isolate};
 use super::{A, B, C, cluster};
 use crate::address_settings::declaration;
 use crate::amqp091::client::Rabbit;
-use crate::world::Mesh;
+use crate::world::{Mesh, address};
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
-use packhorse_broker::{Command, Reply};
+use packhorse_broker::{Command, MessageCommand, MessageReply, RemovalLimits, Reply, Scan};
 
 const FORCED: Operation = Operation::Delete { force: true };
 
@@ -147,5 +147,89 @@ fn a_forced_deletion_counts_the_reachable_nodes_and_reaches_the_others_later() {
 
         heal(mesh);
         assert_eq!(exists(mesh, "q"), [false; 3]);
+    });
+}
+
+/// Returns a deletion of `q` that is forced only on one node.
+fn deletion_for(node: usize) -> Command {
+    let mut limits = RemovalLimits::default();
+    limits.node = Some(address(node).host);
+
+    let deletion = Command::QueueDelete {
+        name: "q".into(),
+        force: true,
+        by: None,
+    };
+    let is_permanent = true;
+    deletion.by_operator_within(is_permanent, limits)
+}
+
+fn is_in_use(reply: &Reply) -> bool {
+    matches!(reply, Reply::Refused(refusal) if refusal.code == "queue-in-use")
+}
+
+#[test]
+fn a_deletion_for_one_node_takes_its_messages_despite_its_consumer() {
+    cluster(|mesh| {
+        fill(mesh, [0, 2, 0]);
+        let client = mesh[B].client("consumer");
+        mesh[B][client].receiver("q", 1);
+        mesh.run();
+
+        assert_eq!(
+            mesh.execute(A, deletion_for(B)),
+            Reply::Deleted { messages: 2 }
+        );
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_deletion_for_one_node_is_refused_if_another_has_a_message() {
+    cluster(|mesh| {
+        fill(mesh, [0, 2, 1]);
+
+        assert!(is_in_use(&mesh.execute(A, deletion_for(B))));
+        assert_eq!(mesh.depths("q"), [0, 2, 1]);
+    });
+}
+
+#[test]
+fn a_deletion_for_one_node_is_refused_if_another_is_silent() {
+    cluster(|mesh| {
+        fill(mesh, [0, 2, 0]);
+        isolate(mesh, C);
+
+        assert!(is_in_use(&mesh.execute(A, deletion_for(B))));
+        assert_eq!(mesh.depths("q"), [0, 2, 0]);
+    });
+}
+
+#[test]
+fn a_purge_leaves_the_messages_beyond_its_limit() {
+    cluster(|mesh| {
+        fill(mesh, [5, 0, 0]);
+
+        let scan = Command::Messages {
+            queue: "q".into(),
+            command: MessageCommand::Scan(Scan::default()),
+        };
+        let Reply::Messages(MessageReply::Slice(slice)) = mesh.execute(A, scan) else {
+            panic!("the scan has failed");
+        };
+        let mut limits = RemovalLimits::default();
+        limits.keeps_from = Some(slice.end);
+        mesh[A].fill("q", 5..8);
+
+        let purge = Command::QueuePurge {
+            name: "q".into(),
+            by: None,
+        };
+        let is_permanent = true;
+        let reply = mesh.execute(A, purge.by_operator_within(is_permanent, limits));
+
+        assert_eq!(reply, Reply::Purged { messages: 5 });
+        assert_eq!(mesh.depths("q"), [3, 0, 0]);
     });
 }

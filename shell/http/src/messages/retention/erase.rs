@@ -81,7 +81,8 @@ pub(crate) async fn erase_retained(app: Shared, request: ApiRequest, body: Body)
     // Without an end, the erasure could follow a busy queue forever.
     let mut selection = conditions.parse()?;
     let until_ms = selection.range.until_ms.unwrap_or(i64::MAX);
-    selection.range.until_ms = Some(until_ms.min(wall_ms() + CLOCK_MARGIN_MS));
+    let start_ms = request.bounds.until_ms.unwrap_or_else(wall_ms);
+    selection.range.until_ms = Some(until_ms.min(start_ms + CLOCK_MARGIN_MS));
 
     let is_dry_run = dry_run == Some(true);
     let total = if is_dry_run {

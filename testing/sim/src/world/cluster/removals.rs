@@ -13,7 +13,7 @@ use crate::verdict::{Breach, RemovalTotals};
 use nodes::{Call, NodeApis};
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use packhorse_broker::{
-    Command, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, Reply,
+    Command, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, RemovalLimits, Reply,
 };
 use packhorse_catalog::Unavailable;
 use packhorse_history::Event;
@@ -227,11 +227,19 @@ impl Removals {
                     return None;
                 };
 
-                let command = Command::QueueDelete {
+                let mut command = Command::QueueDelete {
                     name: QUEUE.into(),
                     force,
                     by: None,
                 };
+                if let Scope::Node(node) = &removal.scope {
+                    let mut limits = RemovalLimits::default();
+                    limits.node = Some(node.clone());
+
+                    let is_permanent = true;
+                    command = command.by_operator_within(is_permanent, limits);
+                }
+
                 let deletion = Deletion {
                     entry: HistoryEntry::begin_deletion(world),
                     is_forced: force,
