@@ -11,7 +11,7 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -126,6 +126,16 @@ async fn connect(target: &MemberAddress) -> io::Result<TcpStream> {
     TcpStream::connect(last.ok_or(io::ErrorKind::NotFound)?).await
 }
 
+/// Prepares a socket for rustls, which by itself reads 4 KiB per system call.
+fn buffered(socket: TcpStream, purpose: Purpose) -> BufReader<TcpStream> {
+    let capacity = match purpose {
+        Purpose::Messages => 64 << 10,
+        // There can be thousands of these.
+        Purpose::Relay => 0,
+    };
+    BufReader::with_capacity(capacity, socket)
+}
+
 async fn send(stream: &mut Box<dyn Stream>, parts: &[&[u8]]) -> io::Result<()> {
     stream.write_all(&parts.concat()).await?;
     stream.flush().await
@@ -160,6 +170,7 @@ impl Credentials {
         let mut binding = [0; 32];
         let mut stream: Box<dyn Stream> = if preamble.uses_tls {
             let name = ServerName::from(peer.ip());
+            let socket = buffered(socket, purpose);
             let stream = self.connector.connect(name, socket).await?;
             binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
             Box::new(stream)
@@ -200,6 +211,7 @@ impl Credentials {
 
         let mut binding = [0; 32];
         let mut stream: Box<dyn Stream> = if preamble.uses_tls {
+            let socket = buffered(socket, preamble.purpose);
             let stream = self.acceptor.accept(socket).await?;
             binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
             Box::new(stream)
