@@ -2,6 +2,7 @@
 //! know the secret, and then carries either messages or a relayed client.
 
 pub(crate) mod client;
+mod commits;
 pub(crate) mod connection;
 pub(crate) mod handshake;
 pub(crate) mod message;

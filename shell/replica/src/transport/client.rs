@@ -1,5 +1,6 @@
 //! The calling end of the connections between members, also as Raft's network.
 
+use super::commits;
 use super::connection::{self, Reader, Writer, unexpected};
 use super::handshake::{Failure, Purpose};
 use super::message::{Append, Install, Request, Response, Status};
@@ -225,10 +226,15 @@ impl RaftNetworkV2<Types> for Client {
                 Some(link) => link,
                 None => Box::new(self.connect().await?),
             };
+            let input = if self.is_for_heartbeats {
+                input.boxed()
+            } else {
+                commits::merge(input).boxed()
+            };
             let pipeline = Pipeline {
                 client: self,
                 link,
-                input: Some(input.boxed()),
+                input: Some(input),
                 in_flight: VecDeque::new(),
                 bytes: InFlightBytes::default(),
             };
