@@ -130,8 +130,8 @@ async fn connect(target: &MemberAddress) -> io::Result<TcpStream> {
 fn buffered(socket: TcpStream, purpose: Purpose) -> BufReader<TcpStream> {
     let capacity = match purpose {
         Purpose::Messages => 64 << 10,
-        // There can be thousands of these.
-        Purpose::Relay => 0,
+        // There can be thousands of these. Reads bypass a buffer that is smaller than they are.
+        Purpose::Relay => 1,
     };
     BufReader::with_capacity(capacity, socket)
 }
