@@ -13,7 +13,7 @@ use crate::node::wall_ms;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::service::PREFIX;
-use packhorse_broker::{Command, MessageCommand, MessageReply, Reply, Scan};
+use packhorse_broker::{Command, MessageCommand, MessageReply, RefusalKind, Reply, Scan};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -103,13 +103,18 @@ impl QueueEnd {
         scan.limit = 0;
 
         let command = MessageCommand::Scan(scan);
-        Ok(match app.ask(Command::Messages { queue, command }).await? {
-            Reply::Messages(MessageReply::Slice(slice)) => Some(QueueEnd {
+        match app.ask(Command::Messages { queue, command }).await? {
+            Reply::Messages(MessageReply::Slice(slice)) => Ok(Some(QueueEnd {
                 id: slice.queue.id.0,
                 next_sequence: slice.end,
-            }),
-            _ => None,
-        })
+            })),
+            Reply::Refused(refusal) => match refusal.kind {
+                RefusalKind::NotFound | RefusalKind::Invalid => Ok(None),
+                // Without the queue's end, a removal would take nothing and report success.
+                _ => Err(Problem::unavailable(refusal.code, refusal.detail)),
+            },
+            _ => Err(Problem::unexpected_reply()),
+        }
     }
 }
 

@@ -249,7 +249,17 @@ async fn count(request: &ClusterRequest, answer: NodeAnswer) -> Part {
         SUBSCRIPTION => vec![body.clone()],
         TOPIC => {
             messages += number(&body["pending"]);
-            subscriptions_of(&request.nodes, &answer).await
+            match subscriptions_of(&request.nodes, &answer).await {
+                Ok(subscriptions) => subscriptions,
+                // The node must not count as empty.
+                Err(failure) => {
+                    return Part {
+                        answer: failure,
+                        messages,
+                        queues,
+                    };
+                }
+            }
         }
         _ => {
             messages += number(&body["depth"]) + number(&body["staged"]);
@@ -269,15 +279,20 @@ async fn count(request: &ClusterRequest, answer: NodeAnswer) -> Part {
 }
 
 /// Returns one node's reports on the subscriptions that end with a topic.
-async fn subscriptions_of(nodes: &Nodes, topic: &NodeAnswer) -> Vec<Value> {
+async fn subscriptions_of(nodes: &Nodes, topic: &NodeAnswer) -> Result<Vec<Value>, NodeAnswer> {
     let mut found = Vec::new();
     let Some(name) = topic.body["name"].as_str() else {
-        return found;
+        return Ok(found);
     };
 
     let mut uri = with_parameter("/api/v1/subscriptions?limit=1000", "topic", Some(name));
     loop {
-        let page = nodes.ask(&topic.node, &Call::get(&uri)).await.body;
+        let answer = nodes.ask(&topic.node, &Call::get(&uri)).await;
+        if !answer.is_ok() {
+            return Err(answer);
+        }
+
+        let page = answer.body;
         for subscription in page["subscriptions"].as_array().into_iter().flatten() {
             if subscription["topic"] == name {
                 found.push(subscription.clone());
@@ -285,7 +300,7 @@ async fn subscriptions_of(nodes: &Nodes, topic: &NodeAnswer) -> Vec<Value> {
         }
 
         let Some(next) = page["next"].as_str() else {
-            return found;
+            return Ok(found);
         };
         uri = with_parameter(&uri, "after", Some(next));
     }
