@@ -108,13 +108,16 @@ pub fn find(program: &str) -> Option<PathBuf> {
 
 /// Returns the value of `LD_PRELOAD` with which a process's clock can be set, or `None` if faketime is not installed.
 pub fn libfaketime() -> Option<String> {
-    let output = Command::new(find("faketime")?.join("faketime"))
-        .args(["-m", "now", "printenv", "LD_PRELOAD"])
-        .output();
-    Some(
-        String::from_utf8(output.unwrap().stdout)
-            .unwrap()
-            .trim()
-            .into(),
-    )
+    const ATTEMPTS: usize = 20;
+    let mut command = Command::new(find("faketime")?.join("faketime"));
+    command.args(["-m", "now", "printenv", "LD_PRELOAD"]);
+
+    // `faketime` fails if a killed process with the same id has left its semaphore behind.
+    for _ in 0..ATTEMPTS {
+        let output = command.output().unwrap();
+        if output.status.success() {
+            return Some(String::from_utf8(output.stdout).unwrap().trim().into());
+        }
+    }
+    panic!("faketime has failed {ATTEMPTS} times; remove its files from /dev/shm");
 }
