@@ -122,13 +122,22 @@ impl Replies {
         tag: u64,
         packet: impl FnOnce(i64) -> Packet<'p>,
     ) {
-        let channel = self.link.link.into();
+        let channel = self.link.link;
+        let is_first = tag == self.first;
+
         if let Some(entry) = self.entry(tag)
             && let Some(correlation) = entry.correlation.take()
         {
-            let size = packet(correlation).encode(channel, &mut entry.encoded);
-            self.encoded_bytes += size;
+            let packet = packet(correlation);
+            let is_due = is_first && entry.unanswered == 1;
+            if is_due {
+                shared.write(channel, &packet);
+            } else {
+                let size = packet.encode(channel.into(), &mut entry.encoded);
+                self.encoded_bytes += size;
+            }
         }
+
         self.answer(shared, tag);
     }
 
