@@ -62,9 +62,11 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.entries.len()
     }
 
-    pub(crate) fn insert(&mut self, key: K, value: V) {
+    /// Returns the value that the key had before.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         self.save_for_snapshot(&key);
-        self.entries.insert(key, (self.generation, value));
+        let replaced = self.entries.insert(key, (self.generation, value));
+        replaced.map(|(_, value)| value)
     }
 
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
@@ -153,7 +155,7 @@ mod tests {
                 let key = rng.next() % 20;
                 let value = rng.next();
                 match rng.next() % 4 {
-                    0 | 1 => map.insert(key, value),
+                    0 | 1 => drop(map.insert(key, value)),
                     2 => drop(map.remove(&key)),
                     _ => {
                         if let Some(v) = map.get_mut(&key) {

@@ -100,8 +100,6 @@ impl OutcomeCache {
     /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order,
     /// starting with recovered outcomes.
     pub(crate) fn put(&mut self, xid: Xid, outcome: Completed, at_ms: u64, durability: Durability) {
-        self.remove(&xid);
-
         self.stamp += 1;
         let stamp = self.stamp;
         let queue = self.age_queue(durability);
@@ -111,15 +109,16 @@ impl OutcomeCache {
             xid: xid.clone(),
         });
         queue.count += 1;
-        self.entries.insert(
-            xid,
-            Entry {
-                outcome,
-                at_ms,
-                durability,
-                stamp,
-            },
-        );
+
+        let entry = Entry {
+            outcome,
+            at_ms,
+            durability,
+            stamp,
+        };
+        if let Some(replaced) = self.entries.insert(xid, entry) {
+            self.age_queue(replaced.durability).count -= 1;
+        }
 
         let count_max = self.count_max;
         while self.age_queue(durability).count > count_max {

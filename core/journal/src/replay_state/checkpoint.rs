@@ -123,13 +123,13 @@ impl ReplayState {
                 txn,
                 queue,
                 records,
-            } => index.transactions.open.insert(
-                (txn, queue),
-                Open {
+            } => {
+                let open = Open {
                     records,
                     ..Open::default()
-                },
-            ),
+                };
+                index.transactions.open.insert((txn, queue), open);
+            }
             Item::Operations {
                 txn,
                 queue,

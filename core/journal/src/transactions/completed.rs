@@ -41,11 +41,13 @@ impl Completed {
 
     /// Adds an outcome, replacing an earlier one with the same XID.
     pub(crate) fn restore(&mut self, xid: Xid, outcome: Outcome) {
-        self.remove(&xid);
         self.next = self.next.max(outcome.order.saturating_add(1));
+
+        if let Some(replaced) = self.outcomes.insert(xid.clone(), outcome) {
+            self.oldest.remove(&(replaced.at_ms, replaced.order));
+        }
         self.oldest
-            .insert((outcome.at_ms, outcome.order), xid.clone());
-        self.outcomes.insert(xid, outcome);
+            .insert_ascending((outcome.at_ms, outcome.order), xid);
     }
 
     pub(crate) fn remove(&mut self, xid: &Xid) {
