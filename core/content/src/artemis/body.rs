@@ -154,9 +154,13 @@ pub(super) fn put_entry(map: &mut PropertyWriter<'_>, name: &str, value: Scalar<
 }
 
 /// Returns the Core type and body. A body that fits no type becomes bytes, in its AMQP encoding.
-pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
+pub(super) fn from_amqp10<'a>(
+    view: &MessageView<'a>,
+    fields: &codec::Properties<'_>,
+    out: &'a mut Vec<u8>,
+) -> (u8, &'a [u8]) {
     let stated = stated_kind(view).unwrap_or(kind::PLAIN);
-    let is_object = binary_kind(view) == MessageKind::Object;
+    let is_object = binary_kind(fields) == MessageKind::Object;
     let mut parts = view.body().filter_map(|section| match section {
         BodySection::Data(bytes) => Some(bytes),
         BodySection::Value(value) => value.as_binary(),

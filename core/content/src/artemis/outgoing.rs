@@ -42,17 +42,23 @@ impl Outgoing<'_> {
         buffers: &'b mut Buffers,
         body: &'b mut Vec<u8>,
     ) -> Message<'b> {
-        let (view, (kind, body)) = if !self.delivery.head.is_opaque()
-            && let Ok(view) = MessageView::stored_whole(content, &Limits::default())
-        {
-            (view, body::from_amqp10(&view, body))
+        let parsed = if self.delivery.head.is_opaque() {
+            None
         } else {
-            (MessageView::stored(&[]), (kind::BYTES, content))
+            MessageView::stored_whole(content, &Limits::default()).ok()
+        };
+        let view = parsed.unwrap_or_else(|| MessageView::stored(&[]));
+        let fields = view.properties();
+
+        let (kind, body) = if parsed.is_some() {
+            body::from_amqp10(&view, &fields, body)
+        } else {
+            (kind::BYTES, content)
         };
 
         Message {
             body,
-            header: self.header(&view, kind, None, buffers),
+            header: self.header(&view, &fields, kind, None, buffers),
         }
     }
 
@@ -67,22 +73,23 @@ impl Outgoing<'_> {
             MessageKind::Bytes | MessageKind::Blob => kind::BYTES,
         };
         let view = MessageView::stored(&outline.fields);
-        self.header(&view, kind, Some(outline.length), buffers)
+        let fields = view.properties();
+        self.header(&view, &fields, kind, Some(outline.length), buffers)
     }
 
     /// Makes the header. `streamed_length` is the length of a body that follows in chunks.
     fn header<'b>(
         &self,
         view: &MessageView<'_>,
+        fields: &codec::Properties<'_>,
         kind: u8,
         streamed_length: Option<u64>,
         buffers: &'b mut Buffers,
     ) -> Header<'b> {
         let Delivery { head, overlay, .. } = self.delivery;
-        let fields = view.properties();
 
         let mut map = PropertyWriter::new(&mut buffers.properties);
-        self.put_headers(view, &fields, &mut map);
+        self.put_headers(view, fields, &mut map);
         self.put_properties(view, &mut map);
         if let Some(length) = streamed_length {
             map.put(property::LARGE_SIZE, Value::Long(length.cast_signed()));

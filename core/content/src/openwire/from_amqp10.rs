@@ -199,8 +199,8 @@ pub(crate) fn stated_kind(view: &MessageView<'_>) -> Option<MessageKind> {
 }
 
 /// Returns the JMS type for a body of bytes.
-pub(crate) fn binary_kind(view: &MessageView<'_>) -> MessageKind {
-    if view.properties().content_type == Some(JAVA_OBJECT) {
+pub(crate) fn binary_kind(fields: &codec::Properties<'_>) -> MessageKind {
+    if fields.content_type == Some(JAVA_OBJECT) {
         MessageKind::Object
     } else {
         MessageKind::Bytes
@@ -214,7 +214,7 @@ fn body<'a>(
     out: &'a mut Vec<u8>,
 ) -> (MessageKind, Option<&'a [u8]>) {
     let hint = stated_kind(view);
-    let binary = binary_kind(view);
+    let binary = binary_kind(&view.properties());
 
     // `kind` is `None` if the conversion into `out` has failed.
     out.clear();

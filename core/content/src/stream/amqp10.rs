@@ -155,7 +155,7 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
     let payload_start = value_start + extent.header as u64;
     let value_end = value_start + extent.length;
     let is_only_section = value_end == total;
-    let binary = binary_kind(&view);
+    let binary = binary_kind(&view.properties());
 
     let sections =
         |kind, section| Plan::new(kind, body_start, vec![Amqp10(Part::Sections(section))]);
