@@ -260,6 +260,14 @@ impl Local {
         }))
     }
 
+    /// Returns whether producers would stop if this member led.
+    pub(crate) fn lacks_space_to_lead(&self) -> bool {
+        match self.stage() {
+            Stage::Joined(standing) => standing.lacks_space_to_lead(),
+            Stage::Waiting(_) => false,
+        }
+    }
+
     fn watermark_bytes(&self, volume: Volume) -> u64 {
         let options = &self.options;
         packhorse_journal::watermark_bytes(options.segment_bytes, volume, options.min_free_bytes)

@@ -24,6 +24,9 @@ const MAX_LAG_ENTRIES: u64 = 1000;
 const TRANSFER_RETRY: Duration = Duration::from_secs(1);
 /// For this long after an election, the replica looks at its state more often.
 const TAKE_OVER: Duration = Duration::from_secs(1);
+/// A member that lacks disk space declines to lead once in this time. If it is elected again, no
+/// other member has managed to take over, and it serves the consumers.
+const DECLINE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Leadership {
     local: Arc<Local>,
@@ -38,6 +41,7 @@ pub(super) struct Leadership {
     membership_step: Option<JoinHandle<()>>,
     transferred_at: Option<Instant>,
     voted_at: Option<Instant>,
+    declined_at: Option<Instant>,
 }
 
 /// Returns whether this member has applied an entry of the current leader, and so all earlier ones.
@@ -71,6 +75,7 @@ impl Leadership {
             membership_step: None,
             transferred_at: None,
             voted_at: None,
+            declined_at: None,
         }
     }
 
@@ -123,7 +128,11 @@ impl Leadership {
         }
 
         if self.may_begin_tenure(metrics, others) {
-            self.begin_tenure(metrics);
+            if self.should_decline(&successors) {
+                self.decline(metrics);
+            } else {
+                self.begin_tenure(metrics);
+            }
         }
         self.support_tenure(metrics, others);
         Ok(())
@@ -198,6 +207,23 @@ impl Leadership {
             && count_voters(metrics) >= Members::MIN
             && self.can_majority_read_journal(metrics, others)
             && self.local.storage().mirror.value(Key::Successor).is_none()
+    }
+
+    /// Returns whether producers would stop under this member, but not under a successor.
+    fn should_decline(&self, successors: &[&OtherMember]) -> bool {
+        let has_declined = self
+            .declined_at
+            .is_some_and(|at| at.elapsed() < DECLINE_INTERVAL);
+        let has_space = |other: &&OtherMember| !other.standing.lacks_space_to_lead();
+
+        !has_declined && successors.iter().any(has_space) && self.local.lacks_space_to_lead()
+    }
+
+    /// Uses up this term without a tenure, so that the next update passes leadership on.
+    fn decline(&mut self, metrics: &Metrics) {
+        tracing::warn!("this member is low on disk space: another one should lead the replica set");
+        self.used_term = Some(metrics.current_term);
+        self.declined_at = Some(Instant::now());
     }
 
     fn begin_tenure(&mut self, metrics: &Metrics) {

@@ -160,6 +160,32 @@ fn a_follower_that_is_low_on_space_is_named_and_does_not_count() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_member_that_is_elected_without_space_lets_another_lead() {
+    let mut set = ReplicaSet::new();
+    set.flags.push("--set=data.min_free_bytes=32MiB");
+    let disk = SmallDisk::mount(&set, "a");
+    set.start_all();
+    set.hand_over_to("a");
+
+    // Only a can win the next election, because c misses a message.
+    set.kill("c");
+    set.send("a", "before");
+    set.kill("b");
+    set.kill("a");
+    disk.volume.leave_free(16 << 20);
+
+    set.start("a");
+    set.start("c");
+    assert_eq!(set.await_leader(), "c");
+
+    set.start("b");
+    until("the start of producers", || !is_disk_full(&set, "c"));
+    set.send("c", "after");
+    set.assert_orders("c", &["before", "after"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_follower_that_a_backlog_has_filled_catches_up_once_that_is_consumed() {
     let mut set = ReplicaSet::new();
     set.flags.push(SMALL_WATERMARK_FLAG);
