@@ -40,7 +40,7 @@ pub struct MemberReport {
     /// a fifth of a second apart, so that is not 0 under load.
     pub lag_entries: Option<u64>,
     /// The size of those changes. Once this member's log no longer has them all, that of the files that
-    /// they have changed.
+    /// they have changed. Unknown while this member is copying.
     pub lag_bytes: Option<u64>,
     /// The free space of its disk.
     pub free_bytes: Option<u64>,
@@ -105,11 +105,18 @@ pub(crate) fn report(local: &Local) -> Report {
 
     let watermark = watermark_of(local, &contacts, leader.as_ref().unwrap_or(&own.name));
 
+    // A member that is still copying has not seen the latest entries, and so may know no voter.
+    let is_copying = local
+        .storage
+        .get()
+        .is_some_and(|storage| !storage.mirror.is_complete());
+    let known_voters = if is_copying { None } else { Some(&voters) };
+
     let mut members = Vec::new();
     for member in own.members.all() {
         let contact = contacts.iter().find(|(name, _)| *name == member.name);
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
-        let mut described = describe(member, standing, leader.as_deref(), &voters, watermark);
+        let mut described = describe(member, standing, leader.as_deref(), known_voters, watermark);
         let is_behind = stalled.contains(&member.name)
             || is_lagging(local, &described)
             || must_copy(local, &described);
@@ -129,7 +136,8 @@ pub(crate) fn report(local: &Local) -> Report {
         }
     }
 
-    let majority = voters.len().max(Members::MIN) / 2 + 1;
+    let voter_count = known_voters.map_or(members.len(), BTreeSet::len);
+    let majority = voter_count.max(Members::MIN) / 2 + 1;
     let has_majority = voting >= majority;
 
     let mut report = Report {
@@ -192,19 +200,20 @@ fn standing_of(local: &Local, contact: Option<&Contact>) -> Result<Option<Standi
     }
 }
 
+/// Without `voters`, every member with a complete copy is taken for a voter.
 fn describe(
     member: &MemberAddress,
     standing: Result<Option<Standing>, String>,
     leader: Option<&str>,
-    voters: &BTreeSet<ReplicaId>,
+    voters: Option<&BTreeSet<ReplicaId>>,
     watermark: u64,
 ) -> MemberReport {
+    let votes =
+        |standing: &Standing| voters.is_none_or(|voters| voters.contains(&standing.replica()));
     let role = match &standing {
         Err(_) => Role::Unreachable,
         Ok(_) if leader == Some(&member.name) => Role::Leader,
-        Ok(Some(standing)) if standing.is_complete && voters.contains(&standing.replica()) => {
-            Role::Follower
-        }
+        Ok(Some(standing)) if standing.is_complete && votes(standing) => Role::Follower,
         Ok(_) => Role::CatchingUp,
     };
 
@@ -231,8 +240,11 @@ fn add_lag(local: &Local, members: &mut [MemberReport]) {
     for member in members {
         if member.role != Role::Unreachable {
             member.lag_entries = Some(newest - member.applied.unwrap_or(0));
+
+            // An incomplete copy cannot tell the size of what it lacks.
             let storage = local.storage.get();
-            member.lag_bytes = storage.map(|storage| lag_bytes(storage, member.applied, newest));
+            let complete = storage.filter(|storage| storage.mirror.is_complete());
+            member.lag_bytes = complete.map(|storage| lag_bytes(storage, member.applied, newest));
         }
     }
 }

@@ -53,6 +53,33 @@ fn read_manifests(set: &ReplicaSet, member: Name) -> [Option<Vec<u8>>; 2] {
 }
 
 #[test]
+fn a_member_that_is_copying_reports_the_others_as_healthy() {
+    let mut set = ReplicaSet::new();
+    set.start_all();
+    set.hand_over_to("a");
+
+    // At the rate below, the copy takes at least 24 s.
+    for _ in 0..4 {
+        overrun_log(&set, "a");
+    }
+
+    set.kill("c");
+    fs::remove_dir_all(set.data("c")).unwrap();
+    set.flags
+        .push("--set=replication.copy_bytes_per_second=1MiB");
+    set.start("c");
+
+    until("the roles as the copying member sees them", || {
+        let report = set.report("c");
+        let members = &report["members"];
+        let roles = [0, 1, 2].map(|index| &members[index]["role"]);
+        let has_applied_nothing = members[2]["applied"].is_null();
+
+        roles == ["leader", "follower", "catching-up"] && has_applied_nothing
+    });
+}
+
+#[test]
 fn a_follower_that_has_missed_more_than_the_log_catches_up_by_copying() {
     let mut set = ReplicaSet::new();
     let leader = set.start_all();
