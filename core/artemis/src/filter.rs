@@ -25,12 +25,10 @@ const DELIVERY_MODES: [Synonym; 2] = [
     synonym("'NON_DURABLE'", "'NON_PERSISTENT'"),
 ];
 
-/// Identifiers that have a value in Artemis's filters, and none in ours.
-const UNSUPPORTED: [&str; 10] = [
-    "AMQSize",
-    "AMQFullSize",
-    "AMQAddress",
-    "__AMQ_CID",
+/// Identifiers that are keywords of Artemis's filters, and not properties.
+const KEYWORDS: [&str; 4] = ["AMQSize", "AMQFullSize", "AMQAddress", "__AMQ_CID"];
+/// Properties that Artemis adds to messages, and this broker does not.
+const INTERNAL_PROPERTIES: [&str; 6] = [
     "_AMQ_ACTUAL_EXPIRY",
     "_AMQ_INGRESS_TIMESTAMP",
     "_AMQ_LARGE_COMPRESSED",
@@ -184,7 +182,14 @@ impl Filter {
 
     /// Returns the first identifier in the selector that has a meaning only in Artemis.
     pub fn unsupported(&self) -> Option<&str> {
-        words(&self.selector).find(|word| UNSUPPORTED.contains(word))
+        words(&self.selector)
+            .find(|word| KEYWORDS.contains(word) || INTERNAL_PROPERTIES.contains(word))
+    }
+
+    /// Returns the first keyword of Artemis in the selector. Those cannot be evaluated, while an
+    /// internal property is merely null.
+    pub fn unsupported_keyword(&self) -> Option<&str> {
+        words(&self.selector).find(|word| KEYWORDS.contains(word))
     }
 
     /// Returns the first header whose test `IS NULL` would hold in Artemis, but never does here.

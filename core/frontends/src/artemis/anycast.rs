@@ -1,7 +1,8 @@
 //! Creates anycast queues. One that has another address than its name, a filter or wildcards also
 //! gets an anycast rule (`docs/guides/forwarding.md`).
 
-use super::destinations::{Declaration, parse_selector};
+use super::destinations::Declaration;
+use super::filters::{parse_selector, refuse_difference};
 use super::replies::{Replies, Reply};
 use super::shared::Shared;
 use super::{Stop, refuse};
@@ -62,6 +63,7 @@ pub(super) fn create_queue(
     }
 
     // What the filter leaves out is discarded, so it must divide as on Artemis.
+    refuse_difference(&new.filter)?;
     let selector = parse_selector(&new.filter.with_exact_division())?;
     broker.create_anycast_queue(NewAnycastQueue {
         link: replies.receipt().link,

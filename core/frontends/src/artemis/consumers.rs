@@ -1,6 +1,7 @@
 //! The consumers of one channel, which start, stop and roll back together.
 
 use super::destinations::{Destinations, filter_of};
+use super::filters::warn_of_difference;
 use super::shared::{Shared, Wait};
 use super::subscriber::Subscriber;
 use super::{Stop, refuse};
@@ -77,7 +78,9 @@ impl Consumers {
             source.check_wildcards(broker)?;
             let link = shared.next_link(channel)?;
             let address = names.address_of(broker, shared, &source);
-            let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
+            let filter = filter_of(new.filter);
+            let spec = source.consumer_spec(&filter, new.browses, new.priority)?;
+            warn_of_difference(broker, shared, &filter);
             return shared.begin_open(broker, link, Some(&address), None, spec);
         };
 

@@ -4,10 +4,11 @@
 //! subscription.
 
 use super::anycast::{self, has_wildcards, lacks_own_queue};
+use super::filters::{self, parse_selector};
 use super::named_temporaries::NamedTemporaries;
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait};
-use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
+use super::{QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use packhorse_artemis::{
     ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text,
 };
@@ -22,7 +23,6 @@ use packhorse_session::links::{
     Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec, is_wildcard_queue,
 };
 use packhorse_session::session::{Link, clip};
-use std::sync::Arc;
 
 /// The JMS client creates a temporary topic as a queue with this filter.
 const NO_MESSAGES: &str = "_AMQX=-1";
@@ -192,25 +192,6 @@ pub(super) fn qualify(broker: &Broker<'_>, address: &str, name: &str) -> String 
     } else {
         name.into()
     }
-}
-
-/// Returns the selector of a filter, unless it is blank.
-pub(super) fn parse_selector(filter: &Filter) -> Result<Option<Arc<Selector>>, Stop> {
-    let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
-    if let Some(word) = filter.unsupported() {
-        return Err(invalid(format!("{word} is not supported in a filter")));
-    }
-    if let Some(header) = filter.impossible_null_test() {
-        return Err(invalid(format!(
-            "{header} IS NULL is not supported in a filter, because that header always has a value"
-        )));
-    }
-    if filter.selector.trim().is_empty() {
-        return Ok(None);
-    }
-
-    let selector = Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?;
-    Ok(Some(selector.into()))
 }
 
 impl Source {
@@ -915,7 +896,11 @@ impl Destinations {
             let address = self.address_of(broker, shared, &source);
             let browses = false;
             let priority = 0;
+            if is_durable {
+                filters::refuse_difference(&source.filter)?;
+            }
             let spec = source.consumer_spec(&source.filter, browses, priority)?;
+            filters::warn_of_difference(broker, shared, &source.filter);
             return shared.begin_open(broker, link, Some(&address), None, spec);
         }
 

@@ -11,6 +11,7 @@ mod connection;
 mod consumers;
 mod destinations;
 mod failover;
+mod filters;
 mod inspect;
 mod login;
 mod named_temporaries;

@@ -185,4 +185,16 @@ impl Shared {
             broker.log(Level::Warn, peer.origin.connection, text);
         }
     }
+
+    /// Logs a packet that is accepted, but may not do what the client expects.
+    pub(super) fn caution(&mut self, broker: &mut Broker<'_>, what: &str) {
+        let peer = &self.session.peer;
+        if self
+            .logged
+            .admit(ErrorKind::NotImplemented, broker.env().mono_ms)
+        {
+            let text = format!("a Core packet from {} {what}", peer.address);
+            broker.log(Level::Warn, peer.origin.connection, text);
+        }
+    }
 }

@@ -244,12 +244,7 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
         world.declare("q");
         let mut core = Core::connect(world);
 
-        for (filter, words) in [
-            ("color = ", "expected"),
-            ("AMQSize > 10", "AMQSize"),
-            ("_AMQ_ACTUAL_EXPIRY > 0", "_AMQ_ACTUAL_EXPIRY"),
-            ("JMSXDeliveryCount is null", "JMSXDeliveryCount IS NULL"),
-        ] {
+        for (filter, words) in [("color = ", "expected"), ("AMQSize > 10", "AMQSize")] {
             core.create_consumer(
                 world,
                 ConsumerSpec {
@@ -265,6 +260,34 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
         assert!(!core.query_queue(world, "s").exists);
         assert_eq!(world.queue("q").counters.consumers, 0);
     });
+}
+
+#[test]
+fn a_filter_that_differs_from_artemis_is_refused_only_for_a_durable_queue() {
+    for (term, words) in [
+        ("_AMQ_ACTUAL_EXPIRY > 0", "_AMQ_ACTUAL_EXPIRY"),
+        ("JMSXDeliveryCount is null", "JMSXDeliveryCount IS NULL"),
+    ] {
+        each(|world| {
+            world.fill("q", 1..=2);
+            let filter = format!("{term} OR color IS NULL");
+
+            let consumer = ConsumerSpec {
+                filter: Some(&filter),
+                ..CONSUMER
+            };
+            let mut core = open(world, consumer, UNLIMITED);
+            assert_eq!(core.events(world), "1 2");
+            assert!(world.logged(words));
+
+            let subscription = || QueueSpec::subscription("t", "s").filter(&filter);
+            core.create_queue(world, subscription())
+                .fails(INVALID_FILTER, words);
+            core.create_queue(world, QueueSpec::anycast("other").filter(&filter))
+                .fails(INVALID_FILTER, words);
+            core.create_queue(world, subscription().temporary()).ok();
+        });
+    }
 }
 
 #[test]
