@@ -172,14 +172,18 @@ pub(super) fn durable(
     })))
 }
 
-/// Refuses the queue arguments in a `SUBSCRIBE`, unless its queue has them or is declared with them.
+/// Checks that the queue of a `SUBSCRIBE` has the frame's queue arguments, or is declared with them.
+/// Returns the first argument that is accepted without effect.
+///
+/// A client that has asked for RabbitMQ's meaning relies on its arguments, and is refused. So is one
+/// that reads a stream, because it would remove the messages that other readers expect.
 pub(super) fn check_queue_arguments(
     broker: &Broker<'_>,
     host: Host<'_>,
     frame: &Frame,
     target: Target<'_>,
     terms: &Terms,
-) -> Result<(), Error> {
+) -> Result<Option<String>, Error> {
     let is_queue = !target.is_topic && exchange_address(target.name).is_none();
     let queue = target
         .name
@@ -198,6 +202,7 @@ pub(super) fn check_queue_arguments(
             || (is_queue && broker.queue_argument(&host.qualify(&queue), header) == Some(value))
     };
 
+    let mut ignored = None;
     for (header, value) in frame.headers() {
         let is_supported = match header {
             QUEUE_NAME => is_queue || has_own_queue,
@@ -207,12 +212,19 @@ pub(super) fn check_queue_arguments(
             _ if RETENTION_HEADERS.contains(&header) => is_in_force(header, value),
             _ => true,
         };
-        if !is_supported {
+        if is_supported {
+            continue;
+        }
+
+        let reads_stream =
+            header == "x-stream-offset" || (header == QUEUE_TYPE && value == "stream");
+        if terms.maps_topics || reads_stream {
             let text = format!(
                 "{header} is not supported in this SUBSCRIBE; declare such a queue first, and subscribe to that"
             );
             return Err(Error::new(ErrorKind::NotImplemented, text));
         }
+        ignored.get_or_insert_with(|| header.to_owned());
     }
-    Ok(())
+    Ok(ignored)
 }

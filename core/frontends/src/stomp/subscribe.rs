@@ -139,6 +139,7 @@ pub(super) fn subscribe_to_replies(alias: &str, queue: &QueueName) -> Command<'s
         sources,
         spec,
         terms,
+        ignored_argument: None,
     }
 }
 
@@ -291,7 +292,8 @@ impl Connection {
                 rabbitmq::durable(broker, &self.frame, &terms, target, &member.address)?;
         }
         Self::check_subscription(&sources, target, &terms, has_durable_name)?;
-        rabbitmq::check_queue_arguments(broker, self.host(), &self.frame, target, &terms)?;
+        let ignored_argument =
+            rabbitmq::check_queue_arguments(broker, self.host(), &self.frame, target, &terms)?;
         if let Some(Durable::Subscription(shared_key)) = &terms.durable {
             key = Some(shared_key.clone());
         }
@@ -321,6 +323,7 @@ impl Connection {
             sources,
             spec,
             terms: Box::new(terms),
+            ignored_argument,
         })
     }
 

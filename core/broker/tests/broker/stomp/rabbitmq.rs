@@ -228,23 +228,45 @@ fn prefetch_count_limits_unacknowledged_messages() {
 }
 
 #[test]
-fn a_queue_argument_is_refused_unless_the_queue_has_it() {
-    each(|world| {
-        Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
-        let c = world.stomp("");
-        for (to, header) in [
-            ("/topic/t", "x-expires"),
-            ("/topic/t", "x-queue-name"),
-            ("/queue/q", "x-max-length"),
-        ] {
+fn a_queue_argument_without_effect_is_accepted_with_a_warning() {
+    for (to, header) in [
+        ("/topic/t", "x-expires"),
+        ("/topic/t", "x-queue-name"),
+        ("/queue/q", "x-max-length"),
+    ] {
+        each(|world| {
+            Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
+            let c = world.stomp("");
+
             let frame = format!("{DURABLE} destination:{to} {header}:9");
+            c.expect(world, &frame, "");
+            c.expect(world, &format!("SEND destination:{to}|1"), "1");
+            assert!(world.logged(&format!("{header} has no effect")));
+        });
+    }
+}
+
+#[test]
+fn the_reader_of_a_stream_is_refused() {
+    each(|world| {
+        let c = world.stomp("");
+        for (header, value) in [("x-stream-offset", "first"), ("x-queue-type", "stream")] {
+            let frame = format!("SUBSCRIBE id:0 destination:/queue/q {header}:{value}");
             c.expect_refusal(world, &frame, header);
         }
-        c.expect(
-            world,
-            &format!("{DURABLE} destination:/queue/q x-max-length:5"),
-            "",
-        );
+    });
+}
+
+#[test]
+fn a_mapped_clients_queue_argument_is_refused_unless_the_queue_has_it() {
+    each(|world| {
+        map_topics(world, true);
+        Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
+        let c = world.stomp("");
+
+        let limited = |length| format!("{DURABLE} destination:/queue/q x-max-length:{length}");
+        c.expect_refusal(world, &limited(9), "x-max-length");
+        c.expect(world, &limited(5), "");
     });
 }
 
