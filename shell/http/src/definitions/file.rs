@@ -112,13 +112,6 @@ impl DefinitionsFile {
     }
 
     fn explain(&self, problem: &Problem) -> ImportError {
-        // The usual advice is to import as another user, which a start cannot do.
-        if problem.code == import::NO_ADMINISTRATOR {
-            let why = "the users would make a login necessary, and none is an administrator with a \
-                       password; add one to the file, or set auth.admin_password";
-            return ImportError::Refused(self.locate(why));
-        }
-
         let text = self.locate(&problem.detail);
         if problem.status.is_server_error() {
             ImportError::Failed(text)
@@ -183,6 +176,14 @@ async fn import_as_system(
     document: parse::Document,
     may_have_messages: bool,
 ) -> Result<Imported, Problem> {
+    if import::locks_operator_out(&document.definitions, &app.node.access()) {
+        let detail = format!(
+            "{}; add one to the file, or set auth.admin_password",
+            import::NO_ADMINISTRATOR
+        );
+        return Err(Problem::conflict("no-administrator", detail));
+    }
+
     let (changes, summary) = plan_import(&app, document).await?;
     if may_have_messages
         && let Some(change) = changes.iter().find(|change| can_remove_messages(change))

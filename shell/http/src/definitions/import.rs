@@ -19,7 +19,8 @@ use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
 /// The code of the problem that the first users include no administrator.
-pub(super) const NO_ADMINISTRATOR: &str = "no-administrator";
+pub(super) const NO_ADMINISTRATOR: &str =
+    "the users make a login necessary, and none is an administrator with a password";
 
 const INCOMPLETE: &str = "the import is incomplete, so bindings and policies may be missing; \
                           importing again is safe, and must succeed before clients use the new \
@@ -100,8 +101,12 @@ pub(super) fn plan(
 ) -> Result<(Vec<Change>, Imported), Problem> {
     check_rules(&wanted, &current)?;
     check_references(&wanted, &current)?;
-    if access.is_open() {
-        check_has_admin(&wanted)?;
+
+    let mut summary = Imported::default();
+    if locks_operator_out(&wanted, access) {
+        summary.warnings.push(format!(
+            "{NO_ADMINISTRATOR}; add one with `packhorse user add NAME --role admin --data DIR`"
+        ));
     }
 
     let current: SortedMap<_, _> = current
@@ -109,7 +114,6 @@ pub(super) fn plan(
         .map(|definition| (definition.identity(), definition))
         .collect();
     let mut changes = Vec::new();
-    let mut summary = Imported::default();
 
     for (line, mut definition) in wanted {
         let identity = definition.identity();
@@ -168,26 +172,19 @@ pub(super) fn plan(
     Ok((changes, summary))
 }
 
-/// Fails if the document has users, but no administrator who can log in. As the first users of a
-/// broker, they would lock its operator out.
-fn check_has_admin(wanted: &[(usize, Definition)]) -> Result<(), Problem> {
+/// Returns whether the document gives the broker its first users, but no administrator who can log
+/// in.
+pub(super) fn locks_operator_out(wanted: &[(usize, Definition)], access: &Access) -> bool {
     let mut has_users = false;
     for (_, definition) in wanted {
         if let Definition::User(_, user) = definition {
             if user.role == Role::Admin && user.password.is_some() {
-                return Ok(());
+                return false;
             }
             has_users = true;
         }
     }
-
-    if has_users {
-        let detail = "the users would make a login necessary, and none is an administrator with a \
-                      password; first run `packhorse user add NAME --role admin`, and import as \
-                      that user; nothing was imported";
-        return Err(Problem::conflict(NO_ADMINISTRATOR, detail));
-    }
-    Ok(())
+    has_users && access.is_open()
 }
 
 fn has_omitted_arguments(definition: &Definition) -> bool {

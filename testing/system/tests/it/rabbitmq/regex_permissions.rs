@@ -1,5 +1,6 @@
 //! Permissions by regular expression, and the import of RabbitMQ's users and single hosts.
 
+use crate::cluster_view::has;
 use crate::rig::Rig;
 use crate::users::{basic, call, online};
 use serde_json::{Value, json};
@@ -152,17 +153,20 @@ fn the_export_of_one_host_goes_into_that_host() {
 }
 
 #[test]
-fn an_import_that_would_lock_the_operator_out_changes_nothing() {
-    let rig = Rig::start();
+fn an_import_that_locks_the_operator_out_says_how_to_get_in() {
     let without_password = json!({ "name": "root", "tags": "administrator" });
 
     for administrator in [user("guest", "administrator"), without_password] {
+        let rig = Rig::start();
         let definitions = json!({
             "users": [administrator, user("ann", "")],
             "queues": [{ "vhost": "/", "name": "q" }],
         });
         rig.write("old.json", definitions.to_string());
-        rig.assert_refused("definitions import old.json", "none is an administrator");
-        assert_eq!(rig.call("GET", "/queues/q", "").0, 404);
+
+        let warnings = rig.json("definitions import old.json")["warnings"].to_string();
+        has(&warnings, "none is an administrator");
+        has(&warnings, "user add NAME --role admin --data DIR");
+        assert_eq!(rig.call("GET", "/queues/q", "").0, 401);
     }
 }
