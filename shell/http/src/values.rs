@@ -96,7 +96,7 @@ pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<Stri
         {
             "0".into()
         }
-        SettingKind::Millis => parse_period(text)?.to_string(),
+        SettingKind::Millis => parse_field_duration(setting.name, text)?.to_string(),
         SettingKind::Flag => parse_flag(text).ok_or(&rule)?.to_string(),
         SettingKind::Factor | SettingKind::Overflow => word.replace('_', "-"),
         _ => text.into(),
@@ -134,8 +134,10 @@ pub(crate) fn unquote(key: &str, rule: &str, value: &Value) -> Option<Value> {
     let text = value.as_str()?;
     if rule == "true or false" {
         parse_flag(text).map(Value::from)
-    } else if key.ends_with("_ms") {
+    } else if key == "retain_ms" {
         parse_period(text).ok().map(Value::from)
+    } else if key.ends_with("_ms") {
+        parse_millis(text).ok().map(Value::from)
     } else if rule == "an integer" {
         text.trim().parse::<i64>().ok().map(Value::from)
     } else if rule.contains("whole number") {
@@ -151,5 +153,16 @@ pub(crate) fn ambiguity(key: &str, value: &Value) -> Option<String> {
     if !key.ends_with("_ms") || parse_millis(text).is_err() {
         return None;
     }
-    check_unambiguous(text).err()
+    parse_field_duration(key, text).err()
+}
+
+/// Parses the duration of a setting or of a message's field. A delay that is too short removes no
+/// message, so it may have the ambiguous unit `M`, which then means minutes.
+pub(crate) fn parse_field_duration(key: &str, text: &str) -> Result<u64, String> {
+    match key {
+        "delay_ms" | "delivery_delay_ms" | "redelivery_delay_ms" | "max_redelivery_delay_ms" => {
+            parse_millis(text)
+        }
+        _ => parse_period(text),
+    }
 }

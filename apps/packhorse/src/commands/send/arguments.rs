@@ -5,7 +5,7 @@ use crate::client::options::Amqp;
 use crate::commands::parsers::{parse_body_size, parse_media_type, parse_ttl};
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use packhorse_runtime::parse_period;
+use packhorse_runtime::parse_millis;
 
 /// Sends messages.
 #[derive(Args)]
@@ -59,7 +59,7 @@ pub(crate) struct Send {
     #[arg(long)]
     pub(crate) raw: bool,
     /// Deliver each message only after this time, in milliseconds or with a unit (30s, 2h)
-    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
     pub(crate) delay: Option<u64>,
     #[command(flatten)]
     pub(crate) amqp: Amqp,

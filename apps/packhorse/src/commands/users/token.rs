@@ -8,7 +8,7 @@ use crate::output::escape;
 use chrono::{DateTime, SecondsFormat};
 use clap::Subcommand;
 use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
-use packhorse_runtime::parse_period;
+use packhorse_runtime::parse_millis;
 
 /// The token commands.
 #[derive(Subcommand)]
@@ -22,7 +22,7 @@ pub(crate) enum Token {
         #[arg(value_name = "NAME")]
         label: Option<String>,
         /// Lifetime, such as 12h or 90d [default: unlimited]
-        #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
         ttl: Option<u64>,
     },
     /// List the tokens of a user

@@ -5,7 +5,7 @@
 
 use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, value_json};
 use crate::json_size;
-use crate::values::{ambiguity, parse_period};
+use crate::values::{ambiguity, parse_field_duration};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
 use packhorse_amqp10::message::{
@@ -190,7 +190,10 @@ impl Fields {
             if !key.ends_with("_ms") {
                 return None;
             }
-            parse_period(json.as_str()?).ok()?.try_into().ok()
+            parse_field_duration(key, json.as_str()?)
+                .ok()?
+                .try_into()
+                .ok()
         };
         self.get(
             key,

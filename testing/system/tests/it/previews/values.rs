@@ -44,6 +44,22 @@ fn the_unit_m_is_refused_where_it_could_mean_months() {
 }
 
 #[test]
+fn the_unit_m_means_minutes_in_a_delay() {
+    let (_dir, broker) = start();
+    run(&broker, "queue create q");
+    run(&broker, "send q x --delay 6M");
+
+    let message = r#"{"body": "x", "delay_ms": "6M"}"#;
+    let (status, answer) = call(&broker, &[], "POST", "/api/v1/queues/q/messages", message);
+    assert!(status < 300, "{answer}");
+
+    let settings = r#"{"redelivery_delay_ms": "6M"}"#;
+    call(&broker, &[], "PATCH", "/api/v1/queues/q", settings);
+    let queue = broker.queue("q");
+    assert_eq!(queue["settings"]["redelivery_delay_ms"], 360_000);
+}
+
+#[test]
 fn a_retention_without_a_unit_causes_a_warning() {
     let (_dir, broker) = start();
     for line in [
