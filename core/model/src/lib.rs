@@ -30,6 +30,7 @@ pub mod sorted;
 mod temporary;
 mod time;
 mod transaction;
+mod version;
 mod virtual_host;
 mod xid;
 

@@ -106,7 +106,7 @@ pub fn describe_metrics() -> String {
     let about = ProcessInfo {
         process,
         redundancy: Some(("sync".into(), redundancy)),
-        version: env!("CARGO_PKG_VERSION"),
+        version: packhorse_model::broker_version!(),
         replicas: Some(ReplicaSeries::default()),
         certificate_expiry: Some(0),
         retention: Some(RetainedSpace::default()),

@@ -31,6 +31,7 @@ fn the_stored_document_is_current() {
 fn generate() -> serde_json::Value {
     let mut api = crate::routes::Api::openapi();
     api.info.title = "Packhorse management API".into();
+    api.info.version = packhorse_model::broker_version!().into();
     api.info.description = Some(DESCRIPTION.into());
 
     let problem = ResponseBuilder::new()

@@ -104,7 +104,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
     let resources = Resources::measure(node);
     let usage = RetentionUsage::of_all(&app).await;
     let status = Status {
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: packhorse_model::broker_version!().into(),
         name: node.name.clone(),
         broker_id: node.broker_id(),
         state,
@@ -175,7 +175,7 @@ fn describe_process(app: &App) -> ProcessInfo {
     let directory = app.node.directory.get();
     let Resources { process, disk } = Resources::measure(&app.node);
     ProcessInfo {
-        version: env!("CARGO_PKG_VERSION"),
+        version: packhorse_model::broker_version!(),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),

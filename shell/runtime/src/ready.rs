@@ -82,7 +82,7 @@ impl Ready {
             "messages": self.messages,
             "recovery_ms": self.recovery_ms,
             "pid": std::process::id(),
-            "version": env!("CARGO_PKG_VERSION"),
+            "version": packhorse_model::broker_version!(),
         });
 
         for (scheme, addresses) in &self.layered {

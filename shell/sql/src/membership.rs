@@ -255,7 +255,7 @@ impl Membership {
             (&port.map(i32::from), Type::INT4),
             (&tls_port.map(i32::from), Type::INT4),
             (&advertised, Type::BOOL),
-            (&env!("CARGO_PKG_VERSION"), Type::TEXT),
+            (&packhorse_model::broker_version!(), Type::TEXT),
         ];
 
         self.runtime

@@ -60,7 +60,7 @@ pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
         ("version", packhorse_engine::config::RABBITMQ_VERSION.into()),
         (
             "platform",
-            concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into(),
+            concat!("Packhorse ", packhorse_model::broker_version!()).into(),
         ),
         ("cluster_name", broker.advertised_cluster_name().into()),
     ]);

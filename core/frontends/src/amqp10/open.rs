@@ -142,7 +142,7 @@ impl Connection {
             codec::put_symbol(map.next(), "product");
             codec::put_string(map.next(), "Packhorse");
             codec::put_symbol(map.next(), "version");
-            codec::put_string(map.next(), env!("CARGO_PKG_VERSION"));
+            codec::put_string(map.next(), packhorse_model::broker_version!());
             codec::put_symbol(map.next(), transaction::BROKER_PROPERTY);
             codec::put_uuid(map.next(), broker.env().id.0);
             if broker.env().is_unoptimized {

@@ -24,7 +24,7 @@ pub(super) fn offer() -> WireFormatInfo<'static> {
         max_inactivity_initial_delay: INITIAL_DELAY_MS as i64,
         max_frame_size: i64::MAX,
         provider_name: Some("Packhorse".into()),
-        provider_version: Some(env!("CARGO_PKG_VERSION").into()),
+        provider_version: Some(packhorse_model::broker_version!().into()),
     }
 }
 

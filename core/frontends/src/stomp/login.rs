@@ -189,7 +189,7 @@ impl Connection {
             ..
         } = &self.handshake;
         let version = channel.encoder.version;
-        let server = concat!("Packhorse/", env!("CARGO_PKG_VERSION"));
+        let server = concat!("Packhorse/", packhorse_model::broker_version!());
         self.phase = Phase::Open;
         self.input.open(broker.env().config, version);
         channel

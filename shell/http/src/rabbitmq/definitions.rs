@@ -101,7 +101,7 @@ async fn export_lists(call: &Call, host: Option<&str>) -> Result<Value, Problem>
         "rabbit_version": RABBITMQ_VERSION,
         "rabbitmq_version": RABBITMQ_VERSION,
         "product_name": "Packhorse",
-        "product_version": env!("CARGO_PKG_VERSION"),
+        "product_version": packhorse_model::broker_version!(),
         "queues": queues,
         "exchanges": exchanges,
         "bindings": bindings,

@@ -18,7 +18,7 @@ pub(super) async fn overview(call: &Call) -> Result<Value, Problem> {
     let name = &call.app().node.name;
     let mut overview = json!({
         "product_name": "Packhorse",
-        "product_version": env!("CARGO_PKG_VERSION"),
+        "product_version": packhorse_model::broker_version!(),
         "rabbitmq_version": RABBITMQ_VERSION,
         "management_version": RABBITMQ_VERSION,
         "node": name,

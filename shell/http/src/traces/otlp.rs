@@ -12,7 +12,7 @@ const KIND_CONSUMER: u8 = 5;
 const FLAGS: u32 = 0x301;
 
 pub(super) fn encode(broker: &str, spans: &[Span]) -> Bytes {
-    let version = env!("CARGO_PKG_VERSION");
+    let version = packhorse_model::broker_version!();
     let service = [
         text("service.name", "packhorse"),
         text("service.instance.id", broker),

@@ -242,7 +242,7 @@ fn status_sums_shards() {
     assert_eq!(status["connections"], 2);
     assert_eq!(status["queues"], 10);
     assert_eq!(status["state"], "ready");
-    assert_eq!(status["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(status["version"], packhorse_model::broker_version!());
     broker.node.set_broker_id("b-1".into());
     broker.node.enter(Phase::Stopping);
 
@@ -681,7 +681,10 @@ fn the_document_describes_what_is_served() {
 
     let (status, document) = broker.ask("GET", "/api/v1/openapi.json", "");
     assert_eq!((status, &document), (200, &packhorse_http::openapi()));
-    assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(
+        document["info"]["version"],
+        packhorse_model::broker_version!()
+    );
 
     let mut asked = 0;
     for (path, operations) in document["paths"].as_object().unwrap() {

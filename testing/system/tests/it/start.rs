@@ -42,7 +42,7 @@ fn a_ready_broker_tells_its_facts_and_stops_in_order() {
         )
     );
     assert_eq!(facts["messages"], 0);
-    assert_eq!(facts["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(facts["version"], packhorse_model::broker_version!());
 
     let status: Value = serde_json::from_str(&broker.done(&["status", "--json"])).unwrap();
     assert_eq!(status["state"], "ready");

@@ -288,11 +288,11 @@ fn version_and_completions_need_no_broker() {
     };
     assert_eq!(
         out(&["version"]),
-        format!("packhorse {}\n", env!("CARGO_PKG_VERSION"))
+        format!("packhorse {}\n", packhorse_model::broker_version!())
     );
     assert_eq!(
         serde_json::from_str::<Value>(&out(&["version", "--json"])).unwrap()["version"],
-        env!("CARGO_PKG_VERSION")
+        packhorse_model::broker_version!()
     );
     for shell in ["bash", "zsh", "fish"] {
         assert!(out(&["completions", shell]).contains("receive"), "{shell}");
