@@ -1,11 +1,16 @@
+# `cargo xtask dist` replaces the first stage with its own binary, and BASE with a system from Debian's packages.
+ARG BASE=debian:bookworm-slim
+
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN CARGO_PROFILE_DIST_STRIP=true cargo install --locked --profile dist --path apps/packhorse --root /out
 
-FROM debian:bookworm-slim
+FROM $BASE
 RUN apt-get update \
+    && apt-get upgrade -y \
     && apt-get install -y --no-install-recommends ca-certificates curl \
+    && apt-get clean \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 packhorse \
     && useradd --uid 10001 --gid packhorse --home-dir /var/lib/packhorse --shell /usr/sbin/nologin packhorse \

@@ -83,6 +83,11 @@ pub(crate) fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 
+/// Returns whether this is a run in CI, where a skipped check is a failure.
+pub(crate) fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| value == "true" || value == "1")
+}
+
 /// Returns a command for `program` at low CPU priority, or at normal priority if `nice` is not installed.
 pub(crate) fn low_priority(program: &Path) -> Command {
     if !is_installed("nice") {

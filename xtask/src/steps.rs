@@ -55,7 +55,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "tidy",
-        what: "repository rules: documents, dependencies, licenses",
+        what: "repository rules: documents and dependencies",
         quick: true,
         run: tidy_rules,
     },
@@ -309,7 +309,7 @@ impl Context {
             logs: metadata.target.join("xtask").join("logs"),
             root,
             metadata,
-            ci: std::env::var("CI").is_ok_and(|value| value == "true" || value == "1"),
+            ci: command::is_ci(),
             passed_on,
             built: OnceLock::new(),
             installing: None,
@@ -430,7 +430,8 @@ fn shellcheck(context: &mut Context) -> Result<Outcome, String> {
 }
 
 fn packages(context: &mut Context) -> Result<Outcome, String> {
-    dist::check_packages(&context.root, context.built()?.program("packhorse")?.0)
+    let binary = context.built()?.program("packhorse")?.0.to_owned();
+    dist::check_packages(&context.root, &context.metadata, &binary)
         .map_err(|error| error.to_string())
 }
 

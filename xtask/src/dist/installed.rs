@@ -1,10 +1,10 @@
 //! Runs an installed broker.
 
-use super::{ensure, output};
+use super::{ensure, output, without_settings};
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-const MESSAGE: &str = "still here";
+pub(super) const MESSAGE: &str = "still here";
 
 /// A child process that gets SIGKILL when it is dropped.
 pub(super) struct Process(Child);
@@ -56,12 +56,9 @@ pub(super) struct Installed<'a> {
 }
 
 impl Installed<'_> {
-    /// Returns a command for the program without the caller's `PACKHORSE_` variables, which could point at real data.
     pub(super) fn command(&self) -> Command {
         let mut command = (self.program)();
-        command
-            .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        without_settings(&mut command);
         command
     }
 

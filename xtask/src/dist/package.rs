@@ -1,8 +1,8 @@
 //! Lays out the files of a release and packs them.
 
-use super::{ensure, output};
+use super::release::Release;
+use super::{ensure, output, sbom, without_settings};
 use crate::command::is_installed;
-use std::env::consts::{ARCH, OS};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -21,20 +21,20 @@ const COMPLETIONS: [(&str, &str); 3] = [
 /// The packages of one binary.
 pub(super) struct Packages {
     pub(super) tarball: PathBuf,
-    /// `None` if Debian's tools are not installed.
+    /// `None` for another architecture, or if Debian's tools are not installed.
     pub(super) debian: Option<PathBuf>,
 }
 
 impl Packages {
-    pub(super) fn build(root: &Path, binary: &Path, out: &Path) -> io::Result<Packages> {
-        let version = env!("CARGO_PKG_VERSION");
-        let name = format!("packhorse-{version}-{ARCH}-{OS}");
+    /// Writes the packages and their bill of materials.
+    pub(super) fn build(release: &Release<'_>) -> io::Result<Packages> {
+        let name = release.name();
         let work = tempfile::tempdir()?;
         let prefix = work.path().join(&name);
-        lay_out(root, binary, &prefix)?;
+        lay_out(release, &prefix)?;
 
-        fs::create_dir_all(out)?;
-        let tarball = out.join(format!("{name}.tar.gz"));
+        fs::create_dir_all(release.out)?;
+        let tarball = release.artifact("tar.gz");
         output(
             Command::new("tar")
                 .args(["--owner=0", "--group=0", "-czf"])
@@ -43,34 +43,33 @@ impl Packages {
                 .current_dir(&work),
         )?;
 
-        let debian = if is_installed("dpkg-shlibdeps") {
-            Some(debian(root, work.path(), &prefix, version, out)?)
+        let debian = if release.platform.is_host() && is_installed("dpkg-shlibdeps") {
+            Some(debian(release, work.path(), &prefix)?)
         } else {
             None
         };
+
+        sbom::write(release, &release.artifact("cdx.json"), Vec::new())?;
         Ok(Packages { tarball, debian })
     }
 }
 
-fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
-    fs::create_dir_all(prefix.join("bin"))?;
-    output(
-        Command::new("strip")
-            .arg("-o")
-            .arg(prefix.join("bin/packhorse"))
-            .arg(binary),
-    )?;
+fn lay_out(release: &Release<'_>, prefix: &Path) -> io::Result<()> {
+    let root = release.root;
+    release.install_binary(prefix)?;
 
     for (shell, path) in COMPLETIONS {
-        let completions = output(Command::new(binary).args(["completions", shell]))?;
+        let completions = output(release.command().args(["completions", shell]))?;
         write(&prefix.join(path), completions)?;
     }
 
     let man = prefix.join("share/man/man1");
-    output(Command::new(binary).arg("manpages").arg(&man).env_clear())?;
+    let mut manpages = release.command();
+    without_settings(&mut manpages);
+    output(manpages.arg("manpages").arg(&man))?;
     output(Command::new("gzip").arg("-9nr").arg(&man))?;
 
-    write_configuration(binary, prefix)?;
+    write_configuration(release, prefix)?;
     let unit = fs::read(root.join("packaging/packhorse.service"))?;
     write(&prefix.join(UNIT), unit)?;
 
@@ -79,8 +78,8 @@ fn lay_out(root: &Path, binary: &Path, prefix: &Path) -> io::Result<()> {
 }
 
 /// Writes the configuration template, with the data directory of an installed broker.
-fn write_configuration(binary: &Path, prefix: &Path) -> io::Result<()> {
-    let template = output(Command::new(binary).args(["config", "template"]))?;
+fn write_configuration(release: &Release<'_>, prefix: &Path) -> io::Result<()> {
+    let template = output(release.command().args(["config", "template"]))?;
     let config = template.replace(
         r#"#data.dir = "./packhorse-data""#,
         r#"data.dir = "/var/lib/packhorse""#,
@@ -101,6 +100,7 @@ fn copy_manual(root: &Path, prefix: &Path) -> io::Result<()> {
         "README.md",
         "CHANGELOG.md",
         "GLOSSARY.md",
+        "SECURITY.md",
         "LICENSE",
         "docs",
     ];
@@ -115,14 +115,9 @@ fn copy_manual(root: &Path, prefix: &Path) -> io::Result<()> {
 }
 
 /// Moves the files of `prefix` into a Debian package.
-fn debian(
-    root: &Path,
-    work: &Path,
-    prefix: &Path,
-    version: &str,
-    out: &Path,
-) -> io::Result<PathBuf> {
-    let sources = root.join("packaging/debian");
+fn debian(release: &Release<'_>, work: &Path, prefix: &Path) -> io::Result<PathBuf> {
+    let version = release.version();
+    let sources = release.root.join("packaging/debian");
     let tree = work.join("debian/packhorse");
 
     write(&tree.join("DEBIAN/conffiles"), format!("/{CONFIG}\n"))?;
@@ -164,7 +159,9 @@ fn debian(
     write(&tree.join("DEBIAN/control"), control)?;
 
     normalize_modes(&tree)?;
-    let package = out.join(format!("packhorse_{version}_{architecture}.deb"));
+    let package = release
+        .out
+        .join(format!("packhorse_{version}_{architecture}.deb"));
     output(
         Command::new("dpkg-deb")
             .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])

@@ -1,9 +1,12 @@
 //! Installs outside the checkout in each supported way, and checks that a message survives kill -9.
 
+use super::image::Image;
 use super::installed::Installed;
 use super::package::{CONFIG, Packages, UNIT, write};
+use super::platform::Platform;
+use super::release::{CHECKSUMS, Release};
 use super::sandbox::Sandbox;
-use super::{ensure, output};
+use super::{container, ensure, output};
 use crate::command::{cargo, is_installed};
 use crate::steps::Outcome;
 use std::path::Path;
@@ -24,10 +27,17 @@ const CLIENT_CRATES: [&str; 5] = [
 pub(super) struct Report(Outcome);
 
 impl Report {
-    pub(super) fn packages(&mut self, packages: &Packages) {
-        self.check("tarball: send, kill -9, receive", |dir| {
-            tarball(&packages.tarball, dir)
+    pub(super) fn packages(&mut self, release: &Release<'_>, packages: &Packages) {
+        self.check("checksums and the bill of materials", |_| {
+            checksums(release)?;
+            bill_of_materials(release)
         });
+        self.check("tarball: send, kill -9, receive", |dir| {
+            tarball(release.platform, &packages.tarball, dir)
+        });
+        if !release.platform.is_host() {
+            return;
+        }
 
         let (Some(package), Ok(Some(sandbox))) = (&packages.debian, Sandbox::new()) else {
             return self.skip("installing the Debian package needs dpkg-dev, root and overlayfs");
@@ -53,6 +63,17 @@ impl Report {
         });
     }
 
+    pub(super) fn image(&mut self, image: Option<&Image>) {
+        match image {
+            Some(image) if container::can_run() => {
+                self.check("image: send, kill -9, receive in a new container", |dir| {
+                    container::survives_kill(image, dir)
+                });
+            }
+            _ => self.skip("running the image needs the image, podman and runc"),
+        }
+    }
+
     /// The builds share `target`, so that dependencies are compiled once.
     pub(super) fn sources(&mut self, root: &Path, target: &Path, profile: &str) {
         let path = format!("{}/apps/packhorse", root.display());
@@ -63,7 +84,7 @@ impl Report {
                 .args(["install", "--locked", "--root", ".", "--profile", profile])
                 .args(source);
             output(install.arg("--target-dir").arg(target))?;
-            survives_kill(dir)
+            survives_kill(&Platform::Host, dir)
         };
 
         self.check("cargo install --path: send, kill -9, receive", |dir| {
@@ -110,22 +131,38 @@ impl Report {
 }
 
 /// Returns a command for the program under `prefix`, which is also where its default data directory goes.
-fn program_in(prefix: &Path) -> Command {
-    let mut command = Command::new(prefix.join("bin/packhorse"));
+fn program_in(platform: &Platform, prefix: &Path) -> Command {
+    let mut command = platform.command(&prefix.join("bin/packhorse"));
     command.current_dir(prefix);
     command
 }
 
-fn survives_kill(prefix: &Path) -> io::Result<()> {
+fn survives_kill(platform: &Platform, prefix: &Path) -> io::Result<()> {
     let installed = Installed {
-        program: &|| program_in(prefix),
+        program: &|| program_in(platform, prefix),
         serve: &["serve"],
     };
     installed.send_and_kill()?;
     installed.restart_and_receive()
 }
 
-fn tarball(archive: &Path, dir: &Path) -> io::Result<()> {
+fn checksums(release: &Release<'_>) -> io::Result<()> {
+    let mut check = Command::new("sha256sum");
+    check.args(["--check", CHECKSUMS]).current_dir(release.out);
+    let checked = output(&mut check)?;
+
+    let tarball = format!("{}.tar.gz: OK", release.name());
+    ensure(checked.contains(&tarball), "the tarball has no checksum")
+}
+
+/// The bill must list what the broker links, and nothing that only tests use.
+fn bill_of_materials(release: &Release<'_>) -> io::Result<()> {
+    let bill = fs::read_to_string(release.artifact("cdx.json"))?;
+    ensure(bill.contains("pkg:cargo/rustls@"), "rustls is missing")?;
+    ensure(!bill.contains("pkg:cargo/proptest@"), "proptest is listed")
+}
+
+fn tarball(platform: &Platform, archive: &Path, dir: &Path) -> io::Result<()> {
     output(
         Command::new("tar")
             .args(["--strip-components=1", "-xzf"])
@@ -143,7 +180,7 @@ fn tarball(archive: &Path, dir: &Path) -> io::Result<()> {
             format!("the man page {page} is missing"),
         )?;
     }
-    survives_kill(dir)
+    survives_kill(platform, dir)
 }
 
 /// Runs the unit's command line under the unit's account.
@@ -241,7 +278,7 @@ fn use_client(root: &Path, url: &str, dir: &Path) -> io::Result<()> {
     }
 
     let (_broker, address) = Installed {
-        program: &|| program_in(dir),
+        program: &|| program_in(&Platform::Host, dir),
         serve: &["serve"],
     }
     .start()?;

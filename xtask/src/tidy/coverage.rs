@@ -60,7 +60,7 @@ fn compare(members: &[&str], clients: &[String], record: &Record) -> Vec<Finding
         let place = format!("{CLIENTS}/{client}");
         match record.clients.get(client).map(String::as_str) {
             Some("run") => {}
-            Some(how) if how.starts_with("skipped") && !ci() => {}
+            Some(how) if how.starts_with("skipped") && !crate::command::is_ci() => {}
             Some(how) => findings.push(Finding::new(place, how, "Install its toolchain and run `cargo xtask test`.")),
             None => findings.push(Finding::new(
                 place,
@@ -70,10 +70,6 @@ fn compare(members: &[&str], clients: &[String], record: &Record) -> Vec<Finding
         }
     }
     findings
-}
-
-fn ci() -> bool {
-    std::env::var("CI").is_ok_and(|value| value == "true" || value == "1")
 }
 
 #[cfg(test)]
