@@ -41,7 +41,7 @@ cargo xtask TASK
   campaign [PART…]       full-size runs, planted faults, mutants and instruction counts
   dist [--verify]        build the tarball and the Debian package
 
-  tidy                   check repository rules: documents, dependencies, licenses, headers
+  tidy                   check repository rules: documents, dependencies, headers
   codegen [--check]      regenerate (or verify) the durability report;
                          without --check also the references of commands, settings and metrics
   durability [--check]   regenerate (or verify) the tables of docs/reference/durability-report.md

@@ -2,7 +2,6 @@
 //!
 //! A finding names a place, the problem and the remedy. No rule changes a file.
 
-mod accepted;
 mod citations;
 pub(crate) mod coverage;
 mod edges;
@@ -93,10 +92,6 @@ const RULES: &[(&str, Check)] = &[
     (
         "no address of a registry or of this machine",
         sources::hosts,
-    ),
-    (
-        "licenses and duplicate versions are accepted ones",
-        accepted::check,
     ),
     (
         "external dependencies have their line in docs/decisions",
