@@ -292,8 +292,14 @@ impl Connection {
                 rabbitmq::durable(broker, &self.frame, &terms, target, &member.address)?;
         }
         Self::check_subscription(&sources, target, &terms, has_durable_name)?;
-        let ignored_argument =
-            rabbitmq::check_queue_arguments(broker, self.host(), &self.frame, target, &terms)?;
+        let ignored_argument = rabbitmq::check_queue_arguments(
+            broker,
+            self.host(),
+            &self.frame,
+            target,
+            &sources,
+            &terms,
+        )?;
         if let Some(Durable::Subscription(shared_key)) = &terms.durable {
             key = Some(shared_key.clone());
         }

@@ -233,6 +233,7 @@ fn a_queue_argument_without_effect_is_accepted_with_a_warning() {
         ("/topic/t", "x-expires"),
         ("/topic/t", "x-queue-name"),
         ("/queue/q", "x-max-length"),
+        ("/queue/plain", "x-dead-letter-exchange"),
     ] {
         each(|world| {
             Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
@@ -247,11 +248,19 @@ fn a_queue_argument_without_effect_is_accepted_with_a_warning() {
 }
 
 #[test]
-fn the_reader_of_a_stream_is_refused() {
+fn a_queue_argument_is_refused_if_messages_could_be_lost_without_it() {
     each(|world| {
+        Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
         let c = world.stomp("");
-        for (header, value) in [("x-stream-offset", "first"), ("x-queue-type", "stream")] {
-            let frame = format!("SUBSCRIBE id:0 destination:/queue/q {header}:{value}");
+
+        for (to, header, value) in [
+            ("/queue/plain", "x-stream-offset", "first"),
+            ("/queue/plain", "x-queue-type", "stream"),
+            ("/queue/q", "x-dead-letter-exchange", "dlx"),
+            ("/amq/queue/q", "x-overflow", "reject-publish"),
+            ("/exchange/amq.topic/k", "x-dead-letter-exchange", "dlx"),
+        ] {
+            let frame = format!("{DURABLE} destination:{to} {header}:{value}");
             c.expect_refusal(world, &frame, header);
         }
     });
