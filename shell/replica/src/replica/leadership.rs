@@ -129,10 +129,9 @@ impl Leadership {
 
         if self.may_begin_tenure(metrics, others) {
             if self.should_decline(&successors) {
-                self.decline(metrics);
-            } else {
-                self.begin_tenure(metrics);
+                return self.decline(metrics, successors[0]).await;
             }
+            self.begin_tenure(metrics);
         }
         self.support_tenure(metrics, others);
         Ok(())
@@ -219,11 +218,14 @@ impl Leadership {
         !has_declined && successors.iter().any(has_space) && self.local.lacks_space_to_lead()
     }
 
-    /// Uses up this term without a tenure, so that the next update passes leadership on.
-    fn decline(&mut self, metrics: &Metrics) {
+    /// Uses up this term without a tenure. If the successor does not take over in time, Raft begins
+    /// an election.
+    async fn decline(&mut self, metrics: &Metrics, successor: &OtherMember) -> io::Result<()> {
         tracing::warn!("this member is low on disk space: another one should lead the replica set");
         self.used_term = Some(metrics.current_term);
         self.declined_at = Some(Instant::now());
+
+        self.transfer_to(successor).await
     }
 
     fn begin_tenure(&mut self, metrics: &Metrics) {
