@@ -18,7 +18,7 @@ use packhorse_broker::{
 use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
-/// The code of the problem that the first users include no administrator.
+/// Describes a document for which [`locks_operator_out`] holds.
 pub(super) const NO_ADMINISTRATOR: &str =
     "the users make a login necessary, and none is an administrator with a password";
 
@@ -105,7 +105,7 @@ pub(super) fn plan(
     let mut summary = Imported::default();
     if locks_operator_out(&wanted, access) {
         summary.warnings.push(format!(
-            "{NO_ADMINISTRATOR}; add one with `packhorse user add NAME --role admin --data DIR`"
+            "{NO_ADMINISTRATOR}; to get one, restart the broker with auth.admin_password"
         ));
     }
 

@@ -166,7 +166,7 @@ fn an_import_that_locks_the_operator_out_says_how_to_get_in() {
 
         let warnings = rig.json("definitions import old.json")["warnings"].to_string();
         has(&warnings, "none is an administrator");
-        has(&warnings, "user add NAME --role admin --data DIR");
+        has(&warnings, "auth.admin_password");
         assert_eq!(rig.call("GET", "/queues/q", "").0, 401);
     }
 }
