@@ -16,6 +16,8 @@ RUN apt-get update \
     && useradd --uid 10001 --gid packhorse --home-dir /var/lib/packhorse --shell /usr/sbin/nologin packhorse \
     && install -d -m 0700 -o packhorse -g packhorse /var/lib/packhorse
 COPY --from=build /out/bin/packhorse /usr/local/bin/packhorse
+# Fails if the binary needs a newer C library than the base has.
+RUN packhorse version
 COPY packaging/container.toml /etc/packhorse/packhorse.toml
 
 USER 10001:10001

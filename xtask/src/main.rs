@@ -39,7 +39,7 @@ cargo xtask TASK
   check [CRATE…]         formatting, clippy and the tests of the changed crates
   test [STEP…]           every test and a sample of each harness; this is what CI runs
   campaign [PART…]       full-size runs, planted faults, mutants and instruction counts
-  dist [--verify]        build the tarball and the Debian package
+  dist [--verify]        build the tarball, the Debian package and the image
 
   tidy                   check repository rules: documents, dependencies, headers
   codegen [--check]      regenerate (or verify) the durability report;
