@@ -260,9 +260,10 @@ fn run<'a>(
 impl Translator<'_> {
     fn report_quorum_queues(&mut self, policies: &Policies<'_>) {
         if self.has_quorum_queues {
-            let why = "they are not replicated, so each message has one copy. To survive the loss \
-                       of a disk, store messages in a replicated PostgreSQL. For one order across \
-                       the nodes of a cluster, give a queue the setting home";
+            let why = "they are not replicated by themselves, so each message has one copy. To \
+                       survive the loss of a disk, use a replica set, which replicates every \
+                       queue, or a replicated PostgreSQL. For one order across the nodes of a \
+                       cluster, give a queue the setting home";
             self.omit("quorum queues", why);
 
             if !policies.has_default_delivery_limit {

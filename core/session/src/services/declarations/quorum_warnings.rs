@@ -26,8 +26,8 @@ impl QuorumWarnings {
 
         let mut text = format!(
             "quorum queue {} is not replicated: each message has one copy, on one node. To \
-             survive the loss of a disk, store messages in a replicated PostgreSQL. For one order \
-             across nodes, give the queue the setting home",
+             survive the loss of a disk, use a replica set or a replicated PostgreSQL. For one \
+             order across nodes, give the queue the setting home",
             located(name.as_str())
         );
         if self.0.len() == MAX_NAMED {
