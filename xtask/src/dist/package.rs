@@ -3,6 +3,7 @@
 use super::release::Release;
 use super::{ensure, output, sbom, without_settings};
 use crate::command::is_installed;
+use crate::workspace;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -11,6 +12,15 @@ use std::{fs, io};
 pub(super) const CONFIG: &str = "etc/packhorse/packhorse.toml";
 /// The systemd unit, relative to the installation prefix.
 pub(super) const UNIT: &str = "lib/systemd/system/packhorse.service";
+
+/// The parts of the manual that are outside `docs`.
+const TOP_PAGES: [&str; 5] = [
+    "README.md",
+    "CHANGELOG.md",
+    "GLOSSARY.md",
+    "SECURITY.md",
+    "LICENSE",
+];
 
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "share/bash-completion/completions/packhorse"),
@@ -92,25 +102,15 @@ fn write_configuration(release: &Release<'_>, prefix: &Path) -> io::Result<()> {
     write(&prefix.join(CONFIG), config)
 }
 
+/// Copies only what git knows, because running the examples leaves their dependencies below `docs`.
 fn copy_manual(root: &Path, prefix: &Path) -> io::Result<()> {
     let doc = prefix.join("share/doc/packhorse");
-    fs::create_dir_all(&doc)?;
 
-    let manual = [
-        "README.md",
-        "CHANGELOG.md",
-        "GLOSSARY.md",
-        "SECURITY.md",
-        "LICENSE",
-        "docs",
-    ];
-    output(
-        Command::new("cp")
-            .arg("-R")
-            .args(manual)
-            .arg(doc)
-            .current_dir(root),
-    )?;
+    for file in workspace::files(root).map_err(io::Error::other)? {
+        if file.starts_with("docs/") || TOP_PAGES.contains(&file.as_str()) {
+            write(&doc.join(&file), fs::read(root.join(&file))?)?;
+        }
+    }
     Ok(())
 }
 
