@@ -124,7 +124,10 @@ impl Run<'_> {
         match outage {
             Outage::Kill => self.set.kill(&members),
             Outage::PowerCut => self.cut_power(&members),
-            Outage::Terminate => self.set.members[members[0]].terminate()?,
+            Outage::Terminate => {
+                self.tenures.note_graceful_end(members[0])?;
+                self.set.members[members[0]].terminate()?;
+            }
             Outage::Pause => self.set.signal(&members, Signal::STOP),
             Outage::Partition(partition) => {
                 let member = &self.set.members[members[0]];
@@ -234,7 +237,7 @@ impl Run<'_> {
         let take_overs = self.tenures.take_overs();
 
         match crate::http::request(http, "POST", "/api/v1/replicas/hand-over", &body)? {
-            (202, _) => {}
+            (202, _) => self.tenures.note_graceful_end(leader)?,
             (409, _) => {
                 self.figures.count("hand-overs refused", 1);
                 return Ok(());

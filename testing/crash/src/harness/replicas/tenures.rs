@@ -132,6 +132,19 @@ impl TenureWatch {
         self.recorder.lock().unwrap().ending = ending;
     }
 
+    /// Records that a member is asked to end its tenure, if it has one. It releases its clients'
+    /// unsent messages at once, but can lead for seconds longer.
+    pub(super) fn note_graceful_end(&self, member: usize) -> Result<(), String> {
+        let mut recorder = self.recorder.lock().unwrap();
+        let leads = recorder
+            .current
+            .is_some_and(|tenure| tenure.member == member);
+        if leads {
+            recorder.record(now_ns(), GRACEFUL)?;
+        }
+        Ok(())
+    }
+
     /// Returns the number of tenures after the first.
     pub(super) fn take_overs(&self) -> u64 {
         self.recorder.lock().unwrap().starts.saturating_sub(1)
