@@ -62,8 +62,9 @@ pub(super) fn create_queue(
         return Ok(Reply::After(1));
     }
 
-    // What the filter leaves out is discarded, so it must divide as on Artemis.
     refuse_difference(&new.filter)?;
+
+    // What the filter leaves out is discarded, so it must divide as on Artemis.
     let selector = parse_selector(&new.filter.with_exact_division())?;
     broker.create_anycast_queue(NewAnycastQueue {
         link: replies.receipt().link,
