@@ -224,9 +224,14 @@ pub(super) fn check_queue_arguments(
             continue;
         }
 
+        // The reader of a stream would remove the messages that other readers expect.
+        if header == "x-stream-offset" || (header == QUEUE_TYPE && value == "stream") {
+            let text =
+                format!("{header}:{value} is not supported, because streams are not implemented");
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+
         let prevents_loss = match header {
-            // The reader of a stream would remove the messages that other readers expect.
-            "x-stream-offset" | QUEUE_TYPE => true,
             "x-dead-letter-exchange" | "x-dead-letter-routing-key" | "x-overflow" => may_discard,
             _ => false,
         };

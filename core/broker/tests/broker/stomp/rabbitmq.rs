@@ -253,9 +253,13 @@ fn a_queue_argument_is_refused_if_messages_could_be_lost_without_it() {
         Rabbit::connect(world).expect(world, "queue q x-max-length=5", "");
         let c = world.stomp("");
 
+        for header in ["x-stream-offset:first", "x-queue-type:stream"] {
+            let frame = format!("{DURABLE} destination:/queue/plain {header}");
+            let reason = format!("{header} is not supported, because streams");
+            c.expect_refusal(world, &frame, &reason);
+        }
+
         for (to, header, value) in [
-            ("/queue/plain", "x-stream-offset", "first"),
-            ("/queue/plain", "x-queue-type", "stream"),
             ("/queue/q", "x-dead-letter-exchange", "dlx"),
             ("/amq/queue/q", "x-overflow", "reject-publish"),
             ("/exchange/amq.topic/k", "x-dead-letter-exchange", "dlx"),
