@@ -99,7 +99,8 @@ impl Goal {
 
 /// Starts an operation with a POST, follows it if `waits`, and prints its result.
 pub(crate) fn run(online: &Online, path: &str, body: &str, waits: bool) -> CommandResult {
-    run_toward(Goal::default(), online, path, body, waits)
+    run_toward(Goal::default(), online, path, body, waits)?;
+    Ok(())
 }
 
 /// Like [`run`], for a move, a retry or a deletion.
@@ -110,10 +111,29 @@ pub(crate) fn run_bulk(
     waits: bool,
 ) -> CommandResult {
     let body = super::http::body(&arguments);
-    run_toward(Goal::of(arguments), online, path, &body, waits)
+    let origin = arguments.origin.clone();
+    let changes_messages = waits && arguments.dry_run != Some(true);
+    let messages = run_toward(Goal::of(arguments), online, path, &body, waits)?;
+
+    if changes_messages
+        && messages == 0
+        && let Some(origin) = origin
+    {
+        errln!(
+            "packhorse: warning: no message with the origin {origin:?} was selected; `packhorse queue dead-letters` lists the origins"
+        );
+    }
+    Ok(())
 }
 
-fn run_toward(goal: Goal, online: &Online, path: &str, body: &str, waits: bool) -> CommandResult {
+/// Returns the number of messages that the operation has handled.
+fn run_toward(
+    goal: Goal,
+    online: &Online,
+    path: &str,
+    body: &str,
+    waits: bool,
+) -> Result<u64, End> {
     let reply = begin(online, Method::POST, path, body)?;
     if reply.json[CLUSTER].is_object() {
         return conclude_cluster(online, reply.json, waits);
@@ -129,7 +149,8 @@ fn run_toward(goal: Goal, online: &Online, path: &str, body: &str, waits: bool) 
         operation.json[NODE] = node;
     }
     print_result(online, &operation);
-    judge(&operation.body, goal)
+    judge(&operation.body, goal)?;
+    Ok(operation.body.messages)
 }
 
 /// Follows an operation, and fails unless it does all its work.

@@ -178,7 +178,8 @@ fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
     let path = queue_path(name) + "/messages" + audit;
     let reply = operation::begin(online, Method::DELETE, &path, "")?;
     if reply.json[CLUSTER].is_object() {
-        return operation::conclude_cluster(online, reply.json, true);
+        operation::conclude_cluster(online, reply.json, true)?;
+        return Ok(());
     }
 
     // A long purge continues as an operation. Its result is shown like that of a short one.

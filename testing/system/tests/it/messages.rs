@@ -104,6 +104,29 @@ fn a_bulk_retry_goes_by_reason_or_selector_and_survives_a_missing_origin() {
 }
 
 #[tokio::test]
+async fn a_retry_warns_of_an_origin_that_selects_nothing() {
+    let rig = Rig::start();
+    let client = rig.worker().await;
+    client.send("orders", Message::new("first")).await;
+    client.reject("orders").await;
+    rig.wait_for("DLQ", "ready", 1);
+
+    for scope in ["", "--cluster"] {
+        let output = rig.output(&format!("queue retry DLQ --origin order {scope}"));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{output:?}");
+        assert!(
+            said.contains("no message with the origin \"order\""),
+            "{said}"
+        );
+    }
+
+    let output = rig.output("queue retry DLQ --origin orders");
+    assert!(output.stderr.is_empty(), "{output:?}");
+    assert_eq!(rig.bodies("orders"), "first");
+}
+
+#[tokio::test]
 async fn a_retried_message_is_no_duplicate_and_an_edit_keeps_the_other_fields() {
     let rig = Rig::start();
     let client = rig.worker().await;

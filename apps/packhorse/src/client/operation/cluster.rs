@@ -13,10 +13,10 @@ use packhorse_api::nodes::{CLUSTER, NODE, NODES, parts};
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use serde_json::Value;
 
-/// Prints each node's result, and fails unless all have done their whole part.
+/// Prints each node's result, and fails unless all have done their whole part. Returns the sum of their messages.
 ///
 /// `json` may already report that some nodes have failed. The others are followed all the same.
-pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) -> CommandResult {
+pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) -> Result<u64, End> {
     let mut failures = Vec::new();
     if json[CLUSTER]["complete"] == false {
         failures.extend(json["detail"].as_str().map(String::from));
@@ -57,7 +57,7 @@ pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) ->
     }
 
     if failures.is_empty() {
-        Ok(())
+        Ok(messages)
     } else {
         Err(End::Refused(failures.join("; ")))
     }
