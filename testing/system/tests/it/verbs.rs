@@ -282,6 +282,13 @@ fn no_broker_is_3_and_nonsense_is_2() {
 }
 
 #[test]
+fn the_helm_chart_names_the_brokers_version() {
+    let chart = include_str!("../../../../packaging/helm/packhorse/Chart.yaml");
+    let expected = format!("appVersion: \"{}\"", packhorse_model::broker_version!());
+    assert!(chart.lines().any(|line| line == expected), "{chart}");
+}
+
+#[test]
 fn version_and_completions_need_no_broker() {
     let out = |words: &[&str]| {
         String::from_utf8(packhorse().args(words).output().unwrap().stdout).unwrap()
