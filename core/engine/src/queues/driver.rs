@@ -206,8 +206,8 @@ impl Driver {
                     cx.record_notice(Some(queue.name()), Notice::Postponed, || {
                         let seconds = delay_ms / 1_000;
                         format!(
-                            "entry {sequence} waits for {seconds} s; \
-                             set max_deliveries on the queue to dead-letter such messages"
+                            "entry {sequence} waits for {seconds} s; check the consumer's network, \
+                             and set max_deliveries only if the message itself crashes the consumer"
                         )
                     });
                 }

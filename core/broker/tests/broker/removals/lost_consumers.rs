@@ -238,7 +238,7 @@ pub(crate) fn assert_losses_only_delay(world: &mut World, mut lose: impl FnMut(&
 
     assert_eq!(world.queue("q").counters.depth, 2);
     assert_eq!(peek(world, "DLQ"), "");
-    assert!(world.logged("set max_deliveries on the queue"));
+    assert!(world.logged("set max_deliveries only if"));
 }
 
 #[test]
