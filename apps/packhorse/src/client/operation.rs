@@ -111,16 +111,13 @@ pub(crate) fn run_bulk(
     waits: bool,
 ) -> CommandResult {
     let body = super::http::body(&arguments);
-    let origin = arguments.origin.clone();
+    let selects_dead_letters = arguments.origin.is_some() || arguments.reason.is_some();
     let changes_messages = waits && arguments.dry_run != Some(true);
     let messages = run_toward(Goal::of(arguments), online, path, &body, waits)?;
 
-    if changes_messages
-        && messages == 0
-        && let Some(origin) = origin
-    {
+    if selects_dead_letters && changes_messages && messages == 0 {
         errln!(
-            "packhorse: warning: no message with the origin {origin:?} was selected; `packhorse queue dead-letters` lists the origins"
+            "packhorse: warning: no dead letter was selected; `packhorse queue dead-letters` lists the reasons and origins"
         );
     }
     Ok(())

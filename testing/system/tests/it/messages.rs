@@ -104,21 +104,22 @@ fn a_bulk_retry_goes_by_reason_or_selector_and_survives_a_missing_origin() {
 }
 
 #[tokio::test]
-async fn a_retry_warns_of_an_origin_that_selects_nothing() {
+async fn a_retry_warns_of_a_filter_that_selects_no_dead_letter() {
     let rig = Rig::start();
     let client = rig.worker().await;
     client.send("orders", Message::new("first")).await;
     client.reject("orders").await;
     rig.wait_for("DLQ", "ready", 1);
 
-    for scope in ["", "--cluster"] {
-        let output = rig.output(&format!("queue retry DLQ --origin order {scope}"));
+    for filter in [
+        "--origin order",
+        "--origin order --cluster",
+        "--origin orders --reason expired",
+    ] {
+        let output = rig.output(&format!("queue retry DLQ {filter}"));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{output:?}");
-        assert!(
-            said.contains("no message with the origin \"order\""),
-            "{said}"
-        );
+        assert!(said.contains("no dead letter was selected"), "{said}");
     }
 
     let output = rig.output("queue retry DLQ --origin orders");
