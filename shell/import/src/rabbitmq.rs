@@ -302,7 +302,12 @@ impl Translator<'_> {
 
     /// Leaves out the whole current item, because the broker would refuse it.
     fn refuse(&mut self, what: &str, why: &str) {
-        self.omit(what, why);
+        self.refuse_part(what, why, why);
+    }
+
+    /// Reports `omission` for a value of the current item. A strict translation fails with `why`.
+    fn refuse_part(&mut self, what: &str, omission: &str, why: &str) {
+        self.omit(what, omission);
         if self.first_refusal.is_none() {
             self.first_refusal = Some((self.place, format!("{what}: {why}")));
         }

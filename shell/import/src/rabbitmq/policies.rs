@@ -5,6 +5,21 @@ use super::{Place, Translator, describe, host, items, object, text};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
+/// The keys that decide what happens to a queue's messages.
+const MESSAGE_KEYS: [&str; 11] = [
+    "alternate-exchange",
+    "consumer-timeout",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+    "dead-letter-strategy",
+    "delivery-limit",
+    "expires",
+    "max-length",
+    "max-length-bytes",
+    "message-ttl",
+    "overflow",
+];
+
 /// The keys that tune how and where RabbitMQ stores a queue.
 const STORAGE_KEYS: [&str; 11] = [
     "initial-cluster-size",
@@ -107,7 +122,12 @@ impl Source<'_> {
             match translator.checked_table("policy", &self.fields(&extended)) {
                 Ok(_) => accepted = extended,
                 Err(why) => {
-                    translator.omit(&what, &format!("{key} is left out: {}", reason(key, &why)));
+                    let omission = format!("{key} is left out: {}", reason(key, &why));
+                    if MESSAGE_KEYS.contains(&key.as_str()) {
+                        translator.refuse_part(&what, &omission, &why);
+                    } else {
+                        translator.omit(&what, &omission);
+                    }
                     continue;
                 }
             }
@@ -124,7 +144,7 @@ impl Source<'_> {
 /// Returns the advice for a key that the broker has refused with `why`.
 fn reason<'a>(key: &str, why: &'a str) -> &'a str {
     if key.starts_with("ha-") {
-        "queues are not mirrored; for replicated messages use the PostgreSQL store"
+        "queues are not mirrored; for replicated messages use a replica set or the PostgreSQL store"
     } else if key.starts_with("federation-") {
         "define a bridge instead"
     } else {

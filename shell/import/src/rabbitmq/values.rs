@@ -57,10 +57,9 @@ impl Translator<'_> {
                     *field = limit.into();
                 }
             } else if !value.is_null() {
-                self.omit(
-                    what,
-                    &format!("{key} is left out: it must be an integer, got {value}"),
-                );
+                let rule = format!("must be an integer, got {value}");
+                let omission = format!("{key} is left out: it {rule}");
+                self.refuse_part(what, &omission, &format!("{key} {rule}"));
             }
         }
     }

@@ -268,6 +268,18 @@ fn a_bad_line_stops_the_start_before_anything_is_created() {
             "file: line 12: binding",
         ),
         (JSON, "^audit$", "(", "file: line 15: policy \"ttl\""),
+        (
+            JSON,
+            "60000",
+            "\"soon\"",
+            "file: line 15: policy \"ttl\" in vhost \"shop\": message-ttl must be",
+        ),
+        (
+            JSON,
+            "{\"name\": \"guest\",",
+            "{\"name\": \"app\", \"limits\": {\"max-channels\": \"few\"},",
+            "file: line 3: user \"app\": max-channels must be an integer",
+        ),
     ] {
         for newline in ["\n", "\r\n"] {
             let spoiled = content.replace(good, bad).replace('\n', newline);
