@@ -74,11 +74,12 @@ impl Report {
         }
     }
 
-    /// The builds share `target`, so that dependencies are compiled once.
+    /// The builds from a path share `target`. That from git has its own directory, because cargo
+    /// would take the checkout's crates in `target` for those of the commit, and compile nothing.
     pub(super) fn sources(&mut self, root: &Path, target: &Path, profile: &str) {
         let path = format!("{}/apps/packhorse", root.display());
         let url = format!("file://{}", root.display());
-        let install = |dir: &Path, source: &[&str]| {
+        let install = |dir: &Path, source: &[&str], target: &Path| {
             let mut install = cargo(dir);
             install
                 .args(["install", "--locked", "--root", ".", "--profile", profile])
@@ -88,17 +89,17 @@ impl Report {
         };
 
         self.check("cargo install --path: send, kill -9, receive", |dir| {
-            install(dir, &["--path", &path])
+            install(dir, &["--path", &path], target)
         });
         self.check("cargo install --git: send, kill -9, receive", |dir| {
-            install(dir, &["--git", &url, "packhorse"])
+            install(dir, &["--git", &url, "packhorse"], &dir.join("target"))
         });
 
         self.check("client: cargo package", |dir| package_client(root, dir));
         self.check(
             "client: a new crate runs the README's example, without a broker crate",
             |dir| {
-                install(dir, &["--path", &path])?;
+                install(dir, &["--path", &path], target)?;
                 use_client(root, &url, dir)
             },
         );
