@@ -510,6 +510,7 @@ impl<S: Store> Shard<S> {
         }
 
         connections.for_each(|_, frontend| frontend.close(&mut owners.broker(), Closing::Shutdown));
+        owners.cx.set_clients_closed();
     }
 
     /// Moves a graceful shutdown on to each phase whose predecessor is complete.

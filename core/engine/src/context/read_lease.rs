@@ -35,6 +35,8 @@ pub struct ShardReadLease {
     was_current: bool,
     held_claims: bool,
     recovery: Option<Recovery>,
+    /// A shutdown has closed all clients, so nothing waits for a recovery.
+    has_closed_clients: bool,
     /// The highest [`ReadLease::slowness_ms`] since the node was last current.
     peak_slowness_ms: u64,
     /// While the node is not current: when requests stop waiting for it to be.
@@ -61,6 +63,7 @@ impl ShardReadLease {
             was_current: is_current,
             held_claims: is_current,
             recovery: None,
+            has_closed_clients: false,
             peak_slowness_ms: 0,
             timeout_ms: None,
             waiters: Vec::new(),
@@ -233,7 +236,13 @@ impl Context {
     #[inline]
     pub fn is_unsure_of_claims(&self) -> bool {
         let recovery = self.read_lease.recovery.as_ref();
-        recovery.is_some_and(|recovery| recovery.has_lapsed)
+        recovery.is_some_and(|recovery| recovery.has_lapsed) && !self.read_lease.has_closed_clients
+    }
+
+    /// Records that a shutdown has closed this shard's clients. The node then gives up its lease,
+    /// which looks like a lapse, but its queues must go on to finish their work.
+    pub fn set_clients_closed(&mut self) {
+        self.read_lease.has_closed_clients = true;
     }
 
     /// Ends the claims of a silent node as soon as its lease allows. A request that waits for them

@@ -8,7 +8,7 @@ use crate::amqp091::client::Rabbit;
 use crate::matching::grouped;
 use crate::repair::on;
 use crate::topics::{DURABLE, publish};
-use crate::world::{Mesh, Msg, mesh};
+use crate::world::{Mesh, Msg, mesh, meshes};
 use packhorse_broker::{Command, Config, MessageCommand, QueuePatch};
 use packhorse_model::{OnFull, QueueLimits};
 use std::ops::Range;
@@ -178,6 +178,49 @@ fn a_node_that_shuts_down_too_takes_no_messages() {
         send(mesh, B, "q", non_persistent(5..10));
         restart(mesh, &[A, B], 9_000);
         assert_eq!(mesh.depths("q"), [0, 0, 10]);
+    });
+}
+
+#[test]
+fn a_lone_node_that_has_given_up_its_lease_stops_once_its_store_has_flushed() {
+    meshes(1, |mesh| {
+        mesh.join(A, "main", "correct horse battery");
+        mesh.pass(5_000);
+
+        let producer = mesh[A].client("producer");
+        let senders = ["a", "b", "c", "d"].map(|queue| mesh[A][producer].sender(queue));
+        mesh.pass(500);
+
+        mesh[A].hold_store();
+        for sender in senders {
+            mesh[A][producer].send(sender, Msg::new(0).bytes());
+        }
+        mesh.pass(100);
+        mesh[A].stop();
+        mesh.pass(500);
+
+        mesh[A].free_store();
+        mesh.pass(1_000);
+        assert_eq!(mesh[A].stopped.len(), usize::from(mesh[A].kind.shards));
+    });
+}
+
+#[test]
+fn a_node_that_wakes_from_a_pause_without_a_majority_stops_at_once() {
+    clusters(|mesh| {
+        send(mesh, A, "q", non_persistent(0..2));
+        let consumer = mesh[A].client("consumer");
+        mesh[A][consumer].receiver("q", 1);
+        mesh.pass(500);
+
+        mesh.pause(A);
+        mesh.pass(15_000);
+        mesh.resume();
+        mesh.isolated = vec![A];
+        mesh.cut(A);
+        mesh.pass(100);
+
+        stop(mesh, &[A], 1_000);
     });
 }
 
