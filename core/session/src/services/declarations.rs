@@ -26,7 +26,7 @@ use super::host_connections::HostConnections;
 use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
-use auto_delete::ConsumedQueues;
+use auto_delete::{Check, ConsumedQueues};
 use broadcast::Call;
 use consumers::Admissions;
 use exchanges::change_exchange;
@@ -213,7 +213,8 @@ impl Declarations {
 
             // So may an auto-delete queue whose last consumer has ended on another node.
             if self.consumed.contains(broker.cx, &task.request.name) {
-                self.add_if_unused(broker, task.request.name.clone(), QueueAction::Collect);
+                let check = Check::keeping_backlog(task.request.name.clone());
+                self.add_check(broker, check);
             }
         }
 
@@ -388,6 +389,23 @@ impl Declarations {
         self.add(broker, task);
     }
 
+    /// Deletes an auto-delete queue of a cluster if its last consumer has ended unnoticed.
+    fn add_check(&mut self, broker: &mut Broker<'_>, check: Check) {
+        let mut task = Task::if_unused(broker, check.name, QueueAction::Collect);
+        task.removal.keeps_backlog = !check.is_final;
+        self.add(broker, task);
+    }
+
+    /// Deletes the queue of a dismissed consumer that has not returned. In a cluster, only a final
+    /// check does, because a later consumer may have ended with its node since.
+    fn end_grace_period(&mut self, broker: &mut Broker<'_>, name: QueueName) {
+        if !self.consumed.contains(broker.cx, &name) {
+            self.add_if_unused(broker, name, QueueAction::Collect);
+        } else if !self.consumed.has_check(&name) {
+            self.add_check(broker, Check::keeping_backlog(name));
+        }
+    }
+
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         DECLARATION_COMMANDS + self.last_id
@@ -452,11 +470,14 @@ impl Declarations {
         id: u64,
         result: Result<(), Error>,
     ) -> Option<u64> {
-        let task = self.tasks.remove(&id)?;
+        let mut task = self.tasks.remove(&id)?;
         self.order.remove(&(task.request.name.clone(), id));
         let next = self.first_of(&task.request.name);
         if self.cleanups.remove(&id) {
             self.report_cleanups(broker);
+        }
+        if task.removal.awaits_consumer {
+            self.consumed.await_consumer(broker.cx, &task.request.name);
         }
 
         match (&task.request.action, &result) {
@@ -468,6 +489,8 @@ impl Declarations {
                 self.postpone(broker, task);
             }
             (QueueAction::Collect, Err(error)) if error.kind == ErrorKind::NotJoined => {
+                // A consumer may have returned to the node that is unreachable, and end with it.
+                task.removal.keeps_backlog |= !task.removal.is_abandoned;
                 self.postpone(broker, task)
             }
             _ => task.reply(broker, result),
@@ -691,13 +714,13 @@ impl Declarations {
             ServiceEvent::Timer(route_removals::TIMER) => self.removals.on_timer(broker),
             ServiceEvent::Timer(RETRY_TIMER) => self.retry_postponed(broker),
             ServiceEvent::Timer(auto_delete::TIMER) => {
-                for name in self.consumed.take_due(broker.cx) {
-                    self.add_if_unused(broker, name, QueueAction::Collect);
+                for check in self.consumed.take_due(broker.cx) {
+                    self.add_check(broker, check);
                 }
             }
             ServiceEvent::Timer(grace_periods::TIMER) => {
                 while let Some(name) = self.grace_periods.pop_due(broker.cx) {
-                    self.add_if_unused(broker, name, QueueAction::Collect);
+                    self.end_grace_period(broker, name);
                 }
             }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
@@ -716,7 +739,7 @@ impl Declarations {
             } if let Some(task) = self.tasks.get_mut(&token) => {
                 let is_last = task.broadcast.on_response(from, &result);
                 if is_last {
-                    task.removal.keeps_backlog = self.grace_periods.contains(&task.request.name);
+                    task.removal.keeps_backlog |= self.grace_periods.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }

@@ -3,11 +3,14 @@
 //! Such a queue is normally deleted by the node that its last consumer leaves. That node may end
 //! with the consumer, or give way to a client that declares the queue and then never consumes. So
 //! the nodes tell each other of these queues, and all count the consumers again after either event.
-//! No client has asked for such a deletion, so the messages become dead letters.
+//!
+//! No client has given up the messages, so such a check deletes only a queue that is empty. A
+//! backlog waits for its consumer until a final check, which turns it into dead letters.
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 
 use super::broadcast::Call;
+use super::grace_periods::GRACE_MS;
 use packhorse_catalog::{Kind, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Service;
@@ -17,7 +20,7 @@ use std::ops::Bound;
 
 pub(super) const TIMER: u64 = 4;
 /// How long a client that has declared the queue has to become its consumer.
-const GRACE_MS: u64 = 5_000;
+const CHECK_DELAY_MS: u64 = 5_000;
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 5_000;
 /// The token of calls whose response is not needed.
 const NO_TASK: u64 = 0;
@@ -26,6 +29,24 @@ struct Consumed {
     generation: u64,
     /// The monotonic time of the latest check that was scheduled.
     check_at_ms: u64,
+    /// That check ends the grace period of a backlog. Any new reason for a check replaces it.
+    is_final: bool,
+}
+
+/// A queue whose consumers must be counted.
+pub(super) struct Check {
+    pub(super) name: QueueName,
+    /// The queue has been without a consumer for a whole grace period.
+    pub(super) is_final: bool,
+}
+
+impl Check {
+    pub(super) fn keeping_backlog(name: QueueName) -> Check {
+        Check {
+            name,
+            is_final: false,
+        }
+    }
 }
 
 /// A check of all queues, in the order of their names.
@@ -88,9 +109,10 @@ impl ConsumedQueues {
         let queue = self.by_name.entry(name.clone()).or_insert(Consumed {
             generation,
             check_at_ms: 0,
+            is_final: false,
         });
         queue.generation = queue.generation.max(generation);
-        self.schedule(cx, name, GRACE_MS);
+        self.schedule(cx, name, CHECK_DELAY_MS);
     }
 
     /// Repeats all announcements for a node that may have missed or forgotten them.
@@ -102,21 +124,37 @@ impl ConsumedQueues {
 
     /// Schedules a check of a queue that was touched or deleted.
     pub(super) fn on_redeclared(&mut self, cx: &mut Context, name: &QueueName) {
+        self.schedule(cx, name, CHECK_DELAY_MS);
+    }
+
+    /// Schedules the final check of a queue that has no consumer, but may have messages.
+    pub(super) fn await_consumer(&mut self, cx: &mut Context, name: &QueueName) {
         self.schedule(cx, name, GRACE_MS);
+        if let Some(queue) = self.by_name.get_mut(name) {
+            queue.is_final = true;
+        }
+    }
+
+    /// Returns whether a later check will decide about a queue.
+    pub(super) fn has_check(&self, name: &QueueName) -> bool {
+        let Some(queue) = self.by_name.get(name) else {
+            return false;
+        };
+        self.checks.contains(&(queue.check_at_ms, name.clone()))
     }
 
     /// Schedules a check of each queue, a millisecond apart, because a node may have ended.
     pub(super) fn schedule_all(&mut self, cx: &mut Context) {
         if !self.by_name.is_empty() {
             self.sweep = Some(Sweep {
-                due_ms: cx.now.mono_ms() + GRACE_MS,
+                due_ms: cx.now.mono_ms() + CHECK_DELAY_MS,
                 from: Bound::Unbounded,
             });
             self.set_timer(cx);
         }
     }
 
-    /// Schedules the sweep's next queue, unless that waits for a check of its own.
+    /// Schedules the sweep's next queue, unless that is about to be checked anyway.
     fn continue_sweep(&mut self, cx: &mut Context) {
         let now_ms = cx.now.mono_ms();
         let Some(sweep) = self.sweep.take_if(|sweep| sweep.due_ms <= now_ms) else {
@@ -131,7 +169,7 @@ impl ConsumedQueues {
         };
 
         let name = name.clone();
-        if queue.check_at_ms <= now_ms {
+        if queue.is_final || queue.check_at_ms <= now_ms {
             self.schedule(cx, &name, 0);
         }
         self.sweep = Some(Sweep {
@@ -147,13 +185,14 @@ impl ConsumedQueues {
 
         self.checks.remove(&(queue.check_at_ms, name.clone()));
         queue.check_at_ms = cx.now.mono_ms() + delay_ms;
+        queue.is_final = false;
         self.checks.insert((queue.check_at_ms, name.clone()));
         self.set_timer(cx);
     }
 
-    /// Returns the queues whose consumers must be counted now, and forgets those that have ended.
+    /// Returns the checks that are due, and forgets the queues that have ended.
     /// A node that is not current skips its checks, and schedules all when it is current again.
-    pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<QueueName> {
+    pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<Check> {
         self.continue_sweep(cx);
 
         let now_ms = cx.now.mono_ms();
@@ -168,7 +207,9 @@ impl ConsumedQueues {
                 continue;
             }
             if self.contains(cx, &name) {
-                due.push(name);
+                // A sweep means that a node may just have ended, and a new consumer with it.
+                let is_final = self.by_name[&name].is_final && self.sweep.is_none();
+                due.push(Check { name, is_final });
             } else {
                 self.by_name.remove(&name);
             }

@@ -3,6 +3,9 @@
 use super::{A, B, C, Client, cluster, heal, isolate, run};
 use crate::world::Mesh;
 
+const MINUTE_MS: u64 = 60_000;
+
+const DECLARE: &str = "queue q +auto-delete";
 const SUBSCRIBE: &str = "queue q +auto-delete; bind amq.direct q k; consume q";
 const PUBLISH: &str = "send amq.direct k x +mandatory";
 
@@ -16,9 +19,17 @@ fn shut_down(mesh: &mut Mesh, node: usize) {
     mesh.run();
 }
 
+/// Leaves one message with a consumer on C, and another one waiting on A.
+fn leave_backlog(mesh: &mut Mesh, declare: &str) {
+    let subscribe = format!("{declare}; send - q x; qos 1; consume q");
+    run(mesh, C, &subscribe, "x");
+    run(mesh, A, "send - q y", "");
+    mesh.pass(6_000);
+}
+
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_queue_ends_with_the_node_of_its_last_consumer() {
+fn an_empty_queue_ends_once_the_node_of_its_last_consumer_is_back() {
     for end in [shut_down, restart, isolate] {
         cluster(|mesh| {
             run(mesh, C, SUBSCRIBE, "");
@@ -29,7 +40,11 @@ fn a_queue_ends_with_the_node_of_its_last_consumer() {
             mesh.pass(6_000);
 
             end(mesh, C);
-            mesh.pass(62_000);
+            mesh.pass(10_000);
+            restart(mesh, C);
+            heal(mesh);
+            mesh.pass(6_000);
+
             run(mesh, A, PUBLISH, "returned:x");
             run(
                 mesh,
@@ -37,8 +52,6 @@ fn a_queue_ends_with_the_node_of_its_last_consumer() {
                 "count unread; count shared; count q",
                 "0/0 0/1 404",
             );
-
-            restart(mesh, C);
         });
     }
 }
@@ -105,43 +118,88 @@ fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding() {
 
 #[test]
 fn a_dismissed_consumer_finds_its_backlog_at_another_node() {
-    const DECLARE: &str = "queue q +auto-delete x-consumer-timeout=1000";
+    let declare = format!("{DECLARE} x-consumer-timeout=1000");
 
     cluster(|mesh| {
         let mut client = Client::connect(mesh, C);
-        client.expect(mesh, &format!("{DECLARE}; send - q x; consume q"), "x");
+        client.expect(mesh, &format!("{declare}; send - q x; consume q"), "x");
         mesh.pass(12_000);
         assert_eq!(client.read(mesh), "406");
 
-        run(mesh, A, &format!("{DECLARE}; consume q +no-ack"), "*x");
+        run(mesh, A, &format!("{declare}; consume q +no-ack"), "*x");
     });
 }
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_backlog_becomes_dead_letters_after_the_node_of_its_last_consumer() {
+fn a_backlog_waits_for_a_consumer_whose_node_has_ended() {
     for end in [shut_down, restart, isolate] {
         for arguments in ["", "x-consumer-timeout=1000"] {
             cluster(|mesh| {
                 let declare = format!("queue q +auto-delete {arguments}");
-                run(
-                    mesh,
-                    C,
-                    &format!("{declare}; send - q x; qos 1; consume q"),
-                    "x",
-                );
-                run(mesh, A, "send - q y", "");
-                mesh.pass(6_000);
+                leave_backlog(mesh, &declare);
 
                 end(mesh, C);
                 mesh.pass(62_000);
                 restart(mesh, C);
                 heal(mesh);
 
-                run(mesh, A, "count DLQ; count q", "2/0 404");
+                run(mesh, B, &format!("{declare}; count q"), "2/0");
+                assert_eq!(mesh.depths("DLQ"), [0, 0, 0]);
             });
         }
     }
+}
+
+#[test]
+fn a_consumer_that_returns_during_a_restart_gets_its_backlog_and_ends_the_queue() {
+    cluster(|mesh| {
+        run(mesh, C, &format!("{DECLARE}; send - q x; consume q"), "x");
+        shut_down(mesh, C);
+
+        let mut consumer = Client::connect(mesh, A);
+        consumer.expect(mesh, &format!("{DECLARE}; consume q +no-ack"), "");
+
+        restart(mesh, C);
+        assert_eq!(consumer.read(mesh), "*x");
+
+        consumer.expect(mesh, "cancel q; count q", "404");
+        assert_eq!(mesh.depths("DLQ"), [0, 0, 0]);
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_backlog_becomes_dead_letters_half_an_hour_after_the_latest_restart() {
+    cluster(|mesh| {
+        leave_backlog(mesh, DECLARE);
+        restart(mesh, C);
+
+        // A consumer may have returned to this node meanwhile.
+        mesh.pass(2 * MINUTE_MS);
+        restart(mesh, B);
+
+        mesh.pass(29 * MINUTE_MS);
+        run(mesh, A, "count q", "2/0");
+
+        mesh.pass(2 * MINUTE_MS);
+        run(mesh, A, "count DLQ; count q", "2/0 404");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn the_queue_of_a_node_that_stays_away_ends_after_half_an_hour() {
+    cluster(|mesh| {
+        leave_backlog(mesh, DECLARE);
+
+        isolate(mesh, C);
+        mesh.pass(32 * MINUTE_MS);
+        run(mesh, A, "count q", "404");
+
+        heal(mesh);
+        run(mesh, A, "count DLQ", "2/0");
+    });
 }
 
 #[test]
@@ -163,4 +221,41 @@ fn a_queue_and_its_consumer_outlast_most_of_a_minute_of_silence() {
             assert_eq!(mesh.depths("DLQ"), [0, 0, 0]);
         });
     }
+}
+
+#[test]
+fn a_consumer_that_leaves_before_the_node_returns_discards_nothing_on_it() {
+    cluster(|mesh| {
+        run(mesh, C, &format!("{DECLARE}; send - q x; consume q"), "x");
+        shut_down(mesh, C);
+
+        run(mesh, A, &format!("{DECLARE}; consume q; cancel q"), "");
+        restart(mesh, C);
+        heal(mesh);
+
+        run(mesh, A, "count DLQ; count q", "1/0 404");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn an_earlier_dismissal_does_not_shorten_the_wait_for_a_later_consumer() {
+    cluster(|mesh| {
+        let declare = format!("{DECLARE} x-consumer-timeout=1000");
+        let mut dismissed = Client::connect(mesh, A);
+        dismissed.expect(mesh, &format!("{declare}; send - q x; consume q"), "x");
+        mesh.pass(2_500);
+        assert_eq!(dismissed.read(mesh), "406");
+
+        let mut later = Client::connect(mesh, C);
+        later.expect(mesh, "consume q +no-ack", "*x");
+
+        // The node restarts just before the dismissed consumer's time is up.
+        mesh.pass(30 * MINUTE_MS - 6_000);
+        mesh.crash(C);
+        run(mesh, A, "send - q y", "");
+
+        mesh.pass(MINUTE_MS);
+        run(mesh, A, "count q", "1/0");
+    });
 }

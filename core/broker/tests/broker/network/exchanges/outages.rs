@@ -371,31 +371,24 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn an_unused_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
-    for (option, depths, first) in [
-        ("x-expires=2000", [1, 1, 3], "x"),
-        ("+auto-delete", [1, 1, 3], "x"),
-    ] {
-        cluster(|mesh| {
-            run(
-                mesh,
-                C,
-                &format!("queue q {option}; send - q x y; qos 1; consume q"),
-                "x",
-            );
-            isolate(mesh, C);
-            run(mesh, A, "send - q a", "");
-            run(mesh, B, "send - q b", "");
-            mesh.pass(3_000);
-            run(mesh, C, "confirms; send - q late", "ack:1");
+fn an_expired_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
+    cluster(|mesh| {
+        let subscribe = "queue q x-expires=2000; send - q x y; qos 1; consume q";
+        run(mesh, C, subscribe, "x");
 
-            mesh.pass(60_000);
-            run(mesh, A, "count q", "404");
-            heal(mesh);
-            assert_eq!(mesh.depths("DLQ"), depths);
-            run(mesh, C, "get DLQ", first);
-        });
-    }
+        isolate(mesh, C);
+        run(mesh, A, "send - q a", "");
+        run(mesh, B, "send - q b", "");
+        mesh.pass(3_000);
+        run(mesh, C, "confirms; send - q late", "ack:1");
+
+        mesh.pass(60_000);
+        run(mesh, A, "count q", "404");
+
+        heal(mesh);
+        assert_eq!(mesh.depths("DLQ"), [1, 1, 3]);
+        run(mesh, C, "get DLQ", "x");
+    });
 }
 
 #[test]
