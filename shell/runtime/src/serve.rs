@@ -178,21 +178,20 @@ fn supervise(
 
     // Graceful shutdown: it ends early on a second signal or the timeout.
     let _ = lifecycle.send(Event::Shutdown);
-    match await_shutdown(notices, shutdown_timeout) {
-        Ok(Notice::Finished(ExitReason::InUse(why))) => {
-            tracing::info!("{why}: stopping immediately")
-        }
+    let why = match await_shutdown(notices, shutdown_timeout) {
+        Ok(Notice::Finished(ExitReason::InUse(why))) => why,
         Ok(Notice::Finished(reason)) => return reason,
-        Ok(Notice::Signal(name)) => {
-            tracing::info!(
-                "{name} again: stopping immediately; confirmed persistent messages are kept"
-            )
-        }
-        _ => tracing::warn!(
-            "shutdown took longer than broker.shutdown_timeout_ms = {}: stopping immediately; confirmed persistent messages are kept",
+        Ok(Notice::Signal(name)) => format!("{name} again"),
+        _ => format!(
+            "shutdown took longer than broker.shutdown_timeout_ms = {}",
             shutdown_timeout.as_millis()
         ),
-    }
+    };
+
+    tracing::warn!(
+        "{why}: stopping immediately; confirmed persistent messages are kept, \
+         and non-persistent ones that were not yet stored or handed over are lost"
+    );
     ExitReason::Stopped
 }
 
