@@ -26,7 +26,7 @@ use super::host_connections::HostConnections;
 use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
-use auto_delete::{Check, ConsumedQueues};
+use auto_delete::ConsumedQueues;
 use broadcast::Call;
 use consumers::Admissions;
 use exchanges::change_exchange;
@@ -210,12 +210,6 @@ impl Declarations {
                 broker,
                 Task::of_broker(task.request.name.clone(), QueueAction::Release(None)),
             );
-
-            // So may an auto-delete queue whose last consumer has ended on another node.
-            if self.consumed.contains(broker.cx, &task.request.name) {
-                let check = Check::keeping_backlog(task.request.name.clone());
-                self.add_check(broker, check);
-            }
         }
 
         self.add(broker, task)
@@ -321,7 +315,7 @@ impl Declarations {
     /// Follows a change of a queue's declaration.
     pub(super) fn on_redeclared(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
         self.leases.renew(broker, name);
-        self.consumed.on_redeclared(broker.cx, name);
+        self.consumed.restart_grace_period(broker.cx, name);
         self.quorum_warnings.check(broker, name);
         if !is_shared_auto_delete(broker, name) {
             self.grace_periods.remove(broker.cx, name);
@@ -373,8 +367,17 @@ impl Declarations {
             // An exclusive queue stays until its connection ends.
             if is_shared_auto_delete(broker, &name) {
                 self.grace_periods.insert(broker.cx, &name);
-                self.add_if_unused(broker, name, QueueAction::Collect);
+                self.consumed.restart_grace_period(broker.cx, &name);
+                self.collect_after_dismissal(broker, name);
             }
+        }
+    }
+
+    /// Deletes the queue of a dismissed consumer, unless its backlog still waits. A cluster leaves
+    /// that to [`ConsumedQueues`], because another consumer may have ended with its node since.
+    fn collect_after_dismissal(&mut self, broker: &mut Broker<'_>, name: QueueName) {
+        if !self.consumed.contains(broker.cx, &name) {
+            self.add_if_unused(broker, name, QueueAction::Collect);
         }
     }
 
@@ -387,23 +390,6 @@ impl Declarations {
     fn add_if_unused(&mut self, broker: &mut Broker<'_>, name: QueueName, action: QueueAction) {
         let task = Task::if_unused(broker, name, action);
         self.add(broker, task);
-    }
-
-    /// Deletes an auto-delete queue of a cluster if its last consumer has ended unnoticed.
-    fn add_check(&mut self, broker: &mut Broker<'_>, check: Check) {
-        let mut task = Task::if_unused(broker, check.name, QueueAction::Collect);
-        task.removal.keeps_backlog = !check.is_final;
-        self.add(broker, task);
-    }
-
-    /// Deletes the queue of a dismissed consumer that has not returned. In a cluster, only a final
-    /// check does, because a later consumer may have ended with its node since.
-    fn end_grace_period(&mut self, broker: &mut Broker<'_>, name: QueueName) {
-        if !self.consumed.contains(broker.cx, &name) {
-            self.add_if_unused(broker, name, QueueAction::Collect);
-        } else if !self.consumed.has_check(&name) {
-            self.add_check(broker, Check::keeping_backlog(name));
-        }
     }
 
     fn next_id(&mut self) -> u64 {
@@ -470,14 +456,11 @@ impl Declarations {
         id: u64,
         result: Result<(), Error>,
     ) -> Option<u64> {
-        let mut task = self.tasks.remove(&id)?;
+        let task = self.tasks.remove(&id)?;
         self.order.remove(&(task.request.name.clone(), id));
         let next = self.first_of(&task.request.name);
         if self.cleanups.remove(&id) {
             self.report_cleanups(broker);
-        }
-        if task.removal.awaits_consumer {
-            self.consumed.await_consumer(broker.cx, &task.request.name);
         }
 
         match (&task.request.action, &result) {
@@ -489,9 +472,13 @@ impl Declarations {
                 self.postpone(broker, task);
             }
             (QueueAction::Collect, Err(error)) if error.kind == ErrorKind::NotJoined => {
-                // A consumer may have returned to the node that is unreachable, and end with it.
-                task.removal.keeps_backlog |= !task.removal.is_abandoned;
-                self.postpone(broker, task)
+                let name = &task.request.name;
+                if !task.removal.is_abandoned && self.consumed.contains(broker.cx, name) {
+                    // A consumer may have returned to the unreachable node, and end with it.
+                    self.consumed.restart_grace_period(broker.cx, name);
+                } else {
+                    self.postpone(broker, task);
+                }
             }
             _ => task.reply(broker, result),
         }
@@ -714,13 +701,13 @@ impl Declarations {
             ServiceEvent::Timer(route_removals::TIMER) => self.removals.on_timer(broker),
             ServiceEvent::Timer(RETRY_TIMER) => self.retry_postponed(broker),
             ServiceEvent::Timer(auto_delete::TIMER) => {
-                for check in self.consumed.take_due(broker.cx) {
-                    self.add_check(broker, check);
+                for name in self.consumed.take_due(broker.cx) {
+                    self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
             ServiceEvent::Timer(grace_periods::TIMER) => {
                 while let Some(name) = self.grace_periods.pop_due(broker.cx) {
-                    self.end_grace_period(broker, name);
+                    self.collect_after_dismissal(broker, name);
                 }
             }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
@@ -739,7 +726,7 @@ impl Declarations {
             } if let Some(task) = self.tasks.get_mut(&token) => {
                 let is_last = task.broadcast.on_response(from, &result);
                 if is_last {
-                    task.removal.keeps_backlog |= self.grace_periods.contains(&task.request.name);
+                    task.removal.keeps_backlog = self.grace_periods.contains(&task.request.name);
                     let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }

@@ -2,10 +2,11 @@
 //!
 //! Such a queue is normally deleted by the node that its last consumer leaves. That node may end
 //! with the consumer, or give way to a client that declares the queue and then never consumes. So
-//! the nodes tell each other of these queues, and all count the consumers again after either event.
+//! the nodes tell each other of these queues, and all count the consumers again a grace period after
+//! either event. No client has asked for such a deletion, so the messages become dead letters.
 //!
-//! No client has given up the messages, so such a check deletes only a queue that is empty. A
-//! backlog waits for its consumer until a final check, which turns it into dead letters.
+//! An empty queue waits too. Its producers reconnect together with its consumer, and a deletion
+//! would take what they send at that moment.
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 
@@ -19,8 +20,8 @@ use packhorse_model::{BrokerId, QueueName, SortedMap, SortedSet};
 use std::ops::Bound;
 
 pub(super) const TIMER: u64 = 4;
-/// How long a client that has declared the queue has to become its consumer.
-const CHECK_DELAY_MS: u64 = 5_000;
+/// How long this node has to learn of an announced queue. It then forgets one that does not exist.
+const CATCH_UP_MS: u64 = 5_000;
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 5_000;
 /// The token of calls whose response is not needed.
 const NO_TASK: u64 = 0;
@@ -29,24 +30,8 @@ struct Consumed {
     generation: u64,
     /// The monotonic time of the latest check that was scheduled.
     check_at_ms: u64,
-    /// That check ends the grace period of a backlog. Any new reason for a check replaces it.
+    /// That check ends the grace period. Otherwise it begins one.
     is_final: bool,
-}
-
-/// A queue whose consumers must be counted.
-pub(super) struct Check {
-    pub(super) name: QueueName,
-    /// The queue has been without a consumer for a whole grace period.
-    pub(super) is_final: bool,
-}
-
-impl Check {
-    pub(super) fn keeping_backlog(name: QueueName) -> Check {
-        Check {
-            name,
-            is_final: false,
-        }
-    }
 }
 
 /// A check of all queues, in the order of their names.
@@ -112,7 +97,7 @@ impl ConsumedQueues {
             is_final: false,
         });
         queue.generation = queue.generation.max(generation);
-        self.schedule(cx, name, CHECK_DELAY_MS);
+        self.schedule(cx, name, CATCH_UP_MS);
     }
 
     /// Repeats all announcements for a node that may have missed or forgotten them.
@@ -122,39 +107,23 @@ impl ConsumedQueues {
         }
     }
 
-    /// Schedules a check of a queue that was touched or deleted.
-    pub(super) fn on_redeclared(&mut self, cx: &mut Context, name: &QueueName) {
-        self.schedule(cx, name, CHECK_DELAY_MS);
+    /// Restarts the grace period of a queue that was touched, deleted, or may have lost its consumer.
+    pub(super) fn restart_grace_period(&mut self, cx: &mut Context, name: &QueueName) {
+        self.schedule(cx, name, CATCH_UP_MS);
     }
 
-    /// Schedules the final check of a queue that has no consumer, but may have messages.
-    pub(super) fn await_consumer(&mut self, cx: &mut Context, name: &QueueName) {
-        self.schedule(cx, name, GRACE_MS);
-        if let Some(queue) = self.by_name.get_mut(name) {
-            queue.is_final = true;
-        }
-    }
-
-    /// Returns whether a later check will decide about a queue.
-    pub(super) fn has_check(&self, name: &QueueName) -> bool {
-        let Some(queue) = self.by_name.get(name) else {
-            return false;
-        };
-        self.checks.contains(&(queue.check_at_ms, name.clone()))
-    }
-
-    /// Schedules a check of each queue, a millisecond apart, because a node may have ended.
+    /// Restarts the grace period of each queue, a millisecond apart, because a node may have ended.
     pub(super) fn schedule_all(&mut self, cx: &mut Context) {
         if !self.by_name.is_empty() {
             self.sweep = Some(Sweep {
-                due_ms: cx.now.mono_ms() + CHECK_DELAY_MS,
+                due_ms: cx.now.mono_ms() + CATCH_UP_MS,
                 from: Bound::Unbounded,
             });
             self.set_timer(cx);
         }
     }
 
-    /// Schedules the sweep's next queue, unless that is about to be checked anyway.
+    /// Schedules the sweep's next queue, unless its grace period is about to begin anyway.
     fn continue_sweep(&mut self, cx: &mut Context) {
         let now_ms = cx.now.mono_ms();
         let Some(sweep) = self.sweep.take_if(|sweep| sweep.due_ms <= now_ms) else {
@@ -190,9 +159,16 @@ impl ConsumedQueues {
         self.set_timer(cx);
     }
 
-    /// Returns the checks that are due, and forgets the queues that have ended.
+    fn begin_grace_period(&mut self, cx: &mut Context, name: &QueueName) {
+        self.schedule(cx, name, GRACE_MS);
+        if let Some(queue) = self.by_name.get_mut(name) {
+            queue.is_final = true;
+        }
+    }
+
+    /// Returns the queues whose consumers must be counted now, and forgets those that have ended.
     /// A node that is not current skips its checks, and schedules all when it is current again.
-    pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<Check> {
+    pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<QueueName> {
         self.continue_sweep(cx);
 
         let now_ms = cx.now.mono_ms();
@@ -206,12 +182,16 @@ impl ConsumedQueues {
             if !cx.is_current() {
                 continue;
             }
-            if self.contains(cx, &name) {
-                // A sweep means that a node may just have ended, and a new consumer with it.
-                let is_final = self.by_name[&name].is_final && self.sweep.is_none();
-                due.push(Check { name, is_final });
-            } else {
+            if !self.contains(cx, &name) {
                 self.by_name.remove(&name);
+                continue;
+            }
+
+            // A sweep means that a node may just have ended, and a new consumer with it.
+            if self.by_name[&name].is_final && self.sweep.is_none() {
+                due.push(name);
+            } else {
+                self.begin_grace_period(cx, &name);
             }
         }
 

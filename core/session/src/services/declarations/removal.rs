@@ -24,8 +24,6 @@ pub(super) struct QueueRemoval {
     pub(super) untouched: Option<Condition>,
     /// An auto-delete queue stays if it has messages, because its consumer may return.
     pub(super) keeps_backlog: bool,
-    /// The queue has no consumer, but stays because it may have messages.
-    pub(super) awaits_consumer: bool,
     /// The last consumer of an auto-delete queue has left by itself, and so given up the messages.
     /// Otherwise they become dead letters.
     pub(super) is_abandoned: bool,
@@ -132,7 +130,6 @@ impl QueueRemoval {
             }
             // A node that has not answered may have messages too.
             QueueAction::Collect if self.keeps_backlog && (depth > 0 || counted.has_silent()) => {
-                self.awaits_consumer = consumers == 0;
                 return Ok(Step::Done);
             }
             QueueAction::Collect if consumers == 0 => true,

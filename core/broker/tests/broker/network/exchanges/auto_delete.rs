@@ -29,34 +29,31 @@ fn leave_backlog(mesh: &mut Mesh, declare: &str) {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn an_empty_queue_ends_once_the_node_of_its_last_consumer_is_back() {
-    for end in [shut_down, restart, isolate] {
-        cluster(|mesh| {
-            run(mesh, C, SUBSCRIBE, "");
-            run(mesh, C, "queue unread +auto-delete; get unread", "empty");
-            for node in [C, B] {
-                run(mesh, node, "queue shared +auto-delete; consume shared", "");
-            }
-            mesh.pass(6_000);
+fn a_queue_ends_half_an_hour_after_the_node_of_its_last_consumer() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        run(mesh, C, "queue unread +auto-delete; get unread", "empty");
+        for node in [C, B] {
+            run(mesh, node, "queue shared +auto-delete; consume shared", "");
+        }
+        mesh.pass(6_000);
 
-            end(mesh, C);
-            mesh.pass(10_000);
-            restart(mesh, C);
-            heal(mesh);
-            mesh.pass(6_000);
+        shut_down(mesh, C);
+        restart(mesh, C);
+        mesh.pass(31 * MINUTE_MS);
 
-            run(mesh, A, PUBLISH, "returned:x");
-            run(
-                mesh,
-                A,
-                "count unread; count shared; count q",
-                "0/0 0/1 404",
-            );
-        });
-    }
+        run(mesh, A, PUBLISH, "returned:x");
+        run(
+            mesh,
+            A,
+            "count unread; count shared; count q",
+            "0/0 0/1 404",
+        );
+    });
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn nodes_that_have_restarted_know_that_a_queue_has_had_a_consumer() {
     cluster(|mesh| {
         run(mesh, C, SUBSCRIBE, "");
@@ -64,7 +61,7 @@ fn nodes_that_have_restarted_know_that_a_queue_has_had_a_consumer() {
             restart(mesh, node);
         }
 
-        mesh.pass(8_000);
+        mesh.pass(31 * MINUTE_MS);
         run(mesh, A, "count q", "404");
     });
 }
@@ -84,35 +81,62 @@ fn a_queue_survives_a_restart_of_all_nodes() {
 }
 
 #[test]
-fn a_declaration_after_the_last_consumer_gets_a_new_queue_that_stays() {
+fn an_empty_queue_keeps_its_binding_through_the_restart_of_a_node() {
     cluster(|mesh| {
         run(mesh, C, SUBSCRIBE, "");
         restart(mesh, C);
+        mesh.pass(6_000);
 
-        run(mesh, A, "queue q +auto-delete; send - q y", "");
-        run(mesh, B, PUBLISH, "returned:x");
-        mesh.pass(12_000);
-        run(mesh, B, "count q", "1/0");
+        run(mesh, A, DECLARE, "");
+        run(mesh, B, PUBLISH, "");
+        run(mesh, A, "consume q +no-ack", "x");
     });
 }
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding() {
+fn a_message_that_races_with_the_return_of_its_consumer_is_delivered() {
+    cluster(|mesh| {
+        let mut producer = Client::connect(mesh, B);
+        run(mesh, C, SUBSCRIBE, "");
+
+        for turns in 0..8 {
+            restart(mesh, C);
+
+            let mut consumer = Client::connect(mesh, C);
+            consumer.write(mesh, &format!("{DECLARE}; consume q +no-ack"));
+            for _ in 0..turns {
+                mesh.turn();
+            }
+            producer.expect(mesh, PUBLISH, "");
+
+            mesh.pass(1_000);
+            assert_eq!(consumer.read(mesh), "x", "after {turns} turns");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding_for_good() {
     cluster(|mesh| {
         let [mut consumer, mut declarer] = [A, B].map(|node| Client::connect(mesh, node));
 
         for turns in 0..8 {
-            consumer.expect(mesh, SUBSCRIBE, "");
-            declarer.write(mesh, "queue q +auto-delete");
+            let queue = format!("q{turns}");
+            let declare = format!("queue {queue} +auto-delete");
+            let subscribe = format!("{declare}; bind amq.direct {queue} k; consume {queue}");
+            consumer.expect(mesh, &subscribe, "");
+
+            declarer.write(mesh, &declare);
             for _ in 0..turns {
                 mesh.turn();
             }
-            consumer.expect(mesh, "cancel q", "");
-
-            mesh.pass(5_500);
-            declarer.expect(mesh, PUBLISH, "returned:x");
+            consumer.expect(mesh, &format!("cancel {queue}"), "");
         }
+
+        mesh.pass(31 * MINUTE_MS);
+        declarer.expect(mesh, PUBLISH, "returned:x");
     });
 }
 
