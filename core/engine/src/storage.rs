@@ -45,6 +45,9 @@ const OP_BYTES: usize = 64;
 /// The size at which a batch counts as full. Work that is not urgent then waits for the next turn.
 const FULL_BATCH_BYTES: u64 = 8 << 20;
 
+/// How long after space is freed a consumer may still give up a message because of a refused send.
+const DISK_FULL_GRACE_US: u64 = 10_000_000;
+
 impl Due {
     /// Puts the reply into the outbox.
     pub fn send(self, outbox: &mut Outbox) {
@@ -92,6 +95,8 @@ pub struct Storage {
     page_loads: PageLoads,
     large: LargeBodies,
     pressure: Pressure,
+    /// The monotonic time until which the queues blame a full disk for failed deliveries.
+    disk_full_until_us: u64,
     /// What the store can still take, not counting `batch`.
     capacity: Capacity,
     /// Unflushed bytes of all shards at the last poll.
@@ -127,6 +132,7 @@ impl Storage {
             page_loads: PageLoads::default(),
             large: LargeBodies::new(store.run(), shard),
             pressure: Pressure::default(),
+            disk_full_until_us: 0,
             capacity: store.capacity(),
             unflushed_bytes: 0,
         }
@@ -251,7 +257,7 @@ impl Storage {
             batch: &mut self.batch,
             oldest_resident: self.cache.oldest(),
             short: self.cache.has_pin_pressure(),
-            is_disk_full: self.pressure.low_space,
+            is_disk_full: now.mono_us < self.disk_full_until_us,
         };
         (turn, &self.cache)
     }
@@ -368,7 +374,13 @@ impl Storage {
     }
 
     /// Records whether the store is short of space.
-    pub fn set_low_space(&mut self, low: bool) {
+    pub fn set_low_space(&mut self, low: bool, now: Now) {
+        if low {
+            self.disk_full_until_us = u64::MAX;
+        } else if self.pressure.low_space {
+            self.disk_full_until_us = now.mono_us + DISK_FULL_GRACE_US;
+        }
+
         self.pressure.low_space = low;
     }
 

@@ -30,8 +30,8 @@ pub struct Turn<'a> {
     pub oldest_resident: u64,
     /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
-    /// The disk is full, so the broker refuses sends. That makes consumers fail on healthy
-    /// messages, and so a failure uses no delivery attempt.
+    /// The disk is full, or has just been. Refused sends make consumers fail on healthy messages,
+    /// and so a failure uses no delivery attempt, and a rejected message is requeued.
     pub is_disk_full: bool,
 }
 

@@ -148,8 +148,8 @@ impl Settlement<'_, '_> {
                 }
             }
 
-            // The client has used up its own retries, which a full disk may have caused.
-            Outcome::Fail { .. }
+            // The client may have given up only because the full disk refused what it sent.
+            Outcome::Reject { .. } | Outcome::Fail { .. }
                 if self.cx.turn.is_disk_full && !self.cx.entries.base.dead_letters() =>
             {
                 Return::plain(Event::ReturnSeen)

@@ -188,10 +188,37 @@ fn a_failure_uses_no_attempt_until_the_disk_has_space_again() {
             for (is_full, dead) in [(true, ""), (true, ""), (false, "1")] {
                 world.memory.set_low_space(is_full);
                 world.run();
+                world.pass(11_000);
 
                 lose_consumer(world, "app", is_transacted);
                 assert_eq!(peek(world, "DLQ"), dead);
             }
+        });
+    }
+}
+
+#[test]
+fn a_message_that_is_rejected_after_a_refused_send_is_delivered_again() {
+    for is_freed_first in [false, true] {
+        each(|world| {
+            let mut worker = Rabbit::connect(world);
+            worker.expect(world, "queue q; send - q x; get q", "x");
+
+            world.memory.set_low_space(true);
+            world.run();
+            Rabbit::connect(world).expect(world, "confirms; send - q retry", "nack:1");
+
+            world.memory.set_low_space(!is_freed_first);
+            world.run();
+            worker.expect(world, "reject 1", "");
+            worker.expect(world, "get q", "*x");
+
+            // Later, only the message can be at fault.
+            world.memory.set_low_space(false);
+            world.run();
+            world.pass(11_000);
+            worker.expect(world, "reject 2", "");
+            worker.expect(world, "get q", "empty");
         });
     }
 }
