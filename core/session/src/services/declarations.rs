@@ -471,14 +471,16 @@ impl Declarations {
                 }
                 self.postpone(broker, task);
             }
+            // The last consumer may be on an unreachable node, and end with it. A retry would also
+            // discard the messages that arrive until then.
+            (QueueAction::Collect, Err(_))
+                if self.consumed.contains(broker.cx, &task.request.name) =>
+            {
+                self.consumed
+                    .restart_grace_period(broker.cx, &task.request.name)
+            }
             (QueueAction::Collect, Err(error)) if error.kind == ErrorKind::NotJoined => {
-                let name = &task.request.name;
-                if !task.removal.is_abandoned && self.consumed.contains(broker.cx, name) {
-                    // A consumer may have returned to the unreachable node, and end with it.
-                    self.consumed.restart_grace_period(broker.cx, name);
-                } else {
-                    self.postpone(broker, task);
-                }
+                self.postpone(broker, task)
             }
             _ => task.reply(broker, result),
         }

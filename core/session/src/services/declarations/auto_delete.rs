@@ -20,7 +20,8 @@ use packhorse_model::{BrokerId, QueueName, SortedMap, SortedSet};
 use std::ops::Bound;
 
 pub(super) const TIMER: u64 = 4;
-/// How long this node has to learn of an announced queue. It then forgets one that does not exist.
+/// The delay before a grace period begins. By then this node knows of an announced queue, and so
+/// can forget one that does not exist.
 const CATCH_UP_MS: u64 = 5_000;
 const ANNOUNCEMENT_TIMEOUT_MS: u64 = 5_000;
 /// The token of calls whose response is not needed.
@@ -30,11 +31,11 @@ struct Consumed {
     generation: u64,
     /// The monotonic time of the latest check that was scheduled.
     check_at_ms: u64,
-    /// That check ends the grace period. Otherwise it begins one.
-    is_final: bool,
+    /// Whether the scheduled check ends the grace period, or only begins it.
+    ends_grace_period: bool,
 }
 
-/// A check of all queues, in the order of their names.
+/// A restart of the grace periods of all queues, in the order of their names.
 struct Sweep {
     /// The monotonic time of the next queue's check.
     due_ms: u64,
@@ -94,7 +95,7 @@ impl ConsumedQueues {
         let queue = self.by_name.entry(name.clone()).or_insert(Consumed {
             generation,
             check_at_ms: 0,
-            is_final: false,
+            ends_grace_period: false,
         });
         queue.generation = queue.generation.max(generation);
         self.schedule(cx, name, CATCH_UP_MS);
@@ -138,7 +139,7 @@ impl ConsumedQueues {
         };
 
         let name = name.clone();
-        if queue.is_final || queue.check_at_ms <= now_ms {
+        if queue.ends_grace_period || queue.check_at_ms <= now_ms {
             self.schedule(cx, &name, 0);
         }
         self.sweep = Some(Sweep {
@@ -154,7 +155,7 @@ impl ConsumedQueues {
 
         self.checks.remove(&(queue.check_at_ms, name.clone()));
         queue.check_at_ms = cx.now.mono_ms() + delay_ms;
-        queue.is_final = false;
+        queue.ends_grace_period = false;
         self.checks.insert((queue.check_at_ms, name.clone()));
         self.set_timer(cx);
     }
@@ -162,7 +163,7 @@ impl ConsumedQueues {
     fn begin_grace_period(&mut self, cx: &mut Context, name: &QueueName) {
         self.schedule(cx, name, GRACE_MS);
         if let Some(queue) = self.by_name.get_mut(name) {
-            queue.is_final = true;
+            queue.ends_grace_period = true;
         }
     }
 
@@ -188,7 +189,7 @@ impl ConsumedQueues {
             }
 
             // A sweep means that a node may just have ended, and a new consumer with it.
-            if self.by_name[&name].is_final && self.sweep.is_none() {
+            if self.by_name[&name].ends_grace_period && self.sweep.is_none() {
                 due.push(name);
             } else {
                 self.begin_grace_period(cx, &name);

@@ -9,7 +9,7 @@ use packhorse_engine::mail::Service;
 use packhorse_model::{QueueName, SortedMap, SortedSet};
 
 pub(super) const TIMER: u64 = 5;
-/// How long a backlog waits for a consumer that has not left by itself.
+/// How long a queue waits for a consumer that has not left by itself.
 pub(super) const GRACE_MS: u64 = 30 * 60_000;
 
 /// The monotonic times at which the grace periods end.

@@ -283,3 +283,21 @@ fn an_earlier_dismissal_does_not_shorten_the_wait_for_a_later_consumer() {
         run(mesh, A, "count q", "1/0");
     });
 }
+
+#[test]
+fn a_cancellation_leaves_the_queue_to_a_consumer_whose_node_is_unreachable() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        let mut leaving = Client::connect(mesh, A);
+        leaving.expect(mesh, "consume q", "");
+
+        isolate(mesh, C);
+        leaving.expect(mesh, "cancel q", "");
+        mesh.pass(10_000);
+        run(mesh, B, PUBLISH, "");
+
+        restart(mesh, C);
+        heal(mesh);
+        run(mesh, A, "consume q +no-ack", "x");
+    });
+}

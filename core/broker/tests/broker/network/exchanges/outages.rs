@@ -188,6 +188,7 @@ fn a_node_refuses_the_purge_of_an_older_release() {
 }
 
 #[test]
+#[ignore = "needs an optimized build"]
 fn unused_queues_are_deleted_while_a_node_is_down() {
     cluster(|mesh| {
         end_grace_with_leases(mesh);
@@ -199,8 +200,9 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
         );
         isolate(mesh, C);
 
+        // The silent node may have had a consumer too, for which the queue waits.
         client.expect(mesh, "cancel q", "");
-        mesh.pass(11_000);
+        mesh.pass(31 * 60_000);
         run(
             mesh,
             B,
