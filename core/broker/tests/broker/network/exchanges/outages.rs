@@ -200,8 +200,11 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
         );
         isolate(mesh, C);
 
-        // The silent node may have had a consumer too, for which the queue waits.
         client.expect(mesh, "cancel q", "");
+        mesh.pass(11_000);
+        run(mesh, B, "count r", "404");
+
+        // The silent node may have had a consumer too, for which the queue waits.
         mesh.pass(31 * 60_000);
         run(
             mesh,
@@ -209,7 +212,6 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
             "send amq.direct k x +mandatory; count q",
             "returned:x 404",
         );
-        run(mesh, B, "count r", "404");
 
         client.expect(
             mesh,
