@@ -21,6 +21,7 @@ pub mod delivery_marker;
 pub mod error;
 pub mod gather;
 pub mod greeting;
+pub mod holdings;
 pub mod idle;
 pub mod io;
 pub mod mail;

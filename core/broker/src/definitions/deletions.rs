@@ -15,7 +15,6 @@
 
 use super::can_propose;
 use super::final_counts::{MAX_COUNTS, digest};
-use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
 use bytes::Bytes;
@@ -25,6 +24,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::coordinator::{self, Coordinator, NodeResult, Operation, Scope};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::gather::{self, Call, Gather, Nodes};
+use packhorse_engine::holdings::{self, Recorded};
 use packhorse_engine::mail::{
     Answer, CallError, Deleter, Deletion, DeletionTerms, Inquiry, Service, UndoRecord,
 };

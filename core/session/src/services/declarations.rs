@@ -26,7 +26,7 @@ use super::host_connections::HostConnections;
 use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
-use auto_delete::ConsumedQueues;
+use auto_delete::{ConsumedQueues, LatestUses};
 use broadcast::Call;
 use consumers::Admissions;
 use exchanges::change_exchange;
@@ -381,6 +381,15 @@ impl Declarations {
         }
     }
 
+    /// Lets an auto-delete queue that has lost its last consumer stay, as a new one would.
+    fn keep_for_next_consumer(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
+        if self.consumed.contains(broker.cx, name) {
+            self.consumed.on_local_declaration(broker.cx, name);
+        } else {
+            self.grace_periods.suspend(broker.cx, name);
+        }
+    }
+
     pub(super) fn on_used(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
             self.leases.renew(broker, &name);
@@ -482,6 +491,10 @@ impl Declarations {
             (QueueAction::Collect, Err(error)) if error.kind == ErrorKind::NotJoined => {
                 self.postpone(broker, task)
             }
+            (QueueAction::Declare(..), Ok(())) if task.broadcast.counts.consumers == 0 => {
+                self.keep_for_next_consumer(broker, &task.request.name);
+                task.reply(broker, result)
+            }
             _ => task.reply(broker, result),
         }
         next
@@ -570,7 +583,9 @@ impl Declarations {
         if call == Call::NoteConsumer
             && let Some(generation) = generation
         {
-            self.consumed.insert(broker.cx, &name, generation);
+            let uses = LatestUses::get(&mut payload).unwrap_or(LatestUses::UNKNOWN_CONSUMER);
+            self.consumed
+                .on_announcement(broker.cx, &name, generation, uses);
         }
 
         let Some(queue) = find(broker, &name) else {

@@ -116,6 +116,23 @@ fn a_backlog_becomes_dead_letters_when_the_wait_ends() {
 }
 
 #[test]
+fn a_declaration_keeps_the_queue_of_a_dismissed_consumer_for_the_next_one() {
+    each(|world| {
+        let declare = "queue q +auto-delete x-consumer-timeout=1000";
+        let mut dismissed = Rabbit::connect(world);
+        dismissed.expect(world, &format!("{declare}; send - q x; consume q"), "x");
+        world.pass(3_000);
+        dismissed.expect(world, "", "406");
+
+        Rabbit::connect(world).expect(world, &format!("{declare}; send - q y"), "");
+        world.pass(31 * 60_000);
+
+        Rabbit::connect(world).drain(world, "q", "*x y");
+        assert!(!world.exists("q"));
+    });
+}
+
+#[test]
 fn a_consumer_that_cancels_leaves_no_dead_letters() {
     each(|world| {
         let mut client = Rabbit::connect(world);

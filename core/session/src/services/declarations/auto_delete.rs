@@ -1,12 +1,15 @@
 //! The auto-delete queues of a cluster that have had a consumer.
 //!
 //! Such a queue is normally deleted by the node that its last consumer leaves. That node may end
-//! with the consumer, or give way to a client that declares the queue and then never consumes. So
-//! the nodes tell each other of these queues, and all count the consumers again a grace period after
-//! either event. No client has asked for such a deletion, so the messages become dead letters.
+//! with the consumer, or be unable to delete the queue. So the nodes tell each other of these queues,
+//! and all count the consumers again a grace period after either event. No client has asked for such
+//! a deletion, so the messages become dead letters.
 //!
 //! An empty queue waits too. Its producers reconnect together with its consumer, and a deletion
 //! would take what they send at that moment.
+//!
+//! A client that declares the queue while it has no consumer would get a new one from RabbitMQ,
+//! which stays until a consumer has come and gone. So such a declaration suspends the grace period.
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 
@@ -16,6 +19,7 @@ use packhorse_catalog::{Kind, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Service;
 use packhorse_lane::wire::Wire;
+use packhorse_lane::wire_struct;
 use packhorse_model::{BrokerId, QueueName, SortedMap, SortedSet};
 use std::ops::Bound;
 
@@ -27,8 +31,40 @@ const ANNOUNCEMENT_TIMEOUT_MS: u64 = 5_000;
 /// The token of calls whose response is not needed.
 const NO_TASK: u64 = 0;
 
+wire_struct! {
+    /// The revisions of a queue's declaration at its latest uses. They order the uses on all nodes.
+    #[derive(Copy)]
+    pub(super) struct LatestUses {
+        /// When a consumer began.
+        consumed: u64,
+        /// When a client declared the queue, and it had no consumer.
+        declared: u64,
+    }
+}
+
+impl LatestUses {
+    /// Stands for the uses that an older release announces, which names no revisions.
+    pub(super) const UNKNOWN_CONSUMER: LatestUses = LatestUses {
+        consumed: 1,
+        declared: 0,
+    };
+
+    /// Returns whether the queue must wait for a consumer without end. It does if the order is open.
+    fn is_redeclared(self) -> bool {
+        self.declared >= self.consumed
+    }
+
+    fn merge(self, other: LatestUses) -> LatestUses {
+        LatestUses {
+            consumed: self.consumed.max(other.consumed),
+            declared: self.declared.max(other.declared),
+        }
+    }
+}
+
 struct Consumed {
     generation: u64,
+    uses: LatestUses,
     /// The monotonic time of the latest check that was scheduled.
     check_at_ms: u64,
     /// Whether the scheduled check ends the grace period, or only begins it.
@@ -54,8 +90,14 @@ fn generation_of(cx: &Context, name: &QueueName) -> Option<u64> {
     Some(cx.catalog.get(Kind::Queue, name.as_str())?.generation)
 }
 
-fn announce(cx: &mut Context, node: BrokerId, name: &QueueName, generation: u64) {
-    let payload = ((name.clone(), Call::NoteConsumer), Some(generation)).encode();
+fn revision_of(cx: &Context, name: &QueueName) -> u64 {
+    let declaration = cx.catalog.get(Kind::DeclaredQueue, name.as_str());
+    declaration.map_or(0, |record| record.revision)
+}
+
+fn announce(cx: &mut Context, node: BrokerId, name: &QueueName, queue: &Consumed) {
+    let request = ((name.clone(), Call::NoteConsumer), Some(queue.generation));
+    let payload = (request, queue.uses).encode();
     cx.call(
         node,
         Service::Declarations,
@@ -73,38 +115,96 @@ impl ConsumedQueues {
             .is_some_and(|queue| Some(queue.generation) == generation_of(cx, name))
     }
 
-    /// Tells all nodes that a queue has a consumer here, unless that is known.
+    /// Notes that a queue has a consumer here.
     pub(super) fn on_local_consumer(
         &mut self,
         cx: &mut Context,
         name: &QueueName,
         generation: u64,
     ) {
-        if cx.mode() != Mode::Log || self.contains(cx, name) {
+        if cx.mode() != Mode::Log {
             return;
         }
 
-        self.insert(cx, name, generation);
-        for node in Vec::from_iter(cx.members.others.keys().copied()) {
-            announce(cx, node, name, generation);
+        let uses = LatestUses {
+            consumed: revision_of(cx, name),
+            declared: 0,
+        };
+        self.on_local_use(cx, name, generation, uses);
+    }
+
+    /// Notes that a client has declared a queue here, and that no node had a consumer of it.
+    pub(super) fn on_local_declaration(&mut self, cx: &mut Context, name: &QueueName) {
+        let Some(queue) = self.by_name.get(name) else {
+            return;
+        };
+
+        let uses = LatestUses {
+            consumed: 0,
+            declared: revision_of(cx, name),
+        };
+        self.on_local_use(cx, name, queue.generation, uses);
+    }
+
+    /// Notes a use, and tells all nodes if it changes what becomes of the queue.
+    fn on_local_use(
+        &mut self,
+        cx: &mut Context,
+        name: &QueueName,
+        generation: u64,
+        uses: LatestUses,
+    ) {
+        let is_known = self.contains(cx, name);
+        let was_redeclared = self.is_redeclared(name);
+
+        self.insert(cx, name, generation, uses);
+        if !is_known || self.is_redeclared(name) != was_redeclared {
+            self.announce_to_all(cx, name);
         }
     }
 
-    /// Notes that a generation has had a consumer. This node may not have its record yet.
-    pub(super) fn insert(&mut self, cx: &mut Context, name: &QueueName, generation: u64) {
+    /// Notes the uses that another node knows, and tells all nodes if later ones overrule them.
+    pub(super) fn on_announcement(
+        &mut self,
+        cx: &mut Context,
+        name: &QueueName,
+        generation: u64,
+        uses: LatestUses,
+    ) {
+        self.insert(cx, name, generation, uses);
+        if self.is_redeclared(name) != uses.is_redeclared() {
+            self.announce_to_all(cx, name);
+        }
+    }
+
+    fn is_redeclared(&self, name: &QueueName) -> bool {
+        let queue = self.by_name.get(name);
+        queue.is_some_and(|queue| queue.uses.is_redeclared())
+    }
+
+    /// Notes the uses of a generation. This node may not have its record yet.
+    fn insert(&mut self, cx: &mut Context, name: &QueueName, generation: u64, uses: LatestUses) {
         let queue = self.by_name.entry(name.clone()).or_insert(Consumed {
             generation,
+            uses,
             check_at_ms: 0,
             ends_grace_period: false,
         });
         queue.generation = queue.generation.max(generation);
+        queue.uses = queue.uses.merge(uses);
         self.schedule(cx, name, CATCH_UP_MS);
+    }
+
+    fn announce_to_all(&self, cx: &mut Context, name: &QueueName) {
+        for node in Vec::from_iter(cx.members.others.keys().copied()) {
+            announce(cx, node, name, &self.by_name[name]);
+        }
     }
 
     /// Repeats all announcements for a node that may have missed or forgotten them.
     pub(super) fn announce_to(&self, cx: &mut Context, node: BrokerId) {
         for (name, queue) in self.by_name.iter() {
-            announce(cx, node, name, queue.generation);
+            announce(cx, node, name, queue);
         }
     }
 
@@ -185,6 +285,9 @@ impl ConsumedQueues {
             }
             if !self.contains(cx, &name) {
                 self.by_name.remove(&name);
+                continue;
+            }
+            if self.is_redeclared(&name) {
                 continue;
             }
 

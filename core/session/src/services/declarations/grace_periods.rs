@@ -2,7 +2,8 @@
 //!
 //! That client has not given up its messages, so the deletion is postponed until it has had time to
 //! reconnect. It is not cancelled, because a queue whose client is gone would grow without end.
-//! The messages then become dead letters.
+//! The messages then become dead letters. A client that declares the queue meanwhile expects it to
+//! stay, which suspends the deletion until a consumer has come and gone.
 
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Service;
@@ -36,6 +37,14 @@ impl GracePeriods {
     pub(super) fn remove(&mut self, cx: &mut Context, name: &QueueName) {
         if let Some(due_ms) = self.by_name.remove(name) {
             self.by_time.remove(&(due_ms, name.clone()));
+            self.set_timer(cx);
+        }
+    }
+
+    /// Lets a queue's grace period, if it has one, last until it is removed or begun again.
+    pub(super) fn suspend(&mut self, cx: &mut Context, name: &QueueName) {
+        if let Some(due_ms) = self.by_name.get(name) {
+            self.by_time.remove(&(*due_ms, name.clone()));
             self.set_timer(cx);
         }
     }

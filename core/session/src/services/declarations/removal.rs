@@ -4,12 +4,13 @@ use super::broadcast::{Broadcast, Call};
 use super::owners::local_owner;
 use super::request::Request;
 use super::step::{Purpose, Step, Wait, call, propose};
-use super::{editor, find, is_clustered, records};
+use super::{editor, find, is_clustered, is_shared_auto_delete, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
-use packhorse_catalog::{Condition, Disposal, Kind, Lease, Unavailable};
+use packhorse_catalog::{Condition, Disposal, Key, Kind, Lease, Mode, Unavailable};
 use packhorse_engine::coordinator::{Coordinator, Decision};
 use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::holdings::{self, Recorded};
 use packhorse_engine::mail::{DefinitionsMail, Eviction, QueueAction, QueueCounts};
 use packhorse_engine::topology::check_current;
 use packhorse_model::{BrokerId, QueueId, ShardId};
@@ -152,6 +153,13 @@ impl QueueRemoval {
             return Err(may_be_in_use(request));
         }
 
+        // A consumer has not given up the messages that it could not reach.
+        if self.is_abandoned
+            && (!awaited.is_empty() || has_stopped_holder(request, broker, counted))
+        {
+            return Err(may_be_in_use(request));
+        }
+
         let has_lost_consumer = match request.action {
             QueueAction::Collect => !self.is_abandoned,
             QueueAction::Expire => is_clustered(broker) && leases.was_interrupted(&request.name),
@@ -272,4 +280,25 @@ fn silent_users(
         .copied()
         .filter(may_have_consumers)
         .collect()
+}
+
+/// Returns whether a node has shut down with messages of a shared auto-delete queue.
+fn has_stopped_holder(
+    request: &Request,
+    broker: &Broker<'_>,
+    counted: &Coordinator<BrokerId, QueueCounts>,
+) -> bool {
+    let name = request.name.as_str();
+    let Some(queue) = broker.cx.catalog.get(Kind::Queue, name) else {
+        return false;
+    };
+    if broker.cx.mode() != Mode::Log || !is_shared_auto_delete(broker, &request.name) {
+        return false;
+    }
+
+    let key = Key::new(Kind::Queue, name);
+    counted.silent().any(|node| {
+        let recorded = holdings::find(broker.cx, *node, &key, queue.generation);
+        !matches!(recorded, Recorded::Nothing)
+    })
 }

@@ -118,25 +118,72 @@ fn a_message_that_races_with_the_return_of_its_consumer_is_delivered() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding_for_good() {
+fn a_queue_that_is_declared_without_a_consumer_stays_like_a_new_one() {
+    for declarer in [A, C] {
+        cluster(|mesh| {
+            run(mesh, C, SUBSCRIBE, "");
+            restart(mesh, C);
+            run(mesh, declarer, &format!("{DECLARE}; send - q y"), "");
+
+            // The other nodes remember the declaration.
+            restart(mesh, declarer);
+            mesh.pass(31 * MINUTE_MS);
+
+            run(mesh, B, PUBLISH, "");
+            run(mesh, B, "count q", "2/0");
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_node_that_has_missed_a_declaration_does_not_end_the_queue() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        restart(mesh, C);
+
+        isolate(mesh, B);
+        run(mesh, A, &format!("{DECLARE}; send - q y"), "");
+        heal(mesh);
+
+        mesh.pass(31 * MINUTE_MS);
+        run(mesh, B, "count q", "1/0");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_queue_that_was_declared_again_ends_after_its_next_consumer() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        restart(mesh, C);
+        run(mesh, A, DECLARE, "");
+
+        run(mesh, B, "consume q", "");
+        restart(mesh, B);
+
+        mesh.pass(31 * MINUTE_MS);
+        run(mesh, A, "count q", "404");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_declaration_that_races_with_the_last_consumer_leaves_a_queue_that_can_end() {
     cluster(|mesh| {
         let [mut consumer, mut declarer] = [A, B].map(|node| Client::connect(mesh, node));
 
         for turns in 0..8 {
-            let queue = format!("q{turns}");
-            let declare = format!("queue {queue} +auto-delete");
-            let subscribe = format!("{declare}; bind amq.direct {queue} k; consume {queue}");
-            consumer.expect(mesh, &subscribe, "");
-
-            declarer.write(mesh, &declare);
+            consumer.expect(mesh, SUBSCRIBE, "");
+            declarer.write(mesh, DECLARE);
             for _ in 0..turns {
                 mesh.turn();
             }
-            consumer.expect(mesh, &format!("cancel {queue}"), "");
-        }
+            consumer.expect(mesh, "cancel q", "");
 
-        mesh.pass(31 * MINUTE_MS);
-        declarer.expect(mesh, PUBLISH, "returned:x");
+            declarer.expect(mesh, &format!("{DECLARE}; consume q; cancel q"), "");
+            declarer.expect(mesh, PUBLISH, "returned:x");
+        }
     });
 }
 
@@ -248,16 +295,34 @@ fn a_queue_and_its_consumer_outlast_most_of_a_minute_of_silence() {
 }
 
 #[test]
-fn a_consumer_that_leaves_before_the_node_returns_discards_nothing_on_it() {
+#[ignore = "needs an optimized build"]
+fn a_consumer_that_leaves_before_the_node_returns_does_not_end_its_backlog() {
+    for end in [shut_down, isolate] {
+        cluster(|mesh| {
+            run(mesh, C, &format!("{DECLARE}; send - q x; consume q"), "x");
+            end(mesh, C);
+            mesh.pass(70_000);
+
+            run(mesh, A, &format!("{DECLARE}; consume q; cancel q"), "");
+            mesh.pass(6_000);
+            restart(mesh, C);
+            heal(mesh);
+
+            run(mesh, A, "count q", "1/0");
+            assert_eq!(mesh.depths("DLQ"), [0, 0, 0]);
+        });
+    }
+}
+
+#[test]
+fn a_consumer_ends_a_queue_of_which_a_stopped_node_has_nothing() {
     cluster(|mesh| {
-        run(mesh, C, &format!("{DECLARE}; send - q x; consume q"), "x");
+        let mut consumer = Client::connect(mesh, A);
+        consumer.expect(mesh, SUBSCRIBE, "");
+        run(mesh, C, "queue other; send - other x", "");
+
         shut_down(mesh, C);
-
-        run(mesh, A, &format!("{DECLARE}; consume q; cancel q"), "");
-        restart(mesh, C);
-        heal(mesh);
-
-        run(mesh, A, "count DLQ; count q", "1/0 404");
+        consumer.expect(mesh, "cancel q; count q", "404");
     });
 }
 
