@@ -383,7 +383,11 @@ impl Declarations {
 
     /// Lets an auto-delete queue that has lost its last consumer stay, as a new one would.
     fn keep_for_next_consumer(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
-        if self.consumed.contains(broker.cx, name) {
+        if !is_shared_auto_delete(broker, name) {
+            return;
+        }
+
+        if broker.cx.mode() == Mode::Log {
             self.consumed.on_local_declaration(broker.cx, name);
         } else {
             self.grace_periods.suspend(broker.cx, name);

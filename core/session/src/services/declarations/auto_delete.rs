@@ -33,9 +33,9 @@ const NO_TASK: u64 = 0;
 
 wire_struct! {
     /// The revisions of a queue's declaration at its latest uses. They order the uses on all nodes.
-    #[derive(Copy)]
+    #[derive(Copy, Default)]
     pub(super) struct LatestUses {
-        /// When a consumer began.
+        /// When a consumer began, or 0 if none is known.
         consumed: u64,
         /// When a client declared the queue, and it had no consumer.
         declared: u64,
@@ -96,6 +96,11 @@ fn revision_of(cx: &Context, name: &QueueName) -> u64 {
 }
 
 fn announce(cx: &mut Context, node: BrokerId, name: &QueueName, queue: &Consumed) {
+    // To an older release, any announcement means that the queue has had a consumer.
+    if queue.uses.consumed == 0 {
+        return;
+    }
+
     let request = ((name.clone(), Call::NoteConsumer), Some(queue.generation));
     let payload = (request, queue.uses).encode();
     cx.call(
@@ -108,7 +113,7 @@ fn announce(cx: &mut Context, node: BrokerId, name: &QueueName, queue: &Consumed
 }
 
 impl ConsumedQueues {
-    /// Returns whether the present generation of a queue has had a consumer.
+    /// Returns whether a use of the present generation of a queue is known.
     pub(super) fn contains(&self, cx: &Context, name: &QueueName) -> bool {
         self.by_name
             .get(name)
@@ -126,24 +131,28 @@ impl ConsumedQueues {
             return;
         }
 
+        // A use during an outage of the log has no revision of its own.
+        let known = self.uses_of(name, generation);
         let uses = LatestUses {
-            consumed: revision_of(cx, name),
-            declared: 0,
+            consumed: revision_of(cx, name).max(known.declared + 1),
+            ..known
         };
         self.on_local_use(cx, name, generation, uses);
     }
 
-    /// Notes that a client has declared a queue here, and that no node had a consumer of it.
+    /// Notes that a client has declared a queue here, and that no node had a consumer of it. A node
+    /// that is away may be the only one to know of an earlier consumer.
     pub(super) fn on_local_declaration(&mut self, cx: &mut Context, name: &QueueName) {
-        let Some(queue) = self.by_name.get(name) else {
+        let Some(generation) = generation_of(cx, name) else {
             return;
         };
 
+        let known = self.uses_of(name, generation);
         let uses = LatestUses {
-            consumed: 0,
-            declared: revision_of(cx, name),
+            declared: revision_of(cx, name).max(known.consumed),
+            ..known
         };
-        self.on_local_use(cx, name, queue.generation, uses);
+        self.on_local_use(cx, name, generation, uses);
     }
 
     /// Notes a use, and tells all nodes if it changes what becomes of the queue.
@@ -154,11 +163,10 @@ impl ConsumedQueues {
         generation: u64,
         uses: LatestUses,
     ) {
-        let is_known = self.contains(cx, name);
-        let was_redeclared = self.is_redeclared(name);
+        let known = self.uses_of(name, generation);
 
         self.insert(cx, name, generation, uses);
-        if !is_known || self.is_redeclared(name) != was_redeclared {
+        if uses.is_redeclared() != known.is_redeclared() {
             self.announce_to_all(cx, name);
         }
     }
@@ -172,14 +180,18 @@ impl ConsumedQueues {
         uses: LatestUses,
     ) {
         self.insert(cx, name, generation, uses);
-        if self.is_redeclared(name) != uses.is_redeclared() {
+
+        let queue = &self.by_name[name];
+        if queue.generation == generation && queue.uses.is_redeclared() != uses.is_redeclared() {
             self.announce_to_all(cx, name);
         }
     }
 
-    fn is_redeclared(&self, name: &QueueName) -> bool {
-        let queue = self.by_name.get(name);
-        queue.is_some_and(|queue| queue.uses.is_redeclared())
+    fn uses_of(&self, name: &QueueName, generation: u64) -> LatestUses {
+        match self.by_name.get(name) {
+            Some(queue) if queue.generation == generation => queue.uses,
+            _ => LatestUses::default(),
+        }
     }
 
     /// Notes the uses of a generation. This node may not have its record yet.
@@ -190,8 +202,12 @@ impl ConsumedQueues {
             check_at_ms: 0,
             ends_grace_period: false,
         });
-        queue.generation = queue.generation.max(generation);
-        queue.uses = queue.uses.merge(uses);
+        if generation > queue.generation {
+            queue.generation = generation;
+            queue.uses = uses;
+        } else if generation == queue.generation {
+            queue.uses = queue.uses.merge(uses);
+        }
         self.schedule(cx, name, CATCH_UP_MS);
     }
 
@@ -287,7 +303,7 @@ impl ConsumedQueues {
                 self.by_name.remove(&name);
                 continue;
             }
-            if self.is_redeclared(&name) {
+            if self.by_name[&name].uses.is_redeclared() {
                 continue;
             }
 

@@ -153,6 +153,24 @@ fn a_node_that_has_missed_a_declaration_does_not_end_the_queue() {
 
 #[test]
 #[ignore = "needs an optimized build"]
+fn a_declaration_outlasts_a_consumer_that_only_an_absent_node_remembers() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        isolate(mesh, B);
+        mesh.crash(A);
+        mesh.crash(C);
+        mesh.pass(15_000);
+
+        run(mesh, A, &format!("{DECLARE}; send - q y"), "");
+        heal(mesh);
+
+        mesh.pass(31 * MINUTE_MS);
+        run(mesh, B, "count q", "1/0");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
 fn a_queue_that_was_declared_again_ends_after_its_next_consumer() {
     cluster(|mesh| {
         run(mesh, C, SUBSCRIBE, "");
@@ -323,6 +341,10 @@ fn a_consumer_ends_a_queue_of_which_a_stopped_node_has_nothing() {
 
         shut_down(mesh, C);
         consumer.expect(mesh, "cancel q; count q", "404");
+
+        restart(mesh, C);
+        heal(mesh);
+        run(mesh, C, "count other; count q", "1/0 404");
     });
 }
 
