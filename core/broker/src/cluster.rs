@@ -147,6 +147,9 @@ impl Cluster {
             ClusterMail::InForce { mark, next } => driver::pass_mark(cx, mark, next),
             ClusterMail::ReadLease(mode, deadlines) => cx.set_read_lease(mode, deadlines),
             ClusterMail::RoutingHold(hold) => cx.set_routing_hold(hold),
+            ClusterMail::SendRefused => {
+                cx.storage.note_refusal(cx.now);
+            }
             ClusterMail::Alarm(code, Some(text)) => {
                 self.alarms.insert(code, text);
             }

@@ -45,8 +45,10 @@ const OP_BYTES: usize = 64;
 /// The size at which a batch counts as full. Work that is not urgent then waits for the next turn.
 const FULL_BATCH_BYTES: u64 = 8 << 20;
 
-/// How long after space is freed a consumer may still give up a message because of a refused send.
-const DISK_FULL_GRACE_US: u64 = 10_000_000;
+/// How long after a refused send a consumer may still give up a message because of it.
+const REFUSAL_GRACE_US: u64 = 10_000_000;
+/// The steps in which that time is extended, so that not every refusal is reported to all shards.
+const REFUSAL_STEP_US: u64 = 500_000;
 
 impl Due {
     /// Puts the reply into the outbox.
@@ -95,8 +97,8 @@ pub struct Storage {
     page_loads: PageLoads,
     large: LargeBodies,
     pressure: Pressure,
-    /// The monotonic time until which the queues blame a full disk for failed deliveries.
-    disk_full_until_us: u64,
+    /// The monotonic time until which the queues blame an earlier refusal for failed deliveries.
+    refusal_ends_us: u64,
     /// What the store can still take, not counting `batch`.
     capacity: Capacity,
     /// Unflushed bytes of all shards at the last poll.
@@ -132,7 +134,7 @@ impl Storage {
             page_loads: PageLoads::default(),
             large: LargeBodies::new(store.run(), shard),
             pressure: Pressure::default(),
-            disk_full_until_us: 0,
+            refusal_ends_us: 0,
             capacity: store.capacity(),
             unflushed_bytes: 0,
         }
@@ -257,7 +259,7 @@ impl Storage {
             batch: &mut self.batch,
             oldest_resident: self.cache.oldest(),
             short: self.cache.has_pin_pressure(),
-            is_disk_full: now.mono_us < self.disk_full_until_us,
+            refuses_sends: self.pressure.low_space || now.mono_us < self.refusal_ends_us,
         };
         (turn, &self.cache)
     }
@@ -375,13 +377,23 @@ impl Storage {
 
     /// Records whether the store is short of space.
     pub fn set_low_space(&mut self, low: bool, now: Now) {
-        if low {
-            self.disk_full_until_us = u64::MAX;
-        } else if self.pressure.low_space {
-            self.disk_full_until_us = now.mono_us + DISK_FULL_GRACE_US;
+        if self.pressure.low_space {
+            self.note_refusal(now);
         }
 
         self.pressure.low_space = low;
+    }
+
+    /// Records that the broker has refused a send for a reason of its own. Returns false if an
+    /// earlier refusal has the same effect.
+    pub fn note_refusal(&mut self, now: Now) -> bool {
+        let needed_us = now.mono_us + REFUSAL_GRACE_US;
+        if needed_us <= self.refusal_ends_us {
+            return false;
+        }
+
+        self.refusal_ends_us = needed_us + REFUSAL_STEP_US;
+        true
     }
 
     /// Hands the turn's writes and reads to the store.

@@ -59,9 +59,9 @@ pub(crate) struct History {
 impl History {
     /// Counts the end of a delivery. The broker has survived it, so the entry is no longer a
     /// suspect.
-    pub(crate) fn count(&mut self, transition: &Transition, is_disk_full: bool) {
+    pub(crate) fn count(&mut self, transition: &Transition, refuses_sends: bool) {
         // A transaction's record implies its counts, so those cannot be waived.
-        let is_waived = is_disk_full && transition.record == Record::Redeliver;
+        let is_waived = refuses_sends && transition.record == Record::Redeliver;
         let attempts = if is_waived { 0 } else { transition.attempts };
 
         let is_interruption = transition.deliveries == 1 && attempts == 0;

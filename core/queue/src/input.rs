@@ -30,9 +30,10 @@ pub struct Turn<'a> {
     pub oldest_resident: u64,
     /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
-    /// The disk is full, or has just been. Refused sends make consumers fail on healthy messages,
-    /// and so a failure uses no delivery attempt, and a rejected message is requeued.
-    pub is_disk_full: bool,
+    /// The broker refuses sends because its disk is full or it is cut off, or it has just done so.
+    /// That makes consumers fail on healthy messages, and so a failure uses no delivery attempt,
+    /// and a rejected message is requeued.
+    pub refuses_sends: bool,
 }
 
 /// A message for a queue.

@@ -148,9 +148,9 @@ impl Settlement<'_, '_> {
                 }
             }
 
-            // The client may have given up only because the full disk refused what it sent.
+            // The client may have given up only because the broker refused what it sent.
             Outcome::Reject { .. } | Outcome::Fail { .. }
-                if self.cx.turn.is_disk_full && !self.cx.entries.base.dead_letters() =>
+                if self.cx.turn.refuses_sends && !self.cx.entries.base.dead_letters() =>
             {
                 Return::plain(Event::ReturnSeen)
             }
@@ -385,7 +385,7 @@ impl Settlement<'_, '_> {
         let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
             && self.cx.entries.history(history).attempts.saturating_add(1) >= limit
-            && !self.cx.turn.is_disk_full
+            && !self.cx.turn.refuses_sends
             && !self.cx.entries.base.dead_letters()
     }
 

@@ -72,7 +72,7 @@ impl Flow {
             batch: &mut batch,
             oldest_resident: 1,
             short: false,
-            is_disk_full: false,
+            refuses_sends: false,
         };
 
         let before = ALLOCATIONS.load(Ordering::Relaxed);

@@ -287,6 +287,16 @@ impl Context {
         }
     }
 
+    /// Tells all shards that a send was refused for lack of routes. Its sender may be a consumer,
+    /// which then fails on a healthy message.
+    #[cold]
+    pub fn share_refusal(&mut self) {
+        if self.storage.note_refusal(self.now) {
+            self.outbox
+                .send_to_others(|| ClusterMail::SendRefused.into());
+        }
+    }
+
     /// Registry only: holds or releases the messages for topics and exchanges on all shards.
     pub fn share_routing_hold(&mut self, hold: Option<RoutingHold>) {
         self.outbox

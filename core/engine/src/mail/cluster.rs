@@ -267,6 +267,8 @@ pub enum ClusterMail {
     ReadLease(Mode, ReadLease),
     /// To every shard: whether messages for topics and exchanges wait for a former cluster.
     RoutingHold(Option<RoutingHold>),
+    /// To every shard: a send was refused because the node does not know its routes.
+    SendRefused,
     /// Sends the message once the present catalog is acknowledged.
     WhenReplicated(Due),
     /// Answers the command with this id with a report on the catalog.

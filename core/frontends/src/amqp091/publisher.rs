@@ -266,6 +266,7 @@ impl Publisher {
             }
             // A message that gets no answer follows the bindings that this node knows.
             if self.confirms || txn.is_some() {
+                broker.note_refused_send();
                 refusal = Some(error);
             }
         }

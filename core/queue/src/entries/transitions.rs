@@ -82,7 +82,7 @@ impl Entries {
             }
             Record::Redeliver | Record::Decided => {
                 let history = self.histories.get_mut(history);
-                history.count(&transition, turn.is_disk_full);
+                history.count(&transition, turn.refuses_sends);
 
                 // Hold the entry until its new counts are durable, so that a crash cannot lose them
                 // after the next delivery.

@@ -121,7 +121,7 @@ impl Node {
             batch,
             oldest_resident: 1,
             short: false,
-            is_disk_full: false,
+            refuses_sends: false,
         };
         act(&mut self.queue, &mut turn, &mut self.out)
     }

@@ -548,9 +548,12 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
-        if !self.cx.knows_routes() && self.must_await_routes(from, &to, message)? {
-            let upload = from.upload.take();
-            return Ok(Plan::Unrouted(Box::new(Unrouted { to, upload })));
+        if !self.cx.knows_routes() {
+            let must_wait = self.must_await_routes(from, &to, message);
+            if must_wait.inspect_err(|_| self.cx.share_refusal())? {
+                let upload = from.upload.take();
+                return Ok(Plan::Unrouted(Box::new(Unrouted { to, upload })));
+            }
         }
 
         // Only a delayed message can have a repeating schedule.

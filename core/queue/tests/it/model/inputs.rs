@@ -122,7 +122,7 @@ impl World {
             batch: &mut self.batch,
             oldest_resident: self.oldest_resident,
             short: false,
-            is_disk_full: false,
+            refuses_sends: false,
         };
         act(&mut self.queue, &mut turn, &mut self.out)
     }

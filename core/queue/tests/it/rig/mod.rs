@@ -257,7 +257,7 @@ impl Rig {
             batch: &mut self.batch,
             oldest_resident,
             short: self.short,
-            is_disk_full: false,
+            refuses_sends: false,
         };
         act(self.queues.get_mut(&id).unwrap(), &mut turn, &mut self.out)
     }

@@ -55,7 +55,7 @@ impl Slices {
                 batch,
                 oldest_resident: 1,
                 short: false,
-                is_disk_full: false,
+                refuses_sends: false,
             },
             &mut self.out,
         )

@@ -75,6 +75,11 @@ impl Broker<'_> {
         may_wait
     }
 
+    /// Records that a sender is told the error of [`Broker::check_routes`].
+    pub fn note_refused_send(&mut self) {
+        self.cx.share_refusal();
+    }
+
     /// Returns whether a message must wait before it is routed. Fails if it can neither wait nor be
     /// routed.
     #[cold]

@@ -252,6 +252,27 @@ fn a_consumer_keeps_its_auto_delete_queue_through_a_short_cut() {
 }
 
 #[test]
+fn a_message_that_is_rejected_after_a_refused_publish_is_delivered_again() {
+    cluster(|mesh| {
+        let mut worker = Client::connect(mesh, C);
+        worker.expect(mesh, "queue q; bind amq.topic q k; send - q x; get q", "x");
+
+        isolate(mesh, C);
+        mesh.pass(13_000);
+        run(mesh, C, "confirms; send amq.topic k retry", "nack:1");
+
+        worker.expect(mesh, "reject 1", "");
+        worker.expect(mesh, "get q", "*x");
+
+        // Later, only the message can be at fault.
+        heal(mesh);
+        mesh.pass(11_000);
+        worker.expect(mesh, "reject 2", "");
+        worker.expect(mesh, "get q", "empty");
+    });
+}
+
+#[test]
 fn a_node_that_is_cut_off_serves_what_it_knows_and_changes_nothing() {
     const DECLARE: &str = "exchange e direct; queue q +auto-delete; bind e q k";
 
