@@ -45,10 +45,10 @@ const OP_BYTES: usize = 64;
 /// The size at which a batch counts as full. Work that is not urgent then waits for the next turn.
 const FULL_BATCH_BYTES: u64 = 8 << 20;
 
-/// How long after a refused send a consumer may still give up a message because of it.
-const REFUSAL_GRACE_US: u64 = 10_000_000;
+/// How long after a refused send a new delivery may still fail because of it.
+const REFUSAL_GRACE_MS: u64 = 10_000;
 /// The steps in which that time is extended, so that not every refusal is reported to all shards.
-const REFUSAL_STEP_US: u64 = 500_000;
+const REFUSAL_STEP_MS: u64 = 500;
 
 impl Due {
     /// Puts the reply into the outbox.
@@ -97,8 +97,8 @@ pub struct Storage {
     page_loads: PageLoads,
     large: LargeBodies,
     pressure: Pressure,
-    /// The monotonic time until which the queues blame an earlier refusal for failed deliveries.
-    refusal_ends_us: u64,
+    /// See [`Turn::refusal_ends_ms`]. It does not cover a disk that is still full.
+    refusal_ends_ms: u64,
     /// What the store can still take, not counting `batch`.
     capacity: Capacity,
     /// Unflushed bytes of all shards at the last poll.
@@ -134,7 +134,7 @@ impl Storage {
             page_loads: PageLoads::default(),
             large: LargeBodies::new(store.run(), shard),
             pressure: Pressure::default(),
-            refusal_ends_us: 0,
+            refusal_ends_ms: 0,
             capacity: store.capacity(),
             unflushed_bytes: 0,
         }
@@ -252,6 +252,12 @@ impl Storage {
     /// Lends the batch to a queue that also reads bodies.
     #[inline]
     pub(crate) fn turn_with_cache(&mut self, now: Now) -> (Turn<'_>, &BodyCache) {
+        let refusal_ends_ms = if self.pressure.low_space {
+            u64::MAX
+        } else {
+            self.refusal_ends_ms
+        };
+
         let turn = Turn {
             now,
             broker_ms: self.broker_ms(now),
@@ -259,7 +265,7 @@ impl Storage {
             batch: &mut self.batch,
             oldest_resident: self.cache.oldest(),
             short: self.cache.has_pin_pressure(),
-            refuses_sends: self.pressure.low_space || now.mono_us < self.refusal_ends_us,
+            refusal_ends_ms,
         };
         (turn, &self.cache)
     }
@@ -387,12 +393,12 @@ impl Storage {
     /// Records that the broker has refused a send for a reason of its own. Returns false if an
     /// earlier refusal has the same effect.
     pub fn note_refusal(&mut self, now: Now) -> bool {
-        let needed_us = now.mono_us + REFUSAL_GRACE_US;
-        if needed_us <= self.refusal_ends_us {
+        let needed_ms = self.broker_ms(now) + REFUSAL_GRACE_MS;
+        if needed_ms <= self.refusal_ends_ms {
             return false;
         }
 
-        self.refusal_ends_us = needed_us + REFUSAL_STEP_US;
+        self.refusal_ends_ms = needed_ms + REFUSAL_STEP_MS;
         true
     }
 

@@ -57,11 +57,16 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Returns whether the consumer may have failed on this delivery because a send was refused.
+    pub(crate) fn is_excused(&self, refusal_ends_ms: u64) -> bool {
+        self.acquired_ms < refusal_ends_ms
+    }
+
     /// Counts the end of a delivery. The broker has survived it, so the entry is no longer a
     /// suspect.
-    pub(crate) fn count(&mut self, transition: &Transition, refuses_sends: bool) {
+    pub(crate) fn count(&mut self, transition: &Transition, refusal_ends_ms: u64) {
         // A transaction's record implies its counts, so those cannot be waived.
-        let is_waived = refuses_sends && transition.record == Record::Redeliver;
+        let is_waived = transition.record == Record::Redeliver && self.is_excused(refusal_ends_ms);
         let attempts = if is_waived { 0 } else { transition.attempts };
 
         let is_interruption = transition.deliveries == 1 && attempts == 0;

@@ -30,10 +30,10 @@ pub struct Turn<'a> {
     pub oldest_resident: u64,
     /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
-    /// The broker refuses sends because its disk is full or it is cut off, or it has just done so.
-    /// That makes consumers fail on healthy messages, and so a failure uses no delivery attempt,
-    /// and a rejected message is requeued.
-    pub refuses_sends: bool,
+    /// The broker time until which sends are or were refused, because the disk is full or the node
+    /// is cut off. That makes consumers fail on healthy messages. So a delivery that began earlier
+    /// uses no delivery attempt, and is requeued if it is rejected.
+    pub refusal_ends_ms: u64,
 }
 
 /// A message for a queue.

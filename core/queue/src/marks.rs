@@ -510,7 +510,7 @@ mod tests {
             batch: &mut packhorse_store::Batch::default(),
             oldest_resident: 1,
             short: false,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         };
         assert!(marks.write(QueueId(1), RANGE, 0, RANGE, &mut turn));
         assert!(!marks.covers(0));

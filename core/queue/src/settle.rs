@@ -91,14 +91,14 @@ impl Settlement<'_, '_> {
     /// Applies an outcome whose meaning may depend on the queue's settings.
     #[inline(never)]
     fn apply_verdict(&mut self, key: DeliveryKey, place: Place, mut outcome: Outcome) {
+        let history = self.cx.entries.slot(key.level, place).packed.history;
         if let Outcome::ReturnLost { attempted } = &mut outcome
             && *attempted
         {
-            let history = self.cx.entries.slot(key.level, place).packed.history;
             *attempted = !losses::waive_attempt(&mut self.cx, history);
         }
 
-        match self.verdict(outcome) {
+        match self.verdict(history, outcome) {
             Verdict::Acknowledged => self.acknowledge(key.level, place),
             Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
@@ -117,7 +117,7 @@ impl Settlement<'_, '_> {
 
     /// Decides whether an outcome removes, requeues or dead-letters its entry.
     #[inline]
-    fn verdict(&self, outcome: Outcome) -> Verdict {
+    fn verdict(&self, history: u32, outcome: Outcome) -> Verdict {
         Verdict::Back(match outcome {
             Outcome::Acknowledge => return Verdict::Acknowledged,
 
@@ -150,7 +150,7 @@ impl Settlement<'_, '_> {
 
             // The client may have given up only because the broker refused what it sent.
             Outcome::Reject { .. } | Outcome::Fail { .. }
-                if self.cx.turn.refuses_sends && !self.cx.entries.base.dead_letters() =>
+                if self.is_excused(history) && !self.cx.entries.base.dead_letters() =>
             {
                 Return::plain(Event::ReturnSeen)
             }
@@ -204,7 +204,7 @@ impl Settlement<'_, '_> {
             refused_by: None,
         };
 
-        let back = match self.verdict(outcome) {
+        let back = match self.verdict(history_index, outcome) {
             Verdict::Acknowledged => return None,
             Verdict::Rejected(detail) => {
                 return Some(Box::new(letter(Reason::Rejected, detail, None)));
@@ -380,12 +380,17 @@ impl Settlement<'_, '_> {
         self.cx.entries.base.record_return(level, place);
     }
 
+    fn is_excused(&self, history: u32) -> bool {
+        let history = self.cx.entries.history(history);
+        history.is_excused(self.cx.turn.refusal_ends_ms)
+    }
+
     /// Returns whether one more failed attempt reaches the delivery limit.
     pub(crate) fn is_last_attempt(&self, history: u32) -> bool {
         let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
             && self.cx.entries.history(history).attempts.saturating_add(1) >= limit
-            && !self.cx.turn.refuses_sends
+            && !self.is_excused(history)
             && !self.cx.entries.base.dead_letters()
     }
 

@@ -72,7 +72,7 @@ impl Flow {
             batch: &mut batch,
             oldest_resident: 1,
             short: false,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         };
 
         let before = ALLOCATIONS.load(Ordering::Relaxed);

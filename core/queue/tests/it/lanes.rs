@@ -121,7 +121,7 @@ impl Node {
             batch,
             oldest_resident: 1,
             short: false,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         };
         act(&mut self.queue, &mut turn, &mut self.out)
     }

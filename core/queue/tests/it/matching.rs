@@ -39,7 +39,7 @@ fn turn(batch: &mut Batch) -> Turn<'_> {
         batch,
         oldest_resident: 1,
         short: false,
-        refuses_sends: false,
+        refusal_ends_ms: 0,
     }
 }
 

@@ -126,7 +126,7 @@ fn run(queue: &mut Queue, ticket: &mut u64, act: impl FnOnce(&mut Queue, &mut Tu
             batch: &mut batch,
             oldest_resident: 1,
             short: false,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         },
     );
     *ticket += 1;

@@ -213,11 +213,15 @@ fn a_message_that_is_rejected_after_a_refused_send_is_delivered_again() {
             worker.expect(world, "reject 1", "");
             worker.expect(world, "get q", "*x");
 
-            // Later, only the message can be at fault.
+            // A busy worker may report its failure much later.
             world.memory.set_low_space(false);
             world.run();
-            world.pass(11_000);
+            world.pass(60_000);
             worker.expect(world, "reject 2", "");
+            worker.expect(world, "get q", "*x");
+
+            // In a later delivery, only the message can be at fault.
+            worker.expect(world, "reject 3", "");
             worker.expect(world, "get q", "empty");
         });
     }

@@ -122,7 +122,7 @@ impl World {
             batch: &mut self.batch,
             oldest_resident: self.oldest_resident,
             short: false,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         };
         act(&mut self.queue, &mut turn, &mut self.out)
     }

@@ -257,7 +257,7 @@ impl Rig {
             batch: &mut self.batch,
             oldest_resident,
             short: self.short,
-            refuses_sends: false,
+            refusal_ends_ms: 0,
         };
         act(self.queues.get_mut(&id).unwrap(), &mut turn, &mut self.out)
     }

@@ -55,7 +55,7 @@ impl Slices {
                 batch,
                 oldest_resident: 1,
                 short: false,
-                refuses_sends: false,
+                refusal_ends_ms: 0,
             },
             &mut self.out,
         )

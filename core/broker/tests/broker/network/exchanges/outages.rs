@@ -261,12 +261,12 @@ fn a_message_that_is_rejected_after_a_refused_publish_is_delivered_again() {
         mesh.pass(13_000);
         run(mesh, C, "confirms; send amq.topic k retry", "nack:1");
 
+        heal(mesh);
+        mesh.pass(11_000);
         worker.expect(mesh, "reject 1", "");
         worker.expect(mesh, "get q", "*x");
 
-        // Later, only the message can be at fault.
-        heal(mesh);
-        mesh.pass(11_000);
+        // In a later delivery, only the message can be at fault.
         worker.expect(mesh, "reject 2", "");
         worker.expect(mesh, "get q", "empty");
     });
