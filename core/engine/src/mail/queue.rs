@@ -163,6 +163,8 @@ pub enum Pacing {
     Credit,
     /// The sender has no credit, but learns of a refusal from the answer or from the commit.
     Refusable,
+    /// As `Refusable`, except that a full disk blocks the sender instead of refusing its message.
+    Blockable,
     /// The sender has no credit and does not wait, so the last resort is to stop reading its
     /// connection.
     Unrefusable,
@@ -184,6 +186,12 @@ impl Pacing {
     #[inline]
     pub fn is_unrefusable(self) -> bool {
         matches!(self, Pacing::Unrefusable | Pacing::Bridged)
+    }
+
+    /// Returns whether the sender's connection is paused while the disk is full.
+    #[inline]
+    pub fn waits_for_space(self) -> bool {
+        self.is_unrefusable() || self == Pacing::Blockable
     }
 }
 

@@ -207,10 +207,10 @@ pub(super) fn check_limits(
         return Err(Rejection::full(describe_full(queue, limit), cause));
     }
 
-    // Skip the disk check if the producer cannot be told of a refusal. Its link has checked the
-    // space already, and that link's shard may have learned of freed space before this one.
+    // Skip the disk check if the producer waits for space. Its link has checked the space already,
+    // and that link's shard may have learned of freed space before this one.
     if !cx.storage.has_space_for(&message.head, &message.payload)
-        && !message.pacing.is_unrefusable()
+        && !message.pacing.waits_for_space()
     {
         return Err(Rejection {
             error: Error::disk_full(),

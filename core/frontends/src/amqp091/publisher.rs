@@ -365,6 +365,7 @@ impl Publisher {
 
         self.published += u64::from(self.confirms);
         let confirm = self.confirms.then_some(self.published);
+        let pacing = self.pacing(broker, shared, txn.is_some());
         let relay = self.relay.as_mut().expect("the message has begun");
         let body = match handling {
             BodyHandling::Stored { copies } => {
@@ -388,11 +389,6 @@ impl Publisher {
             arrival.duplicate_id.map(Identity::Id)
         } else {
             None
-        };
-        let pacing = if self.confirms || txn.is_some() {
-            Pacing::Refusable
-        } else {
-            Pacing::Unrefusable
         };
         let result = body.and_then(|body| {
             let message = Message {
@@ -532,6 +528,24 @@ impl Publisher {
         }
 
         Ok(())
+    }
+
+    /// Returns how a message is slowed down.
+    ///
+    /// A consumer whose publish is refused may reject a healthy message, and only this node knows
+    /// to excuse that. In a cluster, the consumer's own connection can be on another node, so a
+    /// connection that only publishes waits for disk space instead.
+    #[inline]
+    fn pacing(&self, broker: &Broker<'_>, shared: &Shared, is_transacted: bool) -> Pacing {
+        if is_transacted {
+            Pacing::Refusable
+        } else if !self.confirms {
+            Pacing::Unrefusable
+        } else if broker.env().network.cluster.is_some() && !shared.has_consumed {
+            Pacing::Blockable
+        } else {
+            Pacing::Refusable
+        }
     }
 
     /// Confirms the tags from `first` to `last`. An ack with `multiple` also covers all earlier

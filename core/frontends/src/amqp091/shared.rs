@@ -57,6 +57,8 @@ pub(crate) struct Shared {
     /// The links that wait for their turn to write, oldest first.
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,
+    /// The connection has consumed from a queue, or has used `basic.get`.
+    pub(super) has_consumed: bool,
     /// The connection has consumed from an auto-delete queue of a cluster.
     pub(super) awaits_collections: bool,
     /// The monotonic time of the next check for an exceeded `x-consumer-timeout`.
@@ -90,6 +92,7 @@ impl Shared {
             streaming: None,
             turns: VecDeque::new(),
             has_exclusive_queues: false,
+            has_consumed: false,
             awaits_collections: false,
             next_timeout_check_ms: None,
             excess_bytes: 0,

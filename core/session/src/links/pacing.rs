@@ -148,8 +148,8 @@ impl Broker<'_> {
             .any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
     }
 
-    /// Handles a message that arrives while disk space is low. Refuses it if its sender can be
-    /// told, and otherwise pauses the connection.
+    /// Handles a message that arrives while disk space is low. Pauses the connection if the sender
+    /// waits for space, and otherwise refuses the message.
     #[cold]
     pub(super) fn on_low_space(
         &mut self,
@@ -157,7 +157,7 @@ impl Broker<'_> {
         txns: &TxnWork,
         message: &Publish<'_>,
     ) -> Result<(), Error> {
-        if message.pacing.is_unrefusable() {
+        if message.pacing.waits_for_space() {
             self.links.pauses.insert(self.cx, from, Pause::Disk);
             self.links.starved.insert(from);
             return Ok(());
@@ -172,7 +172,7 @@ impl Broker<'_> {
     /// it.
     #[inline]
     pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
-        message.pacing.is_unrefusable()
+        message.pacing.waits_for_space()
             && self.cx.storage.pressure().low_space
             && !self
                 .cx

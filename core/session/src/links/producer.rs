@@ -962,7 +962,7 @@ impl Broker<'_> {
         self.abort_large(producer);
         // Only an open producer waits for disk space, and a shutdown does not wait for routes.
         let stops_waiting = |first: &Backlogged| {
-            first.message.pacing.is_unrefusable()
+            first.message.pacing.waits_for_space()
                 || (reason == CloseReason::Shutdown && matches!(first.to, Plan::Unrouted(_)))
         };
         if producer.backlog.front().is_some_and(stops_waiting) {
