@@ -252,12 +252,7 @@ impl Storage {
     /// Lends the batch to a queue that also reads bodies.
     #[inline]
     pub(crate) fn turn_with_cache(&mut self, now: Now) -> (Turn<'_>, &BodyCache) {
-        let refusal_ends_ms = if self.pressure.low_space {
-            u64::MAX
-        } else {
-            self.refusal_ends_ms
-        };
-
+        let refusal_ends_ms = self.refusal_ends_ms();
         let turn = Turn {
             now,
             broker_ms: self.broker_ms(now),
@@ -388,6 +383,20 @@ impl Storage {
         }
 
         self.pressure.low_space = low;
+    }
+
+    /// Returns whether the disk is full, or a send has just been refused.
+    pub fn is_refusing(&self, now: Now) -> bool {
+        self.broker_ms(now) < self.refusal_ends_ms()
+    }
+
+    #[inline]
+    fn refusal_ends_ms(&self) -> u64 {
+        if self.pressure.low_space {
+            u64::MAX
+        } else {
+            self.refusal_ends_ms
+        }
     }
 
     /// Records that the broker has refused a send for a reason of its own. Returns false if an

@@ -402,6 +402,12 @@ impl<'a> Broker<'a> {
         self.cx.cluster.closure().is_some()
     }
 
+    /// Returns whether a client's request may have failed through the broker's own fault, as on a
+    /// full disk.
+    pub fn is_refusing(&self) -> bool {
+        self.cx.storage.is_refusing(self.cx.now)
+    }
+
     /// Returns the broker's identity, settings and time.
     #[inline]
     pub fn env(&self) -> Environment<'_> {

@@ -246,7 +246,14 @@ impl Connection {
             _ => return self.fail(broker, (code, name), why, (class, method)),
         };
 
-        channel.shut(broker, &mut self.shared, CloseReason::Stolen);
+        // Consumers that end because of a full disk have not given up their messages.
+        let reason = if broker.is_refusing() {
+            CloseReason::Dismissed
+        } else {
+            CloseReason::Stolen
+        };
+        channel.shut(broker, &mut self.shared, reason);
+
         self.shared
             .warn(broker, &Error::new(ErrorKind::Invalid, why));
         let method = Method::ChannelClose {
@@ -286,7 +293,8 @@ impl Connection {
             format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
         );
 
-        let is_dismissed = code == CONNECTION_FORCED.0 || (class, method) == UPDATE_SECRET;
+        let is_dismissed =
+            code == CONNECTION_FORCED.0 || (class, method) == UPDATE_SECRET || broker.is_refusing();
         let reason = if is_dismissed {
             CloseReason::Dismissed
         } else {
