@@ -486,7 +486,7 @@ fn a_full_disk_blocks_a_publisher_unless_its_connection_also_consumes() {
     clusters(|mesh| {
         let [mut publisher, mut worker] = [A, A].map(|node| Client::connect(mesh, node));
         publisher.expect(mesh, "queue q; confirms", "");
-        worker.expect(mesh, "confirms; get q", "empty");
+        worker.expect(mesh, "confirms; queue tasks; consume tasks", "");
 
         mesh[A].memory.set_low_space(true);
         mesh.run();
