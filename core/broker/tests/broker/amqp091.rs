@@ -7,6 +7,7 @@ mod consistent_hash;
 mod direct_replies;
 mod exchanges;
 mod expiry;
+mod full_disk;
 mod headers;
 mod prefetch;
 mod priorities;

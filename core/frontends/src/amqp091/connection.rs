@@ -459,6 +459,9 @@ impl Frontend for Connection {
         if self.shared.wait == Some(Wait::Streaming) {
             self.shared.wait = None;
         }
+        if self.shared.wait == Some(Wait::Space) && !broker.is_disk_full() {
+            self.shared.wait = None;
+        }
 
         if self.unread.is_empty() {
             let rest = self.run_frames(broker, fresh);
@@ -472,10 +475,10 @@ impl Frontend for Connection {
         }
 
         // After the socket is lost, the frames that have arrived still run. The connection ends
-        // when none is left, or when the next one waits for the output or for the login.
+        // when none is left, or when the next one waits for the output, for disk space or for the login.
         let is_input_finished = matches!(
             self.shared.wait,
-            None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
+            None | Some(Wait::Streaming | Wait::Return(_) | Wait::Space | Wait::Login)
         );
         if self.shared.session.peer.is_lost && is_input_finished {
             self.shut(broker, CloseReason::Lost);
@@ -498,6 +501,9 @@ impl Frontend for Connection {
                     shared.queue_stats = None;
                     match *result {
                         Ok(queue_stats) => shared.queue_stats = Some(queue_stats),
+                        Err(error) if error.kind == ErrorKind::DiskFull => {
+                            shared.await_space(broker)
+                        }
                         Err(error)
                             if self.phase == Phase::Open || error.kind == ErrorKind::NotJoined =>
                         {

@@ -146,8 +146,6 @@ impl Consumers {
             return shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec));
         };
 
-        shared.has_consumed = true;
-
         pump.consumer.set_role(broker, role);
         let link = pump.consumer.state().link;
         let shows_count = shared.queue_stats.is_some_and(|stats| !stats.is_classic);

@@ -244,6 +244,12 @@ impl Publisher {
         is_mandatory: bool,
         txn: Option<TxnHandle>,
     ) -> Result<Expects, Stop> {
+        // A large message is written while it arrives, so it cannot wait for space afterwards.
+        if length as usize > LARGE_FROM_BYTES && broker.is_disk_full() {
+            shared.await_space(broker);
+            return Err(Stop::Again);
+        }
+
         let relay = self.relay.as_mut().expect("the message has begun");
         let envelope = Envelope {
             exchange: &self.exchange,
@@ -365,7 +371,6 @@ impl Publisher {
 
         self.published += u64::from(self.confirms);
         let confirm = self.confirms.then_some(self.published);
-        let pacing = self.pacing(broker, shared, txn.is_some());
         let relay = self.relay.as_mut().expect("the message has begun");
         let body = match handling {
             BodyHandling::Stored { copies } => {
@@ -389,6 +394,12 @@ impl Publisher {
             arrival.duplicate_id.map(Identity::Id)
         } else {
             None
+        };
+        // Clients expect a full disk to block them, and some give up a refused message.
+        let pacing = if self.confirms || txn.is_some() {
+            Pacing::Blockable
+        } else {
+            Pacing::Unrefusable
         };
         let result = body.and_then(|body| {
             let message = Message {
@@ -528,24 +539,6 @@ impl Publisher {
         }
 
         Ok(())
-    }
-
-    /// Returns how a message is slowed down.
-    ///
-    /// A consumer whose publish is refused may reject a healthy message, and only this node knows
-    /// to excuse that. In a cluster, the consumer's own connection can be on another node, so a
-    /// connection that only publishes waits for disk space instead.
-    #[inline]
-    fn pacing(&self, broker: &Broker<'_>, shared: &Shared, is_transacted: bool) -> Pacing {
-        if is_transacted {
-            Pacing::Refusable
-        } else if !self.confirms {
-            Pacing::Unrefusable
-        } else if broker.env().network.cluster.is_some() && !shared.has_consumed {
-            Pacing::Blockable
-        } else {
-            Pacing::Refusable
-        }
     }
 
     /// Confirms the tags from `first` to `last`. An ack with `multiple` also covers all earlier

@@ -31,7 +31,9 @@ pub(super) enum Wait {
     Return(u16),
     /// A large message is being sent, and the frame must not interrupt it.
     Streaming,
-    /// The connection has published its limit of bytes for this turn.
+    /// The frame needs disk space, and the disk is full.
+    Space,
+    /// The connection has published its limit of bytes for this turn, or must try again shortly.
     NextTurn,
 }
 
@@ -57,8 +59,6 @@ pub(crate) struct Shared {
     /// The links that wait for their turn to write, oldest first.
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,
-    /// The connection has consumed from a queue, or has used `basic.get`.
-    pub(super) has_consumed: bool,
     /// The connection has consumed from an auto-delete queue of a cluster.
     pub(super) awaits_collections: bool,
     /// The monotonic time of the next check for an exceeded `x-consumer-timeout`.
@@ -92,7 +92,6 @@ impl Shared {
             streaming: None,
             turns: VecDeque::new(),
             has_exclusive_queues: false,
-            has_consumed: false,
             awaits_collections: false,
             next_timeout_check_ms: None,
             excess_bytes: 0,
@@ -146,6 +145,18 @@ impl Shared {
         self.synchronize(broker)?;
         self.send_declaration(broker, request);
         self.retry_after(Wait::Answers(1))
+    }
+
+    /// Lets the waiting frame run again when the disk has space. Clients do not expect a declaration
+    /// to fail for that reason, and some would give up the message that needs it.
+    pub(super) fn await_space(&mut self, broker: &mut Broker<'_>) {
+        if broker.is_disk_full() {
+            broker.pause_for_space(self.session.peer.origin);
+            self.wait = Some(Wait::Space);
+        } else {
+            // Space has been freed since, or this shard has not learned of the full disk yet.
+            self.wait = Some(Wait::NextTurn);
+        }
     }
 
     /// Returns the key of the running `basic.consume`.

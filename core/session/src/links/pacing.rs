@@ -148,6 +148,16 @@ impl Broker<'_> {
             .any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
     }
 
+    /// Returns whether disk space is below its watermark.
+    pub fn is_disk_full(&self) -> bool {
+        self.cx.storage.pressure().low_space
+    }
+
+    /// Pauses a link's connection until the full disk has space. The link is then signaled.
+    pub fn pause_for_space(&mut self, link: LinkRef) {
+        self.links.pauses.insert(self.cx, link, Pause::Disk);
+    }
+
     /// Handles a message that arrives while disk space is low. Pauses the connection if the sender
     /// waits for space, and otherwise refuses the message.
     #[cold]
@@ -158,7 +168,7 @@ impl Broker<'_> {
         message: &Publish<'_>,
     ) -> Result<(), Error> {
         if message.pacing.waits_for_space() {
-            self.links.pauses.insert(self.cx, from, Pause::Disk);
+            self.pause_for_space(from);
             self.links.starved.insert(from);
             return Ok(());
         }

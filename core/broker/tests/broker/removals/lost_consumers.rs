@@ -198,7 +198,7 @@ fn a_failure_uses_no_attempt_until_the_disk_has_space_again() {
 }
 
 #[test]
-fn a_message_that_is_rejected_after_a_refused_send_is_delivered_again() {
+fn a_message_that_is_rejected_because_of_a_full_disk_is_delivered_again() {
     for is_freed_first in [false, true] {
         each(|world| {
             let mut worker = Rabbit::connect(world);
@@ -206,7 +206,6 @@ fn a_message_that_is_rejected_after_a_refused_send_is_delivered_again() {
 
             world.memory.set_low_space(true);
             world.run();
-            Rabbit::connect(world).expect(world, "confirms; send - q retry", "nack:1");
 
             world.memory.set_low_space(!is_freed_first);
             world.run();

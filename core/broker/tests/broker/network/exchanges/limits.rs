@@ -480,25 +480,3 @@ fn messages_do_not_expire_on_their_way_to_a_home_that_is_paused() {
         assert_eq!(worker.count(mesh), 16);
     });
 }
-
-#[test]
-fn a_full_disk_blocks_a_publisher_unless_its_connection_also_consumes() {
-    clusters(|mesh| {
-        let [mut publisher, mut worker] = [A, A].map(|node| Client::connect(mesh, node));
-        publisher.expect(mesh, "queue q; confirms", "");
-        worker.expect(mesh, "confirms; queue tasks; consume tasks", "");
-
-        mesh[A].memory.set_low_space(true);
-        mesh.run();
-        worker.expect(mesh, "send - q x", "nack:1");
-
-        publisher.write(mesh, "send - q y");
-        mesh.pass(1_000);
-        assert_eq!(mesh.depths("q"), [0, 0, 0]);
-
-        mesh[A].memory.set_low_space(false);
-        mesh.pass(1_000);
-        assert_eq!(publisher.read(mesh), "ack:1");
-        run(mesh, B, "consume q +no-ack", "y");
-    });
-}

@@ -1,0 +1,64 @@
+//! A full disk blocks the requests that need space.
+
+use super::client::Rabbit;
+use crate::world::{World, each};
+
+fn fill_disk(world: &mut World) {
+    world.memory.set_low_space(true);
+    world.run();
+}
+
+fn free_disk(world: &mut World) {
+    world.memory.set_low_space(false);
+    world.run();
+}
+
+#[test]
+fn a_publisher_waits_for_space() {
+    for (mode, publish, answer) in [
+        ("confirms", "send - q x", "ack:1"),
+        ("transacted", "send - q x; commit", ""),
+    ] {
+        each(|world| {
+            let mut publisher = Rabbit::connect(world);
+            publisher.expect(world, &format!("queue q; {mode}"), "");
+
+            fill_disk(world);
+            publisher.expect(world, publish, "");
+            Rabbit::connect(world).expect(world, "count q", "0/0");
+
+            free_disk(world);
+            publisher.expect(world, "", answer);
+            Rabbit::connect(world).drain(world, "q", "x");
+        });
+    }
+}
+
+#[test]
+fn a_declaration_waits_for_space() {
+    for declaration in ["queue new", "exchange new direct", "bind amq.direct q k"] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            client.expect(world, "queue q", "");
+
+            fill_disk(world);
+            client.expect(world, &format!("{declaration}; count q"), "");
+
+            free_disk(world);
+            client.expect(world, "", "0/0");
+        });
+    }
+}
+
+#[test]
+fn a_consumer_of_an_existing_queue_does_not_wait() {
+    each(|world| {
+        let declare = "queue q; exchange e direct; bind e q k";
+        Rabbit::connect(world).expect(world, &format!("{declare}; send e k x"), "");
+
+        fill_disk(world);
+        Rabbit::connect(world).expect(world, &format!("{declare}; consume q +no-ack"), "x");
+
+        free_disk(world);
+    });
+}
