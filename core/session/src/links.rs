@@ -149,6 +149,8 @@ pub struct Links {
     /// Producers whose credit is withheld because of the store.
     starved: SortedSet<LinkRef>,
     pauses: Pauses,
+    /// The broker's own producers that wait for disk space.
+    awaiting_space: SortedSet<LinkRef>,
     placement: placement::Placement,
     pub(crate) presence: presence::Presence,
     own_txns: own_txns::OwnTxns,
@@ -190,6 +192,10 @@ impl Links {
         let pressure = cx.storage.pressure();
         if !pressure.low_space {
             self.pauses.on_space_freed(cx);
+            for link in std::mem::take(&mut self.awaiting_space) {
+                cx.outbox
+                    .answer(link, Answer::Producer(ProducerSignal::StoreChanged));
+            }
         }
 
         let mut signal = |link| {

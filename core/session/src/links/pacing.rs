@@ -158,6 +158,11 @@ impl Broker<'_> {
         self.links.pauses.insert(self.cx, link, Pause::Disk);
     }
 
+    /// Signals one of the broker's own producers when the full disk has space.
+    pub(crate) fn signal_when_space_is_freed(&mut self, link: LinkRef) {
+        self.links.awaiting_space.insert(link);
+    }
+
     /// Handles a message that arrives while disk space is low. Pauses the connection if the sender
     /// waits for space, and otherwise refuses the message.
     #[cold]

@@ -183,7 +183,7 @@ impl Rerouter {
     }
 
     /// Publishes waiting letters until one must wait, and asks the queue for more when none is
-    /// left. All letters wait while this node may lack their bindings or policies.
+    /// left. All letters wait while the disk is full, or this node may lack their bindings or policies.
     pub(super) fn advance(&mut self, broker: &mut Broker<'_>) {
         let Some(SourceQueue {
             queue,
@@ -200,6 +200,11 @@ impl Rerouter {
                 reason: CloseReason::Shutdown,
             };
             return broker.request(queue, request);
+        }
+
+        // A refused letter is tried again after a delay of its own, so later ones would overtake it.
+        if broker.is_disk_full() {
+            return broker.signal_when_space_is_freed(self.kind.link());
         }
 
         let was_paused = false;

@@ -62,3 +62,29 @@ fn a_consumer_of_an_existing_queue_does_not_wait() {
         free_disk(world);
     });
 }
+
+#[test]
+fn dead_letters_and_delayed_messages_wait_in_order() {
+    let expiring = "queue wait x-message-ttl=2000 x-dead-letter-exchange=amq.direct";
+    let delaying = "exchange wait x-delayed-message x-delayed-type=direct; bind wait q wait";
+
+    for (declare, exchange, option) in [(expiring, "-", ""), (delaying, "wait", "x-delay=2000")] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            client.expect(world, "queue q; bind amq.direct q wait", "");
+            client.expect(world, declare, "");
+
+            for body in ["a", "b", "c", "d"] {
+                client.expect(world, &format!("send {exchange} wait {body} {option}"), "");
+                world.pass(300);
+            }
+
+            fill_disk(world);
+            world.pass(5_200);
+            free_disk(world);
+
+            world.pass(60_000);
+            client.drain(world, "q", "a b c d");
+        });
+    }
+}
