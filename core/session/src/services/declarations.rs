@@ -622,6 +622,11 @@ impl Declarations {
             return broker.cx.respond(caller, Vec::new());
         }
 
+        // A consumer may be blocked on its way to the queue.
+        if call == Call::CountUsers && broker.is_refusing() {
+            self.leases.renew(broker, &name);
+        }
+
         let mut counts = QueueCounts {
             is_recent: !self.leases.has_run_out(broker, &name),
             has_sole_consumer: self.admissions.has_exclusive(queue),
@@ -723,12 +728,21 @@ impl Declarations {
             ServiceEvent::Timer(RETRY_TIMER) => self.retry_postponed(broker),
             ServiceEvent::Timer(auto_delete::TIMER) => {
                 for name in self.consumed.take_due(broker.cx) {
-                    self.add_if_unused(broker, name, QueueAction::Collect);
+                    // A full disk may keep the consumer from returning.
+                    if broker.is_refusing() {
+                        self.consumed.restart_grace_period(broker.cx, &name);
+                    } else {
+                        self.add_if_unused(broker, name, QueueAction::Collect);
+                    }
                 }
             }
             ServiceEvent::Timer(grace_periods::TIMER) => {
                 while let Some(name) = self.grace_periods.pop_due(broker.cx) {
-                    self.collect_after_dismissal(broker, name);
+                    if broker.is_refusing() {
+                        self.grace_periods.insert(broker.cx, &name);
+                    } else {
+                        self.collect_after_dismissal(broker, name);
+                    }
                 }
             }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),

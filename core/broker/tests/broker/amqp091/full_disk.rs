@@ -88,3 +88,39 @@ fn dead_letters_and_delayed_messages_wait_in_order() {
         });
     }
 }
+
+#[test]
+fn a_queue_does_not_expire_while_its_consumer_may_be_blocked() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-expires=2000; send - q x", "");
+
+        fill_disk(world);
+        client.expect(world, "queue private +exclusive; consume q +no-ack", "");
+        world.pass(10_000);
+
+        free_disk(world);
+        client.expect(world, "", "x");
+        client.expect(world, "cancel q", "");
+
+        world.pass(20_000);
+        assert!(!world.exists("q"));
+    });
+}
+
+#[test]
+fn the_backlog_of_a_dismissed_consumer_waits_for_space() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        let subscribe = "queue q +auto-delete x-consumer-timeout=1000; send - q x; consume q";
+        client.expect(world, subscribe, "x");
+        world.pass(3_000);
+        client.expect(world, "", "406");
+
+        fill_disk(world);
+        world.pass(31 * 60_000);
+        free_disk(world);
+
+        Rabbit::connect(world).drain(world, "q", "*x");
+    });
+}
