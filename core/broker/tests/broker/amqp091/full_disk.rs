@@ -35,6 +35,22 @@ fn a_publisher_waits_for_space() {
 }
 
 #[test]
+fn a_large_message_waits_for_space() {
+    each(|world| {
+        let mut publisher = Rabbit::connect(world);
+        publisher.expect(world, "queue q; confirms", "");
+
+        fill_disk(world);
+        publisher.expect(world, "send - q 2000000", "");
+        Rabbit::connect(world).expect(world, "count q", "0/0");
+
+        free_disk(world);
+        publisher.expect(world, "", "ack:1");
+        publisher.expect(world, "count q", "1/0");
+    });
+}
+
+#[test]
 fn a_declaration_waits_for_space() {
     for declaration in ["queue new", "exchange new direct", "bind amq.direct q k"] {
         each(|world| {
