@@ -109,6 +109,11 @@ fn is_shared_auto_delete(broker: &Broker<'_>, name: &QueueName) -> bool {
     declared.is_some_and(|queue| queue.auto_delete && queue.owner.is_none())
 }
 
+fn is_durable(broker: &Broker<'_>, name: &QueueName) -> bool {
+    let declared = broker.topology.exchanges().queues().get(name.as_str());
+    declared.is_some_and(|queue| queue.durable)
+}
+
 fn is_clustered(broker: &Broker<'_>) -> bool {
     broker.cx.mode() != Mode::Single
 }
@@ -159,7 +164,8 @@ impl Declarations {
         }
     }
 
-    /// Resumes the leases after a restart, and deletes the exclusive queues of the previous run.
+    /// Resumes the leases after a restart, counts the durable auto-delete queues of a cluster, and
+    /// deletes the exclusive queues of the previous run.
     fn start(&mut self, broker: &mut Broker<'_>) {
         if broker.cx.shard() != REGISTRY {
             return;
@@ -173,6 +179,13 @@ impl Declarations {
         for name in names {
             self.leases.resume(broker, &name);
             self.quorum_warnings.check(broker, &name);
+
+            if broker.cx.mode() == Mode::Log
+                && is_shared_auto_delete(broker, &name)
+                && is_durable(broker, &name)
+            {
+                self.add(broker, Task::of_broker(name.clone(), QueueAction::Inspect));
+            }
             self.add(broker, Task::of_broker(name, QueueAction::Release(None)));
         }
     }
@@ -498,6 +511,15 @@ impl Declarations {
             (QueueAction::Declare(..), Ok(())) if task.broadcast.counts.consumers == 0 => {
                 self.keep_for_next_consumer(broker, &task.request.name);
                 task.reply(broker, result)
+            }
+            // The count after a restart. The node has forgotten any declaration that it took while
+            // it was cut off, so it assumes one for the messages that it has.
+            (QueueAction::Inspect, _) if task.request.client.is_none() => {
+                let own_counts = task.broadcast.counts_of(broker.env().id);
+                let is_empty_here = own_counts.is_some_and(|counts| counts.depth == 0);
+                if task.broadcast.counts.consumers == 0 && !is_empty_here {
+                    self.keep_for_next_consumer(broker, &task.request.name);
+                }
             }
             _ => task.reply(broker, result),
         }

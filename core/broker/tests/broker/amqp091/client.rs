@@ -232,7 +232,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
         [verb @ ("queue" | "count"), queue] => Method::QueueDeclare {
             queue,
             passive: verb == "count",
-            durable: true,
+            durable: !has("transient"),
             exclusive,
             auto_delete,
             no_wait: verb == "queue",

@@ -11,7 +11,9 @@
 //! A client that declares the queue while it has no consumer would get a new one from RabbitMQ,
 //! which stays until a consumer has come and gone. So such a declaration suspends the grace period.
 //!
-//! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
+//! Nothing is stored: as on a single broker, a queue survives a restart of all nodes. A node that is
+//! cut off cannot announce a declaration, and forgets it at a restart. So a durable queue does not end
+//! while a node is silent, and counts as declared again if a node starts with some of its messages.
 
 use super::broadcast::Call;
 use super::grace_periods::GRACE_MS;

@@ -142,6 +142,13 @@ impl Broadcast {
         self.call.is_change() && self.coordinator.decide() != Decision::Proceed
     }
 
+    /// Returns one node's counts, if it has answered.
+    pub(super) fn counts_of(&self, node: BrokerId) -> Option<&QueueCounts> {
+        let mut parts = self.coordinator.parts();
+        let (_, counts) = parts.find(|(counted, _)| **counted == node)?;
+        Some(counts)
+    }
+
     /// Returns a node of an older release that has counted messages. It cannot limit a purge to those.
     pub(super) fn unpurgeable_node(&self) -> Option<BrokerId> {
         let mut parts = self.coordinator.parts();

@@ -4,7 +4,7 @@ use super::broadcast::{Broadcast, Call};
 use super::owners::local_owner;
 use super::request::Request;
 use super::step::{Purpose, Step, Wait, call, propose};
-use super::{editor, find, is_clustered, is_shared_auto_delete, records};
+use super::{editor, find, is_clustered, is_durable, is_shared_auto_delete, records};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Condition, Disposal, Key, Kind, Lease, Mode, Unavailable};
@@ -153,8 +153,11 @@ impl QueueRemoval {
             return Err(may_be_in_use(request));
         }
 
-        // A consumer has not given up the messages that it could not reach.
-        if self.is_abandoned
+        // A consumer has not given up the messages that it could not reach. Nor has a client that
+        // may have declared a durable queue again on the absent node.
+        let needs_absent_nodes = matches!(request.action, QueueAction::Collect)
+            && (self.is_abandoned || is_durable(broker, &request.name));
+        if needs_absent_nodes
             && (!awaited.is_empty() || has_stopped_holder(request, broker, counted))
         {
             return Err(may_be_in_use(request));

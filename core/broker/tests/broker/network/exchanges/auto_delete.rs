@@ -6,6 +6,7 @@ use crate::world::Mesh;
 const MINUTE_MS: u64 = 60_000;
 
 const DECLARE: &str = "queue q +auto-delete";
+const DECLARE_TRANSIENT: &str = "queue q +auto-delete +transient";
 const SUBSCRIBE: &str = "queue q +auto-delete; bind amq.direct q k; consume q";
 const PUBLISH: &str = "send amq.direct k x +mandatory";
 
@@ -259,9 +260,9 @@ fn a_consumer_that_returns_during_a_restart_gets_its_backlog_and_ends_the_queue(
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_backlog_becomes_dead_letters_half_an_hour_after_the_latest_restart() {
+fn a_transient_backlog_becomes_dead_letters_half_an_hour_after_the_latest_restart() {
     cluster(|mesh| {
-        leave_backlog(mesh, DECLARE);
+        leave_backlog(mesh, DECLARE_TRANSIENT);
         restart(mesh, C);
 
         // A consumer may have returned to this node meanwhile.
@@ -278,9 +279,56 @@ fn a_backlog_becomes_dead_letters_half_an_hour_after_the_latest_restart() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn the_queue_of_a_node_that_stays_away_ends_after_half_an_hour() {
+fn a_durable_queue_that_was_declared_on_a_cut_off_node_keeps_its_messages() {
+    for crashes in [true, false] {
+        cluster(|mesh| {
+            run(mesh, A, SUBSCRIBE, "");
+            restart(mesh, A);
+
+            isolate(mesh, C);
+            mesh.pass(20_000);
+            run(mesh, C, &format!("{DECLARE}; send - q y"), "");
+
+            if crashes {
+                restart(mesh, C);
+            } else {
+                mesh.pass(32 * MINUTE_MS);
+            }
+            heal(mesh);
+
+            mesh.pass(32 * MINUTE_MS);
+            run(mesh, B, "count q", "1/0");
+
+            let mut consumer = Client::connect(mesh, B);
+            consumer.expect(mesh, "consume q +no-ack", "y");
+            consumer.expect(mesh, "cancel q; count q", "404");
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_restart_beside_a_consumer_does_not_keep_its_durable_queue_for_good() {
     cluster(|mesh| {
-        leave_backlog(mesh, DECLARE);
+        let declare = format!("{DECLARE} x-consumer-timeout=30000");
+        let mut consumer = Client::connect(mesh, A);
+        let subscribe = format!("{declare}; send - q x; qos 1; consume q");
+        consumer.expect(mesh, &subscribe, "x");
+
+        run(mesh, C, "send - q y", "");
+        restart(mesh, C);
+
+        mesh.pass(33 * MINUTE_MS);
+        assert_eq!(consumer.read(mesh), "406");
+        run(mesh, B, "count DLQ; count q", "2/0 404");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn the_transient_queue_of_a_node_that_stays_away_ends_after_half_an_hour() {
+    cluster(|mesh| {
+        leave_backlog(mesh, DECLARE_TRANSIENT);
 
         isolate(mesh, C);
         mesh.pass(32 * MINUTE_MS);
