@@ -78,6 +78,8 @@ pub enum QueueAction {
     Collect,
     /// Deletes a queue that no node has used for its `x-expires`.
     Expire,
+    /// Counts a durable auto-delete queue after a restart. Unlike `Inspect`, this is no use of it.
+    Recount,
 }
 
 /// A request that `Event::Declared` answers.
@@ -139,6 +141,8 @@ wire_struct! {
         pub next_sequence: Option<u64>,
         /// In one node's count, its monotonic time in milliseconds.
         pub clock_ms: u64,
+        /// A node's disk is full, so a consumer may be blocked on its way to the queue.
+        pub may_block_consumers: bool,
     }
 }
 
@@ -148,7 +152,8 @@ impl QueueCounts {
     pub fn from_response(payload: &[u8]) -> Option<QueueCounts> {
         use packhorse_lane::wire::Wire;
 
-        let padded = [payload, &((0_u64, false), (None::<u64>, 0_u64)).encode()].concat();
+        let padding = ((0_u64, false), (None::<u64>, (0_u64, false))).encode();
+        let padded = [payload, &padding].concat();
         QueueCounts::get(&mut &padded[..]).ok()
     }
 
@@ -174,6 +179,7 @@ impl QueueCounts {
         self.has_sole_consumer |= other.has_sole_consumer;
         self.is_recent |= other.is_recent;
         self.is_in_doubt |= other.is_in_doubt;
+        self.may_block_consumers |= other.may_block_consumers;
     }
 }
 
@@ -207,7 +213,7 @@ mod tests {
             ..QueueCounts::default()
         };
         let response = counts.encode();
-        let newer_fields = ((0_u64, false), (None::<u64>, 0_u64)).encode();
+        let newer_fields = ((0_u64, false), (None::<u64>, (0_u64, false))).encode();
         let older_response = &response[..response.len() - newer_fields.len()];
 
         assert_eq!(QueueCounts::from_response(&response), Some(counts));

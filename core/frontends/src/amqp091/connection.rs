@@ -246,13 +246,7 @@ impl Connection {
             _ => return self.fail(broker, (code, name), why, (class, method)),
         };
 
-        // Consumers that end because of a full disk have not given up their messages.
-        let reason = if broker.is_refusing() {
-            CloseReason::Dismissed
-        } else {
-            CloseReason::Stolen
-        };
-        channel.shut(broker, &mut self.shared, reason);
+        channel.shut(broker, &mut self.shared, CloseReason::Stolen);
 
         self.shared
             .warn(broker, &Error::new(ErrorKind::Invalid, why));

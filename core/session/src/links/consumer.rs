@@ -688,6 +688,12 @@ impl Consumer {
         }
 
         let reason = match reason {
+            // A consumer that ends because of a full disk has not given up its messages.
+            CloseReason::Lost | CloseReason::PeerError | CloseReason::Stolen
+                if broker.is_refusing() =>
+            {
+                CloseReason::Dismissed
+            }
             _ if self.may_blame_oldest(broker, txns, reason) => reason,
             CloseReason::Lost | CloseReason::PeerError => CloseReason::Stolen,
             CloseReason::Failed => CloseReason::Dismissed,

@@ -184,7 +184,7 @@ impl Declarations {
                 && is_shared_auto_delete(broker, &name)
                 && is_durable(broker, &name)
             {
-                self.add(broker, Task::of_broker(name.clone(), QueueAction::Inspect));
+                self.add(broker, Task::of_broker(name.clone(), QueueAction::Recount));
             }
             self.add(broker, Task::of_broker(name, QueueAction::Release(None)));
         }
@@ -512,9 +512,9 @@ impl Declarations {
                 self.keep_for_next_consumer(broker, &task.request.name);
                 task.reply(broker, result)
             }
-            // The count after a restart. The node has forgotten any declaration that it took while
-            // it was cut off, so it assumes one for the messages that it has.
-            (QueueAction::Inspect, _) if task.request.client.is_none() => {
+            // The node has forgotten any declaration that it took while it was cut off, so it assumes
+            // one for the messages that it has.
+            (QueueAction::Recount, _) => {
                 let own_counts = task.broadcast.counts_of(broker.env().id);
                 let is_empty_here = own_counts.is_some_and(|counts| counts.depth == 0);
                 if task.broadcast.counts.consumers == 0 && !is_empty_here {
@@ -655,6 +655,7 @@ impl Declarations {
             // The sequence numbers of another generation must not limit a purge.
             next_sequence: is_other_generation.then_some(0),
             clock_ms: broker.mono_ms(),
+            may_block_consumers: broker.is_refusing(),
             ..QueueCounts::default()
         };
         let address = Address::Queue(name.clone()).qualified();
@@ -738,6 +739,9 @@ impl Declarations {
 
         if !self.runs.iter().all(|run| runs.contains(run)) {
             self.leases.renew_all(broker);
+        }
+        // A node that returns needs time to announce its declarations.
+        if self.runs != runs {
             self.consumed.schedule_all(broker.cx);
         }
         self.runs = runs;
@@ -750,16 +754,12 @@ impl Declarations {
             ServiceEvent::Timer(RETRY_TIMER) => self.retry_postponed(broker),
             ServiceEvent::Timer(auto_delete::TIMER) => {
                 for name in self.consumed.take_due(broker.cx) {
-                    // A full disk may keep the consumer from returning.
-                    if broker.is_refusing() {
-                        self.consumed.restart_grace_period(broker.cx, &name);
-                    } else {
-                        self.add_if_unused(broker, name, QueueAction::Collect);
-                    }
+                    self.add_if_unused(broker, name, QueueAction::Collect);
                 }
             }
             ServiceEvent::Timer(grace_periods::TIMER) => {
                 while let Some(name) = self.grace_periods.pop_due(broker.cx) {
+                    // A full disk may keep the consumer from returning.
                     if broker.is_refusing() {
                         self.grace_periods.insert(broker.cx, &name);
                     } else {

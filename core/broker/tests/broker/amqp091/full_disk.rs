@@ -2,6 +2,7 @@
 
 use super::client::Rabbit;
 use crate::world::{World, each};
+use packhorse_broker::Lost;
 
 fn fill_disk(world: &mut World) {
     world.memory.set_low_space(true);
@@ -122,6 +123,25 @@ fn a_queue_does_not_expire_while_its_consumer_may_be_blocked() {
         world.pass(20_000);
         assert!(!world.exists("q"));
     });
+}
+
+#[test]
+fn a_blocked_consumer_that_hangs_up_keeps_its_backlog() {
+    for request in ["queue new", "confirms; send - other z"] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            let subscribe = "queue other; queue q +auto-delete; send - q x y; qos 1; consume q";
+            client.expect(world, subscribe, "x");
+
+            fill_disk(world);
+            client.expect(world, request, "");
+            world.cut_pipe(client.pipe, Lost::Eof);
+            world.pass(1_000);
+
+            free_disk(world);
+            Rabbit::connect(world).drain(world, "q", "*x y");
+        });
+    }
 }
 
 #[test]

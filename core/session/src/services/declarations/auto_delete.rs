@@ -67,6 +67,9 @@ impl LatestUses {
 struct Consumed {
     generation: u64,
     uses: LatestUses,
+    /// The latest use here was a declaration while this node was not current. Its revision may be
+    /// older than that of an earlier consumer, so it is noted again once the node has caught up.
+    has_stale_declaration: bool,
     /// The monotonic time of the latest check that was scheduled.
     check_at_ms: u64,
     /// Whether the scheduled check ends the grace period, or only begins it.
@@ -168,6 +171,10 @@ impl ConsumedQueues {
         let known = self.uses_of(name, generation);
 
         self.insert(cx, name, generation, uses);
+        if let Some(queue) = self.by_name.get_mut(name) {
+            queue.has_stale_declaration = uses.is_redeclared() && !cx.is_current();
+        }
+
         if uses.is_redeclared() != known.is_redeclared() {
             self.announce_to_all(cx, name);
         }
@@ -201,12 +208,14 @@ impl ConsumedQueues {
         let queue = self.by_name.entry(name.clone()).or_insert(Consumed {
             generation,
             uses,
+            has_stale_declaration: false,
             check_at_ms: 0,
             ends_grace_period: false,
         });
         if generation > queue.generation {
             queue.generation = generation;
             queue.uses = uses;
+            queue.has_stale_declaration = false;
         } else if generation == queue.generation {
             queue.uses = queue.uses.merge(uses);
         }
@@ -304,6 +313,9 @@ impl ConsumedQueues {
             if !self.contains(cx, &name) {
                 self.by_name.remove(&name);
                 continue;
+            }
+            if self.by_name[&name].has_stale_declaration {
+                self.on_local_declaration(cx, &name);
             }
             if self.by_name[&name].uses.is_redeclared() {
                 continue;

@@ -168,6 +168,11 @@ impl QueueRemoval {
             QueueAction::Expire => is_clustered(broker) && leases.was_interrupted(&request.name),
             _ => false,
         };
+        if has_lost_consumer && broadcast.counts.may_block_consumers {
+            let why = "may have a consumer that waits for disk space";
+            return Err(request.error(ErrorKind::NotJoined, why));
+        }
+
         if has_lost_consumer || !awaited.is_empty() {
             self.delete_queue(request, broker, Some(counted), Disposal::DeadLetter)
         } else if force {

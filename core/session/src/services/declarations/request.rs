@@ -79,7 +79,10 @@ impl Request {
             QueueAction::Inspect | QueueAction::Consume(_) | QueueAction::Get => {
                 find(broker, &self.name).is_none()
             }
-            QueueAction::Release(_) | QueueAction::Collect | QueueAction::Expire => false,
+            QueueAction::Release(_)
+            | QueueAction::Collect
+            | QueueAction::Expire
+            | QueueAction::Recount => false,
         }
     }
 

@@ -138,6 +138,7 @@ impl Task {
                 Ok(Step::Done)
             }
             QueueAction::Collect | QueueAction::Expire => Ok(call(Call::CountUsers)),
+            QueueAction::Recount => Ok(call(Call::Count)),
             QueueAction::Consume(pending_consumer) => match usage.record(broker, leases) {
                 Some(step) => Ok(step),
                 None => admissions.begin(broker, request, queue, pending_consumer, self.proposed),
@@ -232,6 +233,7 @@ impl Task {
                 .map(|()| Step::Begin),
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
                 QueueAction::Purge => self.purge_counted(broker),
+                QueueAction::Recount => Ok(Step::Done),
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
                     .on_counted(&self.request, &self.broadcast, broker, leases),

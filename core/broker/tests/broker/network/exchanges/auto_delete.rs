@@ -282,15 +282,17 @@ fn a_transient_backlog_becomes_dead_letters_half_an_hour_after_the_latest_restar
 fn a_durable_queue_that_was_declared_on_a_cut_off_node_keeps_its_messages() {
     for crashes in [true, false] {
         cluster(|mesh| {
-            run(mesh, A, SUBSCRIBE, "");
-            restart(mesh, A);
-
+            run(mesh, A, DECLARE, "");
             isolate(mesh, C);
             mesh.pass(20_000);
+
+            run(mesh, A, SUBSCRIBE, "");
+            restart(mesh, A);
             run(mesh, C, &format!("{DECLARE}; send - q y"), "");
 
             if crashes {
                 restart(mesh, C);
+                mesh.pass(10_000);
             } else {
                 mesh.pass(32 * MINUTE_MS);
             }
@@ -304,6 +306,36 @@ fn a_durable_queue_that_was_declared_on_a_cut_off_node_keeps_its_messages() {
             consumer.expect(mesh, "cancel q; count q", "404");
         });
     }
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_queue_does_not_end_while_the_disk_of_any_node_is_full() {
+    cluster(|mesh| {
+        leave_backlog(mesh, DECLARE_TRANSIENT);
+        restart(mesh, C);
+
+        mesh[B].memory.set_low_space(true);
+        mesh.pass(32 * MINUTE_MS);
+        mesh[B].memory.set_low_space(false);
+        run(mesh, A, "count q", "2/0");
+
+        mesh.pass(32 * MINUTE_MS);
+        run(mesh, A, "count DLQ; count q", "2/0 404");
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build"]
+fn a_queue_that_expires_after_a_restart_leaves_dead_letters() {
+    cluster(|mesh| {
+        let subscribe = format!("{DECLARE} x-expires=10000; send - q x; consume q");
+        run(mesh, C, &subscribe, "x");
+        restart(mesh, C);
+
+        mesh.pass(MINUTE_MS);
+        run(mesh, A, "count DLQ; count q", "1/0 404");
+    });
 }
 
 #[test]
