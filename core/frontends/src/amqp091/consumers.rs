@@ -797,7 +797,7 @@ impl Consumers {
         reason: CloseReason,
     ) {
         let is_interrupted = matches!(reason, CloseReason::Shutdown | CloseReason::Dismissed);
-        if !is_interrupted && !broker.is_closed_to_clients() {
+        if !is_interrupted && !broker.is_closed_to_clients() && !broker.is_refusing() {
             self.fail_quorum_deliveries(broker, shared);
         }
 

@@ -145,6 +145,27 @@ fn a_blocked_consumer_that_hangs_up_keeps_its_backlog() {
 }
 
 #[test]
+fn a_queue_that_is_declared_after_its_consumer_has_hung_up_stays() {
+    each(|world| {
+        let declare = "queue q +auto-delete; bind amq.direct q k";
+        let mut consumer = Rabbit::connect(world);
+        consumer.expect(world, &format!("{declare}; consume q"), "");
+
+        fill_disk(world);
+        world.cut_pipe(consumer.pipe, Lost::Eof);
+        world.pass(1_000);
+        free_disk(world);
+
+        let mut producer = Rabbit::connect(world);
+        producer.expect(world, declare, "");
+        world.pass(20_000);
+
+        producer.expect(world, "send amq.direct k x", "");
+        producer.drain(world, "q", "x");
+    });
+}
+
+#[test]
 fn the_backlog_of_a_dismissed_consumer_waits_for_space() {
     each(|world| {
         let mut client = Rabbit::connect(world);

@@ -168,7 +168,11 @@ impl QueueRemoval {
             QueueAction::Expire => is_clustered(broker) && leases.was_interrupted(&request.name),
             _ => false,
         };
-        if has_lost_consumer && broadcast.counts.may_block_consumers {
+        // A single broker checks its disk when the grace period ends.
+        if has_lost_consumer
+            && broker.cx.mode() == Mode::Log
+            && broadcast.counts.may_block_consumers
+        {
             let why = "may have a consumer that waits for disk space";
             return Err(request.error(ErrorKind::NotJoined, why));
         }
