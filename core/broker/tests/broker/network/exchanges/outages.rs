@@ -153,7 +153,7 @@ fn count_as_an_older_release(bytes: &mut [u8]) {
         ..QueueCounts::default()
     };
     let older = count.encode();
-    let common_bytes = older.len() - (None::<u64>, 0_u64).encode().len();
+    let common_bytes = older.len() - (None::<u64>, (0_u64, false)).encode().len();
     replace(bytes, &older[..common_bytes], &older[..=common_bytes]);
 }
 
@@ -195,9 +195,10 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
         let mut client = Client::connect(mesh, A);
         client.expect(
             mesh,
-            "queue q +auto-delete; bind amq.direct q k; consume q; queue r x-expires=2000",
+            "queue q +auto-delete +transient; bind amq.direct q k; consume q",
             "",
         );
+        client.expect(mesh, "queue r x-expires=2000", "");
         isolate(mesh, C);
 
         client.expect(mesh, "cancel q", "");
