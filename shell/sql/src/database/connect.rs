@@ -351,6 +351,12 @@ fn login_error(error: tokio_postgres::Error) -> Error {
     // The driver's errors have no public kind, and PgBouncer reports every refusal with the same
     // SQLSTATE.
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| error.text.contains(phrase));
+
+    // A server without disk space reports this as an internal error.
+    if mentions(&["could not write init file"]) {
+        return ErrorKind::Full.error(format!("{error}; the database's disk may be full"));
+    }
+
     let remedy = if is_tls {
         "check sslmode, sslrootcert and sslcrl"
     } else if mentions(&["does not support TLS"]) {
