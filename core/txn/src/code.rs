@@ -171,6 +171,9 @@ pub enum Cause {
     /// One of the transaction's messages has a duplicate id that its queue has seen, and the
     /// client's protocol does not let the others commit without it.
     DuplicateId,
+    /// The transaction received a prefetched message before an older one that had returned to the
+    /// queue.
+    OutOfOrder,
 }
 
 impl Cause {
@@ -184,6 +187,7 @@ impl Cause {
                 | Cause::QueueGone
                 | Cause::Disconnected
                 | Cause::Stale
+                | Cause::OutOfOrder
                 | Cause::Unavailable
         )
     }
@@ -196,9 +200,11 @@ impl Cause {
             Cause::Lost | Cause::Disconnected => Code::RolledBackCommunication,
             Cause::Timeout => Code::RolledBackTimeout,
             Cause::Stale => Code::RolledBackIntegrity,
-            Cause::Full | Cause::TooLarge | Cause::Memory | Cause::NumberUndecided => {
-                Code::RolledBackTransient
-            }
+            Cause::Full
+            | Cause::TooLarge
+            | Cause::Memory
+            | Cause::NumberUndecided
+            | Cause::OutOfOrder => Code::RolledBackTransient,
             Cause::QueueGone
             | Cause::Unavailable
             | Cause::OperationFailed
@@ -217,6 +223,9 @@ impl fmt::Display for Cause {
             Cause::WorkFailed => "the application marked its work as failed",
             Cause::Lost | Cause::Disconnected => "a participating connection or session was lost",
             Cause::Timeout => "it timed out",
+            Cause::OutOfOrder => {
+                "its prefetched messages would overtake those of a failed commit; go on, or close the consumer"
+            }
             Cause::Stale => "it acknowledged a delivery that the consumer no longer held",
             Cause::Full | Cause::TooLarge => {
                 "a queue reached its limit (max-messages or max-bytes); retry later, use smaller \

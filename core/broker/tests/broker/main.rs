@@ -35,6 +35,7 @@ mod documented;
 mod dropped_work;
 mod duplicate_ids;
 mod ends;
+mod failed_commits;
 mod failed_links;
 mod hard_limit;
 mod hostile;

@@ -316,6 +316,13 @@ impl Connection {
             && let Answer::Deliver(message) = &answer
         {
             stale.dropped.signs.on_delivery(token, message);
+            if stale.failed_commits.is_affected_by(message)
+                && let Some((wire, _)) = self.links.outbound(token)
+            {
+                stale
+                    .failed_commits
+                    .on_delivery(wire.session, token, message);
+            }
         }
 
         match answer {
@@ -330,7 +337,10 @@ impl Connection {
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
                 self.run_pump(broker, token, Some(answer))
             }
-            Answer::Halted => self.on_halted(broker, token),
+            Answer::Halted => {
+                self.on_halted(broker, token);
+                self.check_order_on_halted(broker, token);
+            }
 
             Answer::Settled {
                 tag: CONNECTION_BARRIER,
@@ -458,6 +468,7 @@ impl Frontend for Connection {
             self.on_fault(broker, &fault);
         }
         self.check_suspects_on_tick(broker);
+        self.check_order_on_tick(broker);
     }
 
     fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
@@ -498,6 +509,7 @@ impl Frontend for Connection {
         );
         if let Some(stale) = &self.stale_prefetch {
             deadline_ms = earliest(deadline_ms, stale.dropped.deadline_ms);
+            deadline_ms = earliest(deadline_ms, stale.failed_commits.deadline_ms);
         }
         Status::Open { deadline_ms }
     }

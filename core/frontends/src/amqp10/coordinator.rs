@@ -3,6 +3,7 @@
 use super::consumer::window;
 use super::dropped_prefetch::Trigger;
 use super::errors::Refused;
+use super::failed_commits::Discharge;
 use super::link::{Kind, Link, LinkTable, token_of};
 use super::requests::{self, BadRequest};
 use super::terminus::Termini;
@@ -334,6 +335,12 @@ impl Connection {
             return;
         };
         let token = token_of(link);
+        match response {
+            TxnResponse::Failed(_) => self.check_order_on_end(broker, token, Discharge::Failed),
+            TxnResponse::Discharged => self.check_order_on_end(broker, token, Discharge::Done),
+            _ => {}
+        }
+
         let engine = &mut self.engine;
         match (response, self.links.get(token)) {
             _ if self.rollbacks.awaits_discharge(token, tag) => self.finish_rollback(broker, token),

@@ -47,6 +47,7 @@ impl Connection {
             {
                 self.fail_link(broker, first.link_token, &why);
             }
+            self.check_order_on_settlement(broker, first.link_token);
             rest = &rest[accepted.max(1)..];
         }
 
@@ -70,6 +71,7 @@ impl Connection {
         if self.stale_prefetch.is_some() {
             self.check_prefetch_on_ack(broker, token, handle);
             self.check_suspects_on_ack(broker, &outcomes[0]);
+            self.check_order_on_ack(broker, &outcomes[0], handle);
         }
         let Some((_, outbound)) = self.links.outbound(token) else {
             return 0;

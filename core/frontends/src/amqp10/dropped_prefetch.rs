@@ -244,11 +244,15 @@ impl Connection {
             }
         }
         if deliveries.is_empty() {
+            if suspects.has_probed {
+                self.check_order_on_take_back(broker, token);
+            }
             return;
         }
 
         stale.has_taken_back = true;
         self.return_deliveries(broker, token, &deliveries, ReturnCause::Interrupted);
+        self.check_order_on_take_back(broker, token);
 
         let count = deliveries.len() as u64 + u64::from(suspects.has_probed);
         let text = format!(

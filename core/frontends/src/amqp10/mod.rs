@@ -12,6 +12,7 @@ mod dial;
 mod disposition;
 mod dropped_prefetch;
 mod errors;
+mod failed_commits;
 mod failover;
 mod failover_signs;
 mod filter;

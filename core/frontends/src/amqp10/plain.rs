@@ -491,10 +491,11 @@ impl Connection {
 
             let outcome = link.on_answer(outcome, now_ms);
             if link.current_window(now_ms) == 0 {
-                outbound
-                    .pump
-                    .consumer
-                    .set_bridge_window(broker, 0, window(&self.engine, wire.id));
+                outbound.pump.consumer.limit_in_flight(
+                    broker,
+                    Some(0),
+                    window(&self.engine, wire.id),
+                );
             }
             let settlement = Settlement {
                 delivery: DeliveryId(given.token as usize),
@@ -646,7 +647,7 @@ impl Connection {
                 outbound
                     .pump
                     .consumer
-                    .set_bridge_window(broker, limit, window);
+                    .limit_in_flight(broker, Some(limit), window);
                 outbound.pump.consumer.state().in_flight
             }
             Kind::Producer(_) => {

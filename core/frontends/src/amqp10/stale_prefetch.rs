@@ -16,6 +16,7 @@
 use super::Connection;
 use super::dropped_prefetch::{DroppedPrefetch, Trigger};
 use super::errors::Refused;
+use super::failed_commits::FailedCommits;
 use super::link::Wire;
 use packhorse_amqp10::engine::{DeliveryOutcome, LinkId, SessionId};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -80,6 +81,7 @@ pub(super) struct StalePrefetch {
     /// The broker has taken back deliveries, of which the client may have stale copies.
     pub(super) has_taken_back: bool,
     pub(super) dropped: DroppedPrefetch,
+    pub(super) failed_commits: FailedCommits,
 }
 
 impl StalePrefetch {
@@ -141,6 +143,7 @@ impl Connection {
 
         watch.commits_at_risk = watch.commits_at_risk.saturating_add(watch.consumers);
         if watch.phase == Phase::Stale {
+            self.throttle(broker, token);
             self.return_deliveries(broker, token, &[delivery], ReturnCause::Interrupted);
         } else {
             watch.undecided.push(delivery);
@@ -170,6 +173,7 @@ impl Connection {
             };
             consumer.settle(broker, &mut self.session.txns, settlement);
         }
+        self.check_order_on_settlement(broker, token);
     }
 
     /// Examines the credit that a `flow` has left on a link.
@@ -180,6 +184,9 @@ impl Connection {
         {
             let released = std::mem::take(&mut watch.undecided);
             if watch.on_credit(self.engine.credit(watch.link)) {
+                if !released.is_empty() {
+                    self.throttle(broker, token);
+                }
                 self.return_deliveries(broker, token, &released, ReturnCause::Interrupted);
             } else {
                 stale.watches.remove(&(link.wire.session, token));
@@ -199,6 +206,7 @@ impl Connection {
             return;
         };
         stale.dropped.forget(link.wire.session, token);
+        stale.failed_commits.forget(link.wire.session, token);
 
         if let Some(watch) = stale.watches.remove(&(link.wire.session, token)) {
             // Consuming a stale copy causes a `flow`, which would have preceded a clean close.
@@ -242,6 +250,7 @@ impl Connection {
             self.return_deliveries(broker, token, &watch.undecided, ReturnCause::Interrupted);
             if watch.commits_at_risk > 0 {
                 self.fail_stale_work(broker, txn);
+                self.pause_session(broker, token);
             }
         }
     }
@@ -312,10 +321,9 @@ impl Connection {
     /// Qpid JMS reports `amqp:transaction:rollback` as a commit in doubt, and any other condition as
     /// a rollback. An application with stale copies must learn that it can simply go on.
     pub(super) fn request_error(&self, error: Error) -> Refused {
-        let had_copies = self
-            .stale_prefetch
-            .as_ref()
-            .is_some_and(|stale| stale.has_failed || stale.has_taken_back);
+        let had_copies = self.stale_prefetch.as_ref().is_some_and(|stale| {
+            stale.has_failed || stale.has_taken_back || stale.failed_commits.has_refused
+        });
         if had_copies && error.kind == ErrorKind::RolledBack {
             return Refused::new("amqp:precondition-failed", error.text);
         }

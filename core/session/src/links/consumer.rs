@@ -11,7 +11,9 @@ use packhorse_engine::config::Config;
 use packhorse_engine::mail::{
     CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle,
 };
-use packhorse_model::{Content, Outcome, QueueId, QueueType, Resident, ReturnCause, TxnId};
+use packhorse_model::{
+    Content, Outcome, QueueId, QueueType, Resident, ReturnCause, Sequence, TxnId,
+};
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
 
@@ -89,8 +91,8 @@ pub struct Consumer {
     blocked_credit: u32,
     /// The queue has answered the current drain.
     drained: bool,
-    /// For a bridge: the maximum of deliveries in flight.
-    bridge_window: Option<u32>,
+    /// See [`Consumer::limit_in_flight`].
+    max_in_flight: Option<u32>,
     /// A rollback is in progress, and the queue gets no credit.
     halted: bool,
     /// See [`Consumer::report_close_cause`].
@@ -109,7 +111,7 @@ impl Consumer {
         Consumer {
             link,
             queue,
-            bridge_window: spec.subscription.bridges.then_some(0),
+            max_in_flight: spec.subscription.bridges.then_some(0),
             spec,
             unsettled: Unsettled::default(),
             id,
@@ -157,10 +159,23 @@ impl Consumer {
         self.set_acquisition(txns, acquisition);
     }
 
-    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
-    pub fn set_bridge_window(&mut self, broker: &mut Broker<'_>, limit: u32, window: Window) {
-        self.bridge_window = Some(limit);
+    /// Limits the deliveries in flight, and passes the peer's credit on. Under a limit, call this
+    /// again after a settlement.
+    pub fn limit_in_flight(&mut self, broker: &mut Broker<'_>, limit: Option<u32>, window: Window) {
+        self.max_in_flight = limit;
         self.pass_credit(broker, window);
+    }
+
+    /// Returns the position of an unsettled delivery's message in its queue.
+    pub fn sequence_of(&self, delivery: DeliveryId) -> Option<Sequence> {
+        self.unsettled.get(delivery).map(|key| key.sequence)
+    }
+
+    /// Returns whether a delivery in flight has a later position in the queue than `sequence`.
+    pub fn holds_later_than(&self, sequence: Sequence) -> bool {
+        let sent = self.unsettled.sent.iter().map(|(_, sent)| sent.key);
+        let pending = self.pending.iter().map(|deliver| deliver.key);
+        sent.chain(pending).any(|key| key.sequence > sequence)
     }
 
     /// Withdraws all credit from the queue until the pump runs again.
@@ -402,7 +417,7 @@ impl Consumer {
         } else {
             self.dispatch_limit(window.credit)
         };
-        if let Some(limit) = self.bridge_window {
+        if let Some(limit) = self.max_in_flight {
             let free_window = u64::from(limit).saturating_sub(self.in_flight());
             peer_limit = peer_limit.min(self.received + free_window);
         }
@@ -482,7 +497,10 @@ impl Consumer {
 
         let is_credit_used_up = limit >= self.dispatch_limit(window.credit);
         let is_queue_exhausted = self.received < limit;
-        if is_credit_used_up || is_queue_exhausted {
+        let is_at_limit = self
+            .max_in_flight
+            .is_some_and(|max| self.in_flight() >= u64::from(max));
+        if is_credit_used_up || is_queue_exhausted || is_at_limit {
             self.drained = true;
         } else if !self.blocked {
             self.pass_credit(broker, window);
@@ -550,8 +568,7 @@ impl Consumer {
     /// instead.
     pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
         if let Some(key) = self.unsettled.remove(delivery) {
-            let is_bridge = self.bridge_window.is_some();
-            let outcome = if is_bridge {
+            let outcome = if self.spec.subscription.bridges {
                 Outcome::Reject {
                     detail: "too large for the bridge's destination".into(),
                 }
