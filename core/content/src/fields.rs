@@ -293,6 +293,18 @@ pub fn stored_duplicate_id(head: &Head, start: &[u8]) -> Option<DuplicateId> {
     read_duplicate_id(head, start).ok()?
 }
 
+/// Returns whether a stored message may have passed a delayed exchange, which leaves its header in
+/// the message. `start` is as for [`stored_duplicate_id`].
+pub fn may_have_been_delayed(head: &Head, start: &[u8]) -> bool {
+    if head.format != ContentFormat::Amqp10 || head.is_opaque() {
+        return true;
+    }
+
+    let name = crate::amqp091::DELAY_HEADER;
+    let view = MessageView::stored(start);
+    view.application_property(name).is_some() || view.message_annotation(name).is_some()
+}
+
 /// As [`stored_duplicate_id`], but fails if the id has the wrong type or is too long.
 pub fn read_duplicate_id(head: &Head, start: &[u8]) -> Result<Option<DuplicateId>, crate::Error> {
     match head.format {

@@ -46,7 +46,8 @@ pub use delivery::{is_standard, needs_conversion, peer_refusal, to_amqp10};
 pub use derived::{generated_entry, generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{
-    Location, MessageFields, fields_length, read_duplicate_id, stored_duplicate_id, stored_user_id,
+    Location, MessageFields, fields_length, may_have_been_delayed, read_duplicate_id,
+    stored_duplicate_id, stored_user_id,
 };
 pub use ids::{for_each_id, id_spellings, message_id_text};
 pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};

@@ -11,7 +11,7 @@ use super::slots::Slots;
 use crate::context::Context;
 use crate::mail::{Body, IdsMail, LanesMail, QueuesMail, REGISTRY, Request};
 use crate::topology::virtual_topic_of;
-use packhorse_content::stored_duplicate_id;
+use packhorse_content::{may_have_been_delayed, stored_duplicate_id};
 use packhorse_model::{
     Content, DELAY_QUEUE, DuplicateId, EntryKey, Head, QueueId, QueueKind, SortedMap, SortedSet,
 };
@@ -21,12 +21,30 @@ use packhorse_queue::{KnownIds, Queue};
 /// The table of delivered messages is not swept while it has fewer entries than this.
 const MIN_SWEEP: usize = 256;
 
+/// The id that a stored message states.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeldId {
+    pub(super) id: DuplicateId,
+    /// The queue of delayed messages may remember the id for this message.
+    was_delayed: bool,
+}
+
+impl HeldId {
+    /// Reads the id from the start of a message's content.
+    pub(super) fn of(head: &Head, start: &[u8]) -> Option<HeldId> {
+        Some(HeldId {
+            id: stored_duplicate_id(head, start)?,
+            was_delayed: may_have_been_delayed(head, start),
+        })
+    }
+}
+
 /// The ids of this shard's delivered messages, as [stems](DuplicateId::stem).
 #[derive(Debug, Default)]
 pub(super) struct IdHolders {
     /// Includes messages that were settled since the last sweep.
-    delivered: SortedMap<EntryKey, DuplicateId>,
-    /// The values of `delivered`.
+    delivered: SortedMap<EntryKey, HeldId>,
+    /// The ids in `delivered`.
     ids: SortedSet<DuplicateId>,
     /// The size of `delivered` after the last sweep.
     swept_len: usize,
@@ -52,14 +70,14 @@ pub(super) fn read_id(
     key: EntryKey,
     head: &Head,
     content: Content,
-) -> Result<Option<DuplicateId>, Missing> {
+) -> Result<Option<HeldId>, Missing> {
     let start = match content {
         Content::Body(place) => cx.storage.cache().look(place).ok_or(Missing::Body)?,
         Content::Large { id, length } => {
             prefixes.fetch(cx, key, id, length).ok_or(Missing::Prefix)?
         }
     };
-    Ok(stored_duplicate_id(head, start))
+    Ok(HeldId::of(head, start))
 }
 
 fn is_with_consumer(slots: &Slots, key: EntryKey) -> bool {
@@ -120,15 +138,16 @@ impl IdHolders {
         if entry.state != State::Acquired {
             return;
         }
-        let Ok(Some(id)) = read_id(cx, prefixes, key, &entry.head, entry.content) else {
+        let Ok(Some(mut held)) = read_id(cx, prefixes, key, &entry.head, entry.content) else {
             return;
         };
 
         if self.delivered.len() >= MIN_SWEEP.max(2 * self.swept_len) {
             self.sweep(slots);
         }
-        self.delivered.insert(key, id.stem());
-        self.ids.insert(id.stem());
+        held.id = held.id.stem();
+        self.delivered.insert(key, held);
+        self.ids.insert(held.id);
     }
 
     fn sweep(&mut self, slots: &Slots) {
@@ -137,8 +156,8 @@ impl IdHolders {
         self.swept_len = self.delivered.len();
 
         self.ids.clear();
-        for id in self.delivered.values() {
-            self.ids.insert(*id);
+        for held in self.delivered.values() {
+            self.ids.insert(held.id);
         }
     }
 
@@ -147,7 +166,7 @@ impl IdHolders {
         self.delivered.is_empty()
     }
 
-    pub(super) fn id_of(&self, key: EntryKey) -> Option<DuplicateId> {
+    pub(super) fn id_of(&self, key: EntryKey) -> Option<HeldId> {
         self.delivered.get(&key).copied()
     }
 
@@ -159,17 +178,20 @@ impl IdHolders {
 
 impl Driver {
     /// Frees the id of a message that leaves `queue`, wherever it may be remembered.
-    pub(super) fn free_id(&mut self, cx: &mut Context, queue: QueueId, id: DuplicateId) {
+    pub(super) fn free_id(&mut self, cx: &mut Context, queue: QueueId, held: HeldId) {
         let Some(slot) = self.slots.find(queue) else {
             return;
         };
 
+        let id = held.id;
         self.forget_id(cx, slot, id);
         if self.id_holders.is_fed_ids(&self.slots[slot]) {
             cx.outbox
                 .send(REGISTRY, IdsMail::FreeInTopics(queue, id).into());
         }
-        if let Some(queue) = self.id_holders.delay_queue {
+        if held.was_delayed
+            && let Some(queue) = self.id_holders.delay_queue
+        {
             let request = Request::FreeId(id);
             let mail = Body::Queues(QueuesMail::Request { queue, request });
             cx.outbox.send(cx.outbox.owner(queue), mail);

@@ -8,6 +8,7 @@ mod pieces;
 
 use super::driver::Driver;
 use super::forward;
+use super::id_holders::HeldId;
 use super::sent_back::Holds;
 use super::subscribers::merge_earlier_annotations;
 use super::topics::Source;
@@ -382,7 +383,7 @@ impl Driver {
         }
 
         for &DeliveryKey { sequence, .. } in keys {
-            if let Some(id) = self.id_holders.id_of(EntryKey { queue, sequence }) {
+            if let Some(HeldId { id, .. }) = self.id_holders.id_of(EntryKey { queue, sequence }) {
                 self.staged.part(queue, txn).consumed_ids.push(id);
             }
         }

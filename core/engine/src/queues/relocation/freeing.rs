@@ -6,8 +6,7 @@
 use crate::context::Context;
 use crate::mail::{Body, QueuesMail};
 use crate::queues::driver::Driver;
-use crate::queues::id_holders::{Missing, read_id};
-use packhorse_content::stored_duplicate_id;
+use crate::queues::id_holders::{HeldId, Missing, read_id};
 use packhorse_model::EntryKey;
 
 /// How far a relocation has come in freeing its message's id.
@@ -77,7 +76,7 @@ impl Driver {
 
         in_flight.freeing = Freeing::Done;
         let head = in_flight.relocation.head;
-        if let Some(id) = body.and_then(|body| stored_duplicate_id(&head, body)) {
+        if let Some(id) = body.and_then(|body| HeldId::of(&head, body)) {
             self.free_id(cx, from.queue, id);
         }
         cx.outbox.post(Body::Queues(QueuesMail::Route(from)));

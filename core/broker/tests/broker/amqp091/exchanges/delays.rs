@@ -257,6 +257,27 @@ fn a_dead_letter_can_be_sent_through_the_delay_again() {
 }
 
 #[test]
+fn a_dead_letter_that_was_not_delayed_frees_no_id_of_a_delayed_message() {
+    const SEND: &str = "send later k x x-delay=100 _AMQ_DUPL_ID=one";
+
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        let to_parking = "x-dead-letter-exchange= x-dead-letter-routing-key=parked";
+        let queues = format!("queue q; queue parked; queue other {to_parking}");
+        c.expect(world, &format!("{EXCHANGE}; {queues}; bind later q k"), "");
+        c.expect(world, SEND, "");
+
+        c.expect(world, "send - other y _AMQ_DUPL_ID=one", "");
+        c.exchange(world, "get other");
+        c.expect(world, "reject 1", "");
+        c.expect(world, SEND, "");
+
+        world.pass(1_000);
+        assert_eq!(["q", "parked"].map(|queue| world.counts(queue).0), [1, 1]);
+    });
+}
+
+#[test]
 fn equal_ids_meet_only_if_the_headers_lead_to_the_same_queues() {
     const DELAYED: &str = "exchange later x-delayed-message x-delayed-type";
 
