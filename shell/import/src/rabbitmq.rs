@@ -32,9 +32,6 @@ const TRANSLATED: [&str; 9] = [
     "global_parameters",
 ];
 
-/// Ends the omission of a binding without its queue or exchange.
-const MISSING_END: &str = "is not imported";
-
 /// Stands for a password hash in what Packhorse shows and exports in RabbitMQ's format.
 pub const HIDDEN_HASH: &str = "(hidden)";
 
@@ -61,13 +58,6 @@ pub struct Translation {
     pub omissions: Vec<String>,
 }
 
-impl Translation {
-    /// Returns whether a binding was left out for lack of its queue or exchange.
-    pub fn lacks_binding_ends(&self) -> bool {
-        self.losses.iter().any(|why| why.ends_with(MISSING_END))
-    }
-}
-
 /// Describes the `losses` for which an import is refused, in one line.
 pub fn describe_losses(losses: &[String]) -> String {
     const SHOWN: usize = 10;
@@ -86,7 +76,7 @@ struct Translator<'a> {
     result: Translation,
     /// The position of each table in the translation, by its kind and full name.
     defined: BTreeMap<(&'static str, String), Range<usize>>,
-    /// The kind and full name of the queues and exchanges that the broker already has.
+    /// The kind and full name of the virtual hosts, queues and exchanges that the broker already has.
     present: BTreeSet<(&'static str, String)>,
     /// The file has a quorum queue, or a host in which that is the default type.
     has_quorum_queues: bool,
@@ -225,6 +215,9 @@ fn run<'a>(
         for item in list(&exported[key]) {
             present.insert((kind, full_name(item, "name")));
         }
+    }
+    for vhost in list(&exported["vhosts"]) {
+        present.insert(("vhost", text(&vhost["name"]).to_owned()));
     }
 
     let mut root: Value =
@@ -416,7 +409,8 @@ impl Translator<'_> {
     }
 
     /// Defines every virtual host that the file declares or mentions. A host's limits come from its
-    /// own entry, or else from a `vhost-limits` parameter.
+    /// own entry, or else from a `vhost-limits` parameter. A host that the broker has keeps its
+    /// settings if the file only mentions it.
     fn hosts(&mut self, root: &Value) {
         let named = [
             "queues",
@@ -457,6 +451,12 @@ impl Translator<'_> {
                 .or(top_level)
                 .and_then(|vhost| self.default_queue_type(vhost, name));
             self.has_quorum_queues |= default_queue_type.is_some();
+
+            let has_settings =
+                entry.is_some() || default_queue_type.is_some() || !sources.limits.is_empty();
+            if !has_settings && self.present.contains(&("vhost", name.to_owned())) {
+                continue;
+            }
 
             let mut fields = json!({
                 "name": name,
@@ -651,7 +651,7 @@ impl Translator<'_> {
                 kind == "exchange" && users::PREDEFINED.contains(&FullName::parse(name).local());
             let end = (kind, name.clone());
             if !is_predefined && !self.defined.contains_key(&end) && !self.present.contains(&end) {
-                return self.refuse(&what, &format!("{kind} {name:?} {MISSING_END}"));
+                return self.refuse(&what, &format!("{kind} {name:?} is not imported"));
             }
         }
 

@@ -91,16 +91,18 @@ fn read_document(
     let translate = |exported: &Value| {
         crate::commands::import::from_rabbitmq(file, document.as_bytes(), vhost, exported)
     };
-    let mut translation = translate(&Value::Null)?;
 
-    // The broker may have those ends already. If it does not say, the bindings count as lost.
-    if translation.lacks_binding_ends()
-        && let Ok(body) = download(online, &Method::GET, "/api/definitions")
-        && let Ok(body) = read_to_string(body)
-        && let Ok(exported) = serde_json::from_str::<Value>(&body)
-    {
-        translation = translate(&exported)?;
-    }
+    // A mistake in the file is reported even if the broker is unreachable.
+    translate(&Value::Null)?;
+
+    // The file may refer to the broker's virtual hosts, queues and exchanges.
+    let body = download(online, &Method::GET, "/api/definitions")?;
+    let exported = serde_json::from_reader(std::io::BufReader::new(body)).map_err(|error| {
+        End::Unreachable(format!(
+            "the broker's definitions could not be read: {error}"
+        ))
+    })?;
+    let translation = translate(&exported)?;
 
     if !translation.losses.is_empty() && !is_partial {
         return Err(End::Refused(format!(

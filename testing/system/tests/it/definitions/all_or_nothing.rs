@@ -112,6 +112,20 @@ fn an_ordinary_export_of_rabbitmq_loses_nothing() {
 }
 
 #[test]
+fn a_host_that_the_file_only_mentions_keeps_its_limits() {
+    let rig = Rig::start();
+    rig.run("vhost add shop --max-queues 7");
+
+    let file = json!({ "queues": [{ "name": "q", "vhost": "shop" }] });
+    rig.write("old.json", file.to_string());
+    rig.run("definitions import old.json");
+
+    let exported = rig.run("definitions export");
+    assert!(exported.contains("max_queues = 7"), "{exported}");
+    assert!(exported.contains("shop.q"), "{exported}");
+}
+
+#[test]
 fn the_report_leads_with_lost_availability() {
     let classic = |store: &str| {
         format!(
