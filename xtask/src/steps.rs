@@ -470,7 +470,9 @@ fn build_all(context: &mut Context) -> Result<Outcome, String> {
         harnesses::install_clients(context)?;
 
         let mut early = vec![harnesses::CRASH_POINTS, unit::UNIT];
-        early.extend(rustc_wrapper::can_lint().then_some(build::CLIPPY_PLAIN));
+        if rustc_wrapper::can_lint() {
+            early.push(build::CLIPPY_PLAIN);
+        }
         for commands in early {
             if context.planned.contains(&commands.name) {
                 commands.start(context)?;

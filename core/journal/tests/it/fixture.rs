@@ -17,371 +17,93 @@ use packhorse_store::{
 };
 use std::sync::Arc;
 
+/// Pairs each name with the bytes of a file in a folder of the fixtures.
+macro_rules! stored {
+    ($folder:literal, $($name:expr => $file:literal,)+) => {
+        [$(($name, include_bytes!(concat!("../fixtures/", $folder, "/", $file)))),+]
+    };
+}
+
+macro_rules! files {
+    ($folder:literal) => {
+        stored!($folder,
+            FileName::Store => "STORE",
+            FileName::Segment(1) => "00000001.seg",
+            FileName::Segment(3) => "00000003.seg",
+            FileName::Segment(5) => "00000005.seg",
+            FileName::Large(0x1_0000_0001) => "0000000100000001",
+        )
+    };
+}
+
+macro_rules! checkpoints {
+    ($folder:literal) => {
+        stored!($folder,
+            FileName::Checkpoint(Slot::A) => "ckpt.A",
+            FileName::Checkpoint(Slot::B) => "ckpt.B",
+        )
+    };
+}
+
 /// The files that the current version writes for [`history`].
-const FILES: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v12/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v12/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v12/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v12/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v12/0000000100000001"),
-    ),
-];
+const FILES: [(FileName, &[u8]); 5] = files!("v12");
 
 /// The same, as version 11 wrote it.
-const FILES_11: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v11/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v11/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v11/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v11/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v11/0000000100000001"),
-    ),
-];
+const FILES_11: [(FileName, &[u8]); 5] = files!("v11");
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v12/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v12/ckpt.B"),
-    ),
-];
+const CHECKPOINTS: [(FileName, &[u8]); 2] = checkpoints!("v12");
 
 /// The same, as version 11 wrote it.
-const CHECKPOINTS_11: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v11/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v11/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_11: [(FileName, &[u8]); 2] = checkpoints!("v11");
 
 /// The files that version 10 wrote for [`history`].
-const FILES_10: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v10/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v10/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v10/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v10/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v10/0000000100000001"),
-    ),
-];
+const FILES_10: [(FileName, &[u8]); 5] = files!("v10");
 
-const CHECKPOINTS_10: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v10/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v10/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_10: [(FileName, &[u8]); 2] = checkpoints!("v10");
 
 /// The files that version 9 wrote for the same history.
-const FILES_9: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v9/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v9/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v9/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v9/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v9/0000000100000001"),
-    ),
-];
+const FILES_9: [(FileName, &[u8]); 5] = files!("v9");
 
-const CHECKPOINTS_9: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v9/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v9/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_9: [(FileName, &[u8]); 2] = checkpoints!("v9");
 
 /// The files that version 8 wrote for the same history.
-const FILES_8: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v8/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v8/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v8/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v8/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v8/0000000100000001"),
-    ),
-];
+const FILES_8: [(FileName, &[u8]); 5] = files!("v8");
 
-const CHECKPOINTS_8: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v8/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v8/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_8: [(FileName, &[u8]); 2] = checkpoints!("v8");
 
 /// The files that version 7 wrote for the same history.
-const FILES_7: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v7/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v7/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v7/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v7/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v7/0000000100000001"),
-    ),
-];
+const FILES_7: [(FileName, &[u8]); 5] = files!("v7");
 
-const CHECKPOINTS_7: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v7/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v7/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_7: [(FileName, &[u8]); 2] = checkpoints!("v7");
 
 /// Checkpoints in the same format. In [`CHECKPOINTS_7`] every restart added a delivery to the
 /// marked entry. In these only the first did.
-const CHECKPOINTS_7_COUNTED_ONCE: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v7/counted-once/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v7/counted-once/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_7_COUNTED_ONCE: [(FileName, &[u8]); 2] = checkpoints!("v7/counted-once");
 
 /// The files that version 6 wrote for the same history, without pages.
-const FILES_6: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v6/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v6/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v6/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v6/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v6/0000000100000001"),
-    ),
-];
+const FILES_6: [(FileName, &[u8]); 5] = files!("v6");
 
-const CHECKPOINTS_6: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v6/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v6/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_6: [(FileName, &[u8]); 2] = checkpoints!("v6");
 
 /// The files that version 5 wrote for the same history, without lanes.
-const FILES_5: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v5/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v5/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v5/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v5/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v5/0000000100000001"),
-    ),
-];
+const FILES_5: [(FileName, &[u8]); 5] = files!("v5");
 
-const CHECKPOINTS_5: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v5/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v5/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_5: [(FileName, &[u8]); 2] = checkpoints!("v5");
 
 /// The files that version 4 wrote for the same history, without producers.
-const FILES_4: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v4/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v4/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v4/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v4/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v4/0000000100000001"),
-    ),
-];
+const FILES_4: [(FileName, &[u8]); 5] = files!("v4");
 
-const CHECKPOINTS_4: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v4/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v4/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_4: [(FileName, &[u8]); 2] = checkpoints!("v4");
 
 /// The files that version 3 wrote for the same history, without transactions.
-const FILES_3: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v3/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v3/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v3/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v3/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v3/0000000100000001"),
-    ),
-];
+const FILES_3: [(FileName, &[u8]); 5] = files!("v3");
 
-const CHECKPOINTS_3: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v3/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v3/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_3: [(FileName, &[u8]); 2] = checkpoints!("v3");
 
 /// The files that version 2 wrote for the same history, without queue limits.
-const FILES_2: [(FileName, &[u8]); 5] = [
-    (FileName::Store, include_bytes!("../fixtures/v2/STORE")),
-    (
-        FileName::Segment(1),
-        include_bytes!("../fixtures/v2/00000001.seg"),
-    ),
-    (
-        FileName::Segment(3),
-        include_bytes!("../fixtures/v2/00000003.seg"),
-    ),
-    (
-        FileName::Segment(5),
-        include_bytes!("../fixtures/v2/00000005.seg"),
-    ),
-    (
-        FileName::Large(0x1_0000_0001),
-        include_bytes!("../fixtures/v2/0000000100000001"),
-    ),
-];
+const FILES_2: [(FileName, &[u8]); 5] = files!("v2");
 
-const CHECKPOINTS_2: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v2/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v2/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_2: [(FileName, &[u8]); 2] = checkpoints!("v2");
 
 /// The files that version 1 wrote for the same history, without exact marks, in two runs that shut
 /// down gracefully.
@@ -405,16 +127,7 @@ const FILES_1: [(FileName, &[u8]); 5] = [
     ),
 ];
 
-const CHECKPOINTS_1: [(FileName, &[u8]); 2] = [
-    (
-        FileName::Checkpoint(Slot::A),
-        include_bytes!("../fixtures/v1/ckpt.A"),
-    ),
-    (
-        FileName::Checkpoint(Slot::B),
-        include_bytes!("../fixtures/v1/ckpt.B"),
-    ),
-];
+const CHECKPOINTS_1: [(FileName, &[u8]); 2] = checkpoints!("v1");
 
 const A: QueueId = QueueId(1);
 const B: QueueId = QueueId(2);
