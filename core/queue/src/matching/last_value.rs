@@ -188,7 +188,12 @@ pub(crate) fn supersede(
         let next = match undecided.take().filter(|(_, at)| scan.ready(*at).is_some()) {
             Some(resumed) => Ok(Some(resumed)),
             None => index.advance(
-                |fields| digest(seed, fields.get(field)).filter(|_| !fields.has_returned()),
+                |fields| {
+                    if fields.has_returned() {
+                        return None;
+                    }
+                    digest(seed, fields.get(field))
+                },
                 log,
                 &mut scan,
                 cx.out,

@@ -221,22 +221,32 @@ pub(crate) fn error_line(detail: &str) -> String {
         + "\n"
 }
 
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+struct ImportQuery {
+    /// For a file that is sent in several requests: when the first began, in milliseconds since 1970. A last-value queue then treats them as one import.
+    began: Option<u64>,
+}
+
 /// Import messages from JSON Lines
 ///
 /// Checks every line before it changes anything. Creates the queue if a producer would, and bypasses duplicate
 /// detection. The body may have 96 MiB.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/import",
-    params(QueuePath, Wait),
+    params(QueuePath, ImportQuery, Wait),
     request_body(content = String, content_type = "application/x-ndjson"),
     responses(
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
         (status = 202, body = Operation, description = "The operation continues"),
     )
 ))]
-pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
+pub(crate) async fn import(app: Shared, mut request: ApiRequest, body: Body) -> Started {
     let mut queue = open(app, &request)?;
-    let wait = Wait::parse(&request.query)?;
+    let wait = Wait::take(&mut request.query)?;
+    request.query.allow(&["began"])?;
+    let query = ImportQuery {
+        began: request.query.whole_number("began")?,
+    };
 
     // The broker checks this too, but only after the body has been read and parsed.
     crate::api::ready(&queue.app)?;
@@ -281,10 +291,13 @@ pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Star
     }
 
     let host = request.caller.host();
-    let now_ms = crate::node::wall_ms();
+    let began_ms = match query.began {
+        Some(began_ms) => i64::try_from(began_ms).unwrap_or(i64::MAX),
+        None => crate::node::wall_ms(),
+    };
     for message in &mut messages {
         message.peer = Some(host.clone());
-        message.imported_ms = Some(now_ms);
+        message.imported_ms = Some(began_ms);
     }
 
     let progress = Progress::begin(&queue, OperationKind::Import, None, messages.len() as u64)?;

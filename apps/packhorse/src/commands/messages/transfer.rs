@@ -21,6 +21,7 @@ use packhorse_http::{MAX_IMPORT_BYTES, parse_message_line};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// An import sends requests of about this size.
 const REQUEST_BYTES: usize = 2 << 20;
@@ -157,6 +158,7 @@ impl Import {
         let total = total.saturating_sub(self.skip);
         let mut upload = Upload {
             import: self,
+            began: SystemTime::now(),
             request: String::new(),
             seen: 0,
             imported: 0,
@@ -204,6 +206,7 @@ impl Import {
 /// Sends checked lines in several requests, and reports them as one operation.
 struct Upload<'a> {
     import: &'a Import,
+    began: SystemTime,
     request: String,
     /// Messages read from the file, including those that `--skip` leaves out.
     seen: u64,
@@ -257,10 +260,12 @@ impl Upload<'_> {
     fn exchange(&mut self) -> Result<Answer<Operation>, End> {
         let queue = &self.import.queue;
         let lines = std::mem::take(&mut self.request);
+        let began = self.began.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let path = queue.path("messages/import");
         let operation = operation::begin(
             &queue.online,
             Method::POST,
-            &queue.path("messages/import"),
+            &format!("{path}?began={}", began.as_millis()),
             &lines,
         )?
         .decode()?;

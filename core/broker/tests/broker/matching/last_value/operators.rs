@@ -134,6 +134,28 @@ fn a_value_that_returns_from_a_retry_queue_deletes_no_newer_one() {
 }
 
 #[test]
+fn an_imported_value_stays_old_when_it_is_moved() {
+    each(|world| {
+        configure(world, "last_value_key", "x");
+        world.declare("parked");
+        send(world, [tagged(2, 7)]);
+        world.pass(1_000);
+
+        let mut message = NewMessage::new(tagged(1, 7).durable(true).bytes(), 0).unwrap();
+        message.imported_ms = Some(1_700_000_000_000);
+        world.ask(on("parked", MessageCommand::Insert([message].into())));
+        world.ask(Command::QueueMove {
+            from: "parked".into(),
+            to: "q".into(),
+            limit: 1,
+        });
+        world.run();
+
+        assert_eq!((take(world), letters(world)), (vec![2], vec![1]));
+    });
+}
+
+#[test]
 fn an_imported_value_does_not_replace_a_waiting_one() {
     each(|world| {
         configure(world, "last_value_key", "x");
