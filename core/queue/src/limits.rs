@@ -287,7 +287,12 @@ impl Capacity {
 
     /// Returns whether the queue accepts an entry of `length` bytes from another queue.
     pub fn takes(&self, length: u64) -> bool {
-        self.limits.on_full == OnFull::DropOldest || self.full_for(length).is_none()
+        self.limits.on_full == OnFull::DropOldest || self.fits(length)
+    }
+
+    /// Returns whether an entry of `length` bytes fits without pushing another out.
+    pub fn fits(&self, length: u64) -> bool {
+        self.full_for(length).is_none()
     }
 
     /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They

@@ -1230,6 +1230,11 @@ impl Queue {
         self.entries.base.capacity.takes(length)
     }
 
+    /// Returns whether an entry of `length` bytes fits without pushing another out.
+    pub fn fits(&self, length: u64) -> bool {
+        self.entries.base.capacity.fits(length)
+    }
+
     /// Returns the messages and bytes that count against the limits.
     #[inline]
     pub fn occupancy(&self) -> (u64, u64) {

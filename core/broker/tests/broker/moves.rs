@@ -1,7 +1,9 @@
 //! An operator moves messages from one queue to another.
 
+use crate::amqp091::client::Rabbit;
+use crate::repair::on;
 use crate::world::{Msg, World, each, each_with, number};
-use packhorse_broker::{Command, QueueLimits, QueuePatch, Reply};
+use packhorse_broker::{Command, MessageCommand, NewMessage, QueueLimits, QueuePatch, Reply};
 
 fn move_all(from: &str, to: &str) -> Command {
     move_some(from, to, u64::MAX)
@@ -271,6 +273,25 @@ fn a_full_queue_takes_no_more_and_the_rest_stays_in_its_place() {
         assert_eq!(world.refused(move_all("q", "to")), "queue-full");
         assert_eq!(numbers(&world.take("to")), (0..7).collect::<Vec<_>>());
         assert_eq!(numbers(&world.take("q")), (7..20).collect::<Vec<_>>());
+    });
+}
+
+#[test]
+fn neither_a_move_nor_an_import_pushes_a_message_out_of_its_target() {
+    each(|world| {
+        Rabbit::connect(world).expect(world, "queue to x-max-length=3", "");
+        world.fill("to", [100]);
+        world.fill("q", 0..5);
+
+        assert_eq!(world.ask(move_all("q", "to")), Reply::Moved { messages: 2 });
+        assert_eq!(world.refused(move_all("q", "to")), "queue-full");
+
+        let mut imported = NewMessage::new(number(9), 0).unwrap();
+        imported.imported_ms = Some(1);
+        world.ask(on("to", MessageCommand::Insert([imported].into())));
+
+        assert_eq!(numbers(&world.take("to")), [100, 0, 1]);
+        assert_eq!(numbers(&world.take("q")), [2, 3, 4]);
     });
 }
 

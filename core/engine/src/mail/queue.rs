@@ -336,4 +336,6 @@ pub struct RelocatedEntry {
     pub(crate) stored: bool,
     pub(crate) deliveries: u32,
     pub(crate) overlay: Box<Overlay>,
+    /// An operator moves the entry, and has not asked to drop another for it.
+    pub(crate) must_fit: bool,
 }

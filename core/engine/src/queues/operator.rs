@@ -80,7 +80,7 @@ impl Operator<'_> {
         message: NewMessage,
     ) -> Result<(), Error> {
         let slot = self
-            .slot_with_capacity(id, payload.length())
+            .slot_with_capacity(id, payload.length(), message.imported_ms.is_some())
             .inspect_err(|_| self.cx.storage.discard(&payload))?;
 
         let queue = &self.driver.slots[slot];
@@ -98,10 +98,8 @@ impl Operator<'_> {
             ..Overlay::default()
         };
         // A file does not tell the age, so the message counts as older than all that wait, also
-        // than those of earlier imports.
-        if let Some(imported_ms) = message.imported_ms
-            && self.driver.slots[slot].policy().last_value_key.is_some()
-        {
+        // than those of earlier imports. Any queue notes that, because the message may be moved.
+        if let Some(imported_ms) = message.imported_ms {
             mark_first_sent(&mut overlay, -imported_ms, 0);
         }
         self.enqueue(slot, head, payload, message.deliveries, overlay);
@@ -245,13 +243,19 @@ impl Operator<'_> {
         sequence
     }
 
-    fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {
+    /// With `must_fit`, a queue that would drop its oldest message counts as full.
+    fn slot_with_capacity(&self, id: QueueId, length: u64, must_fit: bool) -> Result<usize, Error> {
         let slot = self.driver.slots.find(id).ok_or_else(Error::deleted)?;
         let queue = &self.driver.slots[slot];
         if self.driver.seals.keeps_empty(id) {
             return Err(super::seals::being_deleted(queue).error);
         }
-        if queue.takes(length) && queue.share(1, length).is_some() {
+        let is_taken = if must_fit {
+            queue.fits(length)
+        } else {
+            queue.takes(length)
+        };
+        if is_taken && queue.share(1, length).is_some() {
             return Ok(slot);
         }
 

@@ -437,12 +437,14 @@ impl Driver {
             stored,
             deliveries,
             overlay,
+            must_fit,
         } = entry;
 
         let mut answer = QueuesMail::NotReserved(from);
         if let Some(slot) = self.slots.find(id)
             && self.slots.admission(slot) == Admission::Open
             && self.slots[slot].takes(content.length())
+            && (!must_fit || self.slots[slot].fits(content.length()))
             && !id.is_transient()
         {
             // A body that the store lacks has come with the mail, and goes into this shard's cache.
@@ -690,6 +692,7 @@ fn entry_for_target(
         stored,
         deliveries: relocation.deliveries,
         overlay: relocation.overlay.clone(),
+        must_fit: relocation.token.is_some(),
     }
 }
 
