@@ -281,7 +281,7 @@ impl IndexedEntries {
             if let Some(matcher) = self.matching.matcher_mut() {
                 matcher.on_unready(level, sequence, flags);
             }
-        } else if change.from == State::Scheduled
+        } else if matches!(change.from, State::Scheduled | State::Removing)
             && let Some(matcher) = self.matching.matcher_mut()
         {
             matcher.end_hold(sequence);

@@ -710,6 +710,11 @@ impl<'t> Parts<'_, 't> {
         if resolution == Resolution::Prepared {
             if let Some(part) = transactions.parts.get_mut(&txn) {
                 part.prepare(buffers);
+                for remove in &part.removes {
+                    self.cx
+                        .entries
+                        .hold_group_in_doubt(remove.level, remove.sequence);
+                }
                 if let Some(released) = plant_released_remove(part) {
                     transactions.ending.push_back(released);
                 }
@@ -881,6 +886,7 @@ impl<'t> Parts<'_, 't> {
         history.deliveries = deliveries;
         history.attempts = attempts;
         self.cx.transition(level, place, Event::Remove);
+        self.cx.entries.hold_group_in_doubt(level, sequence);
     }
 }
 

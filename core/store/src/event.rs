@@ -17,7 +17,8 @@ use packhorse_model::{
 
 /// A request for the bodies of up to `count` live entries of one queue and priority level, in
 /// ascending order from `from`. The reply has at most `bytes` bytes unless its first body is
-/// larger. Entries held by an in-doubt branch are omitted.
+/// larger. Entries held by an in-doubt branch are omitted, unless the request is
+/// [only for](Load::is_only_for) one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
     /// The queue.
@@ -30,6 +31,14 @@ pub struct Load {
     pub count: u32,
     /// Maximum total size in bytes.
     pub bytes: u32,
+}
+
+impl Load {
+    /// Returns whether the request names this entry and no other.
+    #[must_use]
+    pub fn is_only_for(&self, sequence: Sequence) -> bool {
+        self.count == 1 && self.from == sequence
+    }
 }
 
 /// A request for a byte range of a large message.

@@ -688,7 +688,7 @@ impl Image {
             .map(|queue| queue.entries.range(load.from..));
 
         for (sequence, entry) in entries.into_iter().flatten() {
-            if entry.head.level() != load.level || entry.held {
+            if entry.head.level() != load.level || (entry.held && !load.is_only_for(*sequence)) {
                 continue;
             }
             let Payload::Bytes(bytes) = &entry.content else {

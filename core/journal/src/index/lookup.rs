@@ -74,7 +74,11 @@ impl Lookup {
     fn accepts(&self, queue: &QueueIndex, entry: &Entry) -> bool {
         self.level.is_none_or(|level| level == entry.head.level())
             && match self.request {
-                Request::Bodies(_) => !entry.is_large() && !queue.held.contains(&entry.sequence),
+                Request::Bodies(load) => {
+                    let is_skipped =
+                        queue.held.contains(&entry.sequence) && !load.is_only_for(entry.sequence);
+                    !entry.is_large() && !is_skipped
+                }
                 Request::Export(_) => !entry.is_large(),
                 Request::Entries(_) => true,
             }

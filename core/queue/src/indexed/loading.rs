@@ -144,6 +144,12 @@ impl IndexedEntries {
             count = resident;
         }
 
+        // The store loads an entry of a prepared branch only by itself.
+        let slot = self.base.slot_at(level, from);
+        if slot.is_some_and(|slot| slot.packed.state() == State::Removing) {
+            count = 1;
+        }
+
         let count = self.timers.load_count(&self.base, level, from, count);
         let load = Load {
             queue: self.base.id(),
@@ -247,7 +253,15 @@ impl IndexedEntries {
                 self.set_aside(level, place, turn, out);
             }
             State::Acquired | State::Moving => skip(slot.sequence),
+            State::Removing if slot.sequence == from => self.end_unreadable_hold(from),
             _ => {}
+        }
+    }
+
+    /// Ends the hold of a prepared branch's entry, whose group cannot be known.
+    fn end_unreadable_hold(&mut self, sequence: Sequence) {
+        if let Some(matcher) = self.matching.matcher_mut() {
+            matcher.end_hold(sequence);
         }
     }
 
@@ -270,6 +284,7 @@ impl IndexedEntries {
                     self.set_aside(level, place, turn, out);
                 }
                 State::Acquired | State::Moving => skip(level),
+                State::Removing => self.end_unreadable_hold(sequence),
                 _ => {}
             }
         }

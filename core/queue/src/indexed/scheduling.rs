@@ -186,6 +186,15 @@ impl IndexedEntries {
         }
     }
 
+    /// Makes the group of an entry wait for the decision on the prepared branch that has settled it.
+    /// The group's consumer may leave long before that.
+    pub(crate) fn hold_group_in_doubt(&mut self, level: u8, sequence: Sequence) {
+        let slot = self.base.slot_at(level, sequence);
+        if slot.is_some_and(|slot| slot.packed.head().flags.has(HeadFlags::GROUPED)) {
+            self.hold_group(sequence);
+        }
+    }
+
     fn hold_group(&mut self, sequence: Sequence) {
         let matcher = self.matching.require_matcher(&self.base, &self.consumers);
         matcher.begin_hold(sequence);

@@ -1,4 +1,5 @@
-//! Keeps the later messages of a group behind one that waits for its redelivery.
+//! Keeps the later messages of a group behind one that waits for its redelivery, or that a prepared
+//! branch may still return.
 //!
 //! A message's group is in its body, which may have to be loaded. So a hold begins as *unread*, and
 //! a search reads all unread holds before it examines any message of a group.
@@ -12,7 +13,7 @@ use crate::entry::State;
 use crate::slot::Slot;
 use packhorse_model::{HeadFlags, Sequence, SortedMap, SortedSet};
 
-/// The entries in back-off that may belong to a group.
+/// The entries in back-off or in a prepared branch that may belong to a group.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     unread: SortedSet<Sequence>,
@@ -40,7 +41,7 @@ impl Matcher {
         self.holds.unread.insert(sequence);
     }
 
-    /// Releases the group of an entry that is no longer scheduled, if it has held one.
+    /// Releases the group of an entry that no longer waits, if it has held one.
     #[inline(never)]
     pub(crate) fn end_hold(&mut self, sequence: Sequence) {
         if self.holds.unread.remove(&sequence) {
@@ -77,7 +78,7 @@ impl Matcher {
                 return Err(Pause::Prefix);
             }
 
-            if let Some(slot) = find_scheduled(scan, sequence)
+            if let Some(slot) = find_waiting(scan, sequence)
                 && slot.packed.head().flags.has(HeadFlags::GROUPED)
                 && let Some(membership) =
                     scan.read(slot, |fields| Membership::read(fields, seed))?
@@ -97,10 +98,10 @@ impl Matcher {
     }
 }
 
-fn find_scheduled<'a>(scan: &Scan<'a>, sequence: Sequence) -> Option<&'a Slot> {
+fn find_waiting<'a>(scan: &Scan<'a>, sequence: Sequence) -> Option<&'a Slot> {
     (0..=HIGHEST_LEVEL).find_map(|level| {
         let list = scan.entries.list(level)?;
         let slot = list.slot(list.find(sequence)?);
-        (slot.packed.state() == State::Scheduled).then_some(slot)
+        matches!(slot.packed.state(), State::Scheduled | State::Removing).then_some(slot)
     })
 }

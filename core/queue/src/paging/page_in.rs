@@ -319,7 +319,7 @@ impl Pager {
         let is_resident = match state {
             Some(State::Available | State::Acquired) => true,
             // A hold reads its entry. But a cursor names such a position when it needs the page.
-            Some(State::Scheduled) => list.pages.covering(from).is_none(),
+            Some(State::Scheduled | State::Removing) => list.pages.covering(from).is_none(),
             _ => false,
         };
         if !is_resident {

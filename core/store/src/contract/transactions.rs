@@ -420,8 +420,8 @@ fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<Recove
 }
 
 /// A prepared branch survives any number of crashes and restarts, with its operations in order. The
-/// messages that it adds are invisible. The entries that it removes are recovered but cannot be
-/// loaded.
+/// messages that it adds are invisible. The entries that it removes are recovered, and can be
+/// loaded only one at a time.
 pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, [a, b]) = with_in_doubt_branch(make);
     for start in 0..5u64 {
@@ -436,6 +436,17 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
             with_bodies(&[1]),
             "start {start}"
         );
+
+        let held = crate::Load {
+            queue: A,
+            level: 4,
+            from: 1,
+            count: 1,
+            bytes: 1,
+        };
+        let loaded = super::load(&mut store, 2, held);
+        assert_eq!(loaded.bodies[0].sequence, 1, "start {start}");
+        assert!(loaded.bodies[0].range.is_some(), "start {start}");
 
         churn(&mut store, 2, 100 + start * RESERVE);
         store = if start == 3 {

@@ -28,10 +28,7 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     while let Some((shard, read)) = reads.recv().await {
         let event = match read {
-            Read::Bodies(load) => {
-                let rows = read_bodies(&mut reader, load, Some(load.level.into()), None).await?;
-                loaded_event(load, &rows)
-            }
+            Read::Bodies(load) => loaded_event(load, &read_level(&mut reader, load).await?),
             Read::Entries(load) => read_entries(&mut reader, load).await?,
             Read::Export(load, txn) => {
                 let rows = read_bodies(&mut reader, load, None, txn).await?;
@@ -72,6 +69,26 @@ fn verified_content(row: &Row) -> Option<&[u8]> {
         return None;
     }
     Some(bytes)
+}
+
+/// Reads message contents of the level that `load` names.
+async fn read_level(reader: &mut Reader, load: Load) -> Result<Vec<Row>, Error> {
+    let rows = read_bodies(reader, load, Some(load.level.into()), None).await?;
+    let begins_at_from = |rows: &[Row]| {
+        rows.first()
+            .is_some_and(|row| row.get::<_, i64>(0) as u64 == load.from)
+    };
+    if !load.is_only_for(load.from) || begins_at_from(&rows) {
+        return Ok(rows);
+    }
+
+    // A branch may hold the entry, and only the query for all levels finds it then.
+    let of_all_levels = read_bodies(reader, load, None, None).await?;
+    Ok(if begins_at_from(&of_all_levels) {
+        of_all_levels
+    } else {
+        rows
+    })
 }
 
 /// Reads message contents of one priority `level`, or of all. With `txn`, reads those that this

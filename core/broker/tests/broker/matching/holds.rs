@@ -2,7 +2,10 @@
 
 use super::{grouped, send};
 use crate::address_settings::declare;
+use crate::coordinator::{commit, controlled, end, prepare, rollback, start};
 use crate::world::{World, each, paged};
+use packhorse_amqp10::codec::Outcome;
+use packhorse_amqp10::transaction::flags;
 
 const DELAYED: &str = "redelivery_delay_ms=60000";
 
@@ -113,4 +116,39 @@ fn a_hold_ends_when_its_message_expires() {
         world.pass(5_100);
         assert_eq!(world[client].numbers(link), [2]);
     });
+}
+
+#[test]
+fn a_group_waits_for_the_decision_on_a_prepared_branch() {
+    for (commits, crashes) in [(false, false), (false, true), (true, false), (true, true)] {
+        each(|world| {
+            send(world, [grouped(1, "a"), grouped(2, "a"), grouped(3, "b")]);
+            let (client, control) = controlled(world, "app");
+            let link = world[client].receiver("q", 1);
+            start(world, client, control, b"g", 0);
+            let txn = world[client].links[control].declared[0].clone();
+            world[client].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
+            world.run();
+            end(world, client, control, b"g", flags::SUCCESS);
+            assert_eq!(prepare(world, client, control, b"g"), "xa 0");
+            world.kill(client);
+            world.run();
+            if crashes {
+                world.crash(1);
+            }
+
+            let (client, control) = controlled(world, "successor");
+            let link = world[client].receiver("q", 10);
+            world.run();
+            assert_eq!(world[client].numbers(link), [3]);
+
+            if commits {
+                commit(world, client, control, b"g", false);
+                assert_eq!(world[client].numbers(link), [3, 2]);
+            } else {
+                rollback(world, client, control, b"g");
+                assert_eq!(world[client].numbers(link), [3, 1, 2]);
+            }
+        });
+    }
 }
