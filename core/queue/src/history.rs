@@ -53,6 +53,8 @@ pub(crate) struct History {
     pub(crate) owes_backoff: bool,
     /// The lost consumers that have used no attempt, since the last failure that has used one.
     pub(crate) free_losses: u8,
+    /// The consecutive rejections that were not obeyed, because the broker was refusing sends.
+    pub(crate) excused_rejections: u8,
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 

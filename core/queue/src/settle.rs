@@ -26,6 +26,8 @@ use packhorse_model::{Outcome, Reason, ReturnCause};
 /// How an entry comes back.
 struct Return {
     cause: ReturnCause,
+    /// The client has asked to remove the message.
+    is_rejection: bool,
     undeliverable_here: bool,
     annotations: Bytes,
     /// The dead letter's detail, if this return reaches the delivery limit.
@@ -36,6 +38,7 @@ impl Return {
     fn plain(cause: ReturnCause) -> Return {
         Return {
             cause,
+            is_rejection: false,
             undeliverable_here: false,
             annotations: Bytes::new(),
             detail: String::new(),
@@ -129,7 +132,10 @@ impl Settlement<'_, '_> {
             Outcome::Reject { .. } | Outcome::Fail { .. }
                 if self.is_excused(history) && !self.cx.entries.base.dead_letters() =>
             {
-                Return::plain(ReturnCause::Refused)
+                Return {
+                    is_rejection: true,
+                    ..Return::plain(ReturnCause::Refused)
+                }
             }
 
             // A queue with a redelivery delay retries a failed message instead of rejecting it.
@@ -341,7 +347,12 @@ impl Settlement<'_, '_> {
             Charge::Attempt => Event::ReturnSeen,
         };
         verdict.record(&mut self.cx, history_index);
-        let history = self.cx.entries.history(history_index);
+        let history = self.cx.entries.history_mut(history_index);
+        history.excused_rejections = if back.is_rejection {
+            history.excused_rejections.saturating_add(1)
+        } else {
+            0
+        };
         let needs_history =
             event != Event::ReturnUnseen || history.is_needed() || history.owes_backoff;
 

@@ -17,6 +17,8 @@ const FIRST_DELAY_MS: u64 = 10_000;
 const MAX_DOUBLINGS: u32 = 7;
 /// This many consecutive messages get different delays, which splits up a batch.
 const SPREAD: u64 = 16;
+const FIRST_REJECTION_DELAY_MS: u64 = 1_000;
+const MAX_REJECTION_DOUBLINGS: u8 = 6;
 
 /// What a return does to a message's counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,6 +142,15 @@ fn record_free_loss(cx: &mut Context<'_, '_>, index: u32) {
     if delay_ms > 0 {
         cx.entries.history_mut(index).owes_backoff = true;
         cx.out.push(Effect::Postponed { sequence, delay_ms });
+    }
+}
+
+/// Returns how long an entry waits that was rejected again while the broker refuses sends. Others must
+/// pass it, because only their removal frees the disk.
+pub(crate) fn rejection_delay_ms(history: &History) -> u64 {
+    match history.excused_rejections.checked_sub(2) {
+        Some(doublings) => FIRST_REJECTION_DELAY_MS << doublings.min(MAX_REJECTION_DOUBLINGS),
+        None => 0,
     }
 }
 

@@ -1,6 +1,7 @@
 //! A store that is short of space: producers pause, messages in flight use what is left, and
 //! consumers go on.
 
+use crate::amqp091::client::Rabbit;
 use crate::world::{Msg, World, each, in_one, number};
 use packhorse_model::ShardId;
 use packhorse_store::{Capacity, Store};
@@ -105,4 +106,24 @@ fn unflushed_bytes_stay_near_what_the_reserve_can_take() {
             assert_eq!(world[c].confirmed(s).len(), 40);
         },
     );
+}
+
+#[test]
+fn a_rejected_message_does_not_keep_the_backlog_from_draining() {
+    each(|world| {
+        let mut worker = Rabbit::connect(world);
+        worker.expect(world, "queue q; send - q bad good", "");
+        world.memory.set_low_space(true);
+        world.run();
+
+        for tag in 1..=2 {
+            worker.exchange(world, "get q");
+            worker.exchange(world, &format!("reject {tag}"));
+        }
+        worker.drain(world, "q", "good");
+
+        world.memory.set_low_space(false);
+        world.pass(2_000);
+        worker.drain(world, "q", "*bad");
+    });
 }

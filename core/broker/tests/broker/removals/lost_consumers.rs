@@ -177,6 +177,7 @@ fn a_message_that_is_rejected_because_of_a_full_disk_is_delivered_again() {
             world.run();
             world.pass(60_000);
             worker.expect(world, "reject 2", "");
+            world.pass(1_100);
             worker.expect(world, "get q", "*x");
 
             // In a later delivery, only the message can be at fault.
