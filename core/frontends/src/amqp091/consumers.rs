@@ -263,6 +263,8 @@ impl Consumers {
             shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
         }
 
+        self.ledger.last_tag_at_requeue = None;
+        self.ledger.last_requeued = None;
         self.by_tag.insert(tag.clone(), number);
         self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
 
@@ -565,18 +567,26 @@ impl Consumers {
     }
 
     /// Returns whether the unacknowledged delivery at `index` may be requeued unprocessed. When an
-    /// application fails on one message, pika rejects all that it has prefetched behind that one.
+    /// application fails on one message or stops, pika rejects all that it has prefetched.
     #[cold]
     fn may_be_abandoned(&mut self, index: usize) -> bool {
         let last_prefetched = *self
             .ledger
             .last_tag_at_requeue
             .get_or_insert(self.ledger.last_tag);
-        if index == 0 {
+
+        // A request for all deliveries may cover none.
+        let Some(sent) = self.ledger.unacked.get(index) else {
+            return false;
+        };
+
+        // pika rejects in ascending order. Any other requeue of the oldest delivery is the
+        // application's own.
+        let previous = self.ledger.last_requeued.replace(sent.tag);
+        if index == 0 && previous.is_none_or(|previous| previous > sent.tag) {
             return false;
         }
 
-        let sent = &self.ledger.unacked[index];
         let Some(subscriber) = self.all.get(&sent.subscriber) else {
             return false;
         };

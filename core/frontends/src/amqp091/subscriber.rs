@@ -58,8 +58,11 @@ pub(super) struct Ledger {
     /// The unacknowledged deliveries, in the order of their tags.
     pub(super) unacked: VecDeque<Sent>,
     pub(super) last_tag: u64,
-    /// What `last_tag` was when the client first requeued a delivery.
+    /// What `last_tag` was when the client first requeued a delivery, since its latest
+    /// `basic.consume`.
     pub(super) last_tag_at_requeue: Option<u64>,
+    /// The tag that the client has last requeued since then.
+    pub(super) last_requeued: Option<u64>,
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
     /// The limit for all consumers of the channel together, or `u32::MAX` if there is none.
@@ -84,6 +87,7 @@ impl Default for Ledger {
             unacked: VecDeque::new(),
             last_tag: 0,
             last_tag_at_requeue: None,
+            last_requeued: None,
             unfinished: None,
             global_prefetch: u32::MAX,
             consumed: 0,

@@ -104,6 +104,47 @@ fn a_client_that_rejects_its_prefetch_after_a_failure_dead_letters_no_message() 
 }
 
 #[test]
+fn a_worker_that_rejects_its_prefetch_when_it_stops_dead_letters_no_message() {
+    const JOBS: u64 = 30;
+
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-queue-type=quorum", "");
+        world.fill("q", 0..JOBS);
+
+        for left in (1..=JOBS).rev() {
+            assert_eq!(world.queue("q").counters.depth, left);
+
+            let mut worker = Rabbit::connect(world);
+            worker.exchange(world, "consume q");
+            worker.exchange(world, "ack 1");
+            for tag in 2..=left {
+                worker.exchange(world, &format!("reject {tag} +requeue"));
+            }
+            world.cut_pipe(worker.pipe, Lost::Eof);
+            world.pass(3_600_000);
+        }
+    });
+}
+
+#[test]
+fn a_message_that_is_rejected_after_the_prefetch_behind_it_is_dead_lettered() {
+    each(|world| {
+        world.fill("q", [1, 2]);
+        for _ in 0..10 {
+            let mut worker = Rabbit::connect(world);
+            worker.exchange(world, "consume q");
+            worker.exchange(world, "cancel q; reject 2 +requeue; reject 1 +requeue");
+            world.cut_pipe(worker.pipe, Lost::Eof);
+            world.run();
+        }
+
+        let first = |world: &mut World, queue| world.take(queue)[0].0;
+        assert_eq!((first(world, "DLQ"), first(world, "q")), (1, 2));
+    });
+}
+
+#[test]
 fn a_message_that_keeps_failing_behind_an_unsettled_one_is_dead_lettered() {
     each(|world| {
         let mut client = Rabbit::connect(world);
