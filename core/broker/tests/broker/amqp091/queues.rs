@@ -394,3 +394,20 @@ fn an_exclusive_queue_with_work_in_doubt_ends_once_that_is_decided() {
         next.expect(world, "queue q +exclusive; count q", "0/0");
     });
 }
+
+#[test]
+fn deleting_an_empty_queue_keeps_an_unacknowledged_message_as_a_dead_letter() {
+    for command in ["get q", "consume q"] {
+        each(|world| {
+            let mut worker = Rabbit::connect(world);
+            let mut admin = Rabbit::connect(world);
+            admin.expect(world, "queue q", "");
+            world.fill("q", [1]);
+            worker.exchange(world, command);
+
+            admin.expect(world, "delete q +if-empty", "");
+            assert!(!world.exists("q"));
+            assert_eq!(world.take("DLQ").len(), 1);
+        });
+    }
+}

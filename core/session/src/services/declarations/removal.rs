@@ -157,7 +157,11 @@ impl QueueRemoval {
                 || broadcast.counts.is_interrupted
                 || !awaited.is_empty());
 
-        if has_lost_client {
+        // RabbitMQ counts a queue as empty while consumers hold messages, which nobody has given up.
+        let is_assumed_empty = matches!(request.action, QueueAction::Delete { if_empty: true, .. })
+            && unacknowledged > 0;
+
+        if has_lost_client || is_assumed_empty {
             self.delete_queue(request, broker, Some(counted), Disposal::DeadLetter)
         } else if force {
             self.delete_queue(request, broker, Some(counted), Disposal::Discard)
