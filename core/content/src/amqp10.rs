@@ -178,6 +178,10 @@ pub(crate) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<Duplic
         )));
     }
 
+    // An unset variable must not make all messages duplicates of each other.
+    if bytes.is_empty() {
+        return Ok(None);
+    }
     Ok(Some(DuplicateId::of(bytes)))
 }
 
