@@ -23,6 +23,7 @@ use packhorse_session::session::earliest;
 use packhorse_txn::Cause;
 
 const MIN_PAUSE_MS: u64 = 200;
+const FIRST_MAX_WORK_MS: u64 = 5_000;
 
 /// How the client has seen a transaction end.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +56,7 @@ struct ConsumerOrder {
     /// The oldest message that it has acknowledged in that transaction.
     oldest_acknowledged: Option<Sequence>,
     last_ack_ms: u64,
-    /// The time from the last acknowledgement of its latest failed transaction to the commit.
+    /// How long its application seems to work between an acknowledgement and the commit.
     work_ms: u64,
     /// The oldest message of that transaction, while earlier deliveries may still be in the mail.
     oldest_returned: Option<Sequence>,
@@ -255,7 +256,9 @@ impl Connection {
         match (order.oldest_acknowledged.take(), discharge) {
             (Some(oldest), Discharge::Failed) if order.has_groups || was_throttled => {
                 order.pace = Pace::OneAtATime;
-                order.work_ms = broker.env().mono_ms - order.last_ack_ms;
+                // One hang of the application must not make all pauses long.
+                let measured_ms = broker.env().mono_ms - order.last_ack_ms;
+                order.work_ms = measured_ms.min(FIRST_MAX_WORK_MS.max(2 * order.work_ms));
                 order.oldest_returned = Some(oldest);
                 self.compare_prefetch(broker, token, oldest);
             }
