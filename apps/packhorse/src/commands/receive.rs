@@ -176,7 +176,7 @@ struct Receiver<'a> {
     paced: bool,
     connection: &'a Connection,
     consumer: Consumer,
-    /// Deliveries printed with `--no-ack`. Releasing them before the end would deliver them again.
+    /// Deliveries printed with `--no-ack`. Returning them before the end would deliver them again.
     held: Vec<Delivery>,
     /// Acknowledgements that the broker has not yet confirmed as durable.
     unconfirmed: VecDeque<Confirm>,
@@ -191,7 +191,7 @@ impl<'a> Receiver<'a> {
             .selector(args.selector.as_deref().unwrap_or_default());
         // Asking to share never takes a subscription away from its application.
         let options = match &args.subscription {
-            Some(name) => options.subscription(Subscription::shared_durable(name)),
+            Some(name) => options.subscription(Subscription::shared_durable(name).keep_existing()),
             None => options,
         };
         let consumer = session
@@ -294,7 +294,7 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Prints a message, then acknowledges it or holds it for release.
+    /// Prints a message, then acknowledges it or holds it until the end.
     async fn deliver(&mut self, mut delivery: Delivery) -> Result<(), Stop> {
         let output = self.format.render(delivery.encoded());
         delivery.discard_content();
@@ -357,7 +357,7 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Waits until all acknowledgements are durable, releases the other messages and closes the
+    /// Waits until all acknowledgements are durable, returns the other messages and closes the
     /// connection.
     async fn close(mut self) -> Result<(), End> {
         self.consumer.set_credit(0)?;
@@ -370,8 +370,12 @@ impl<'a> Receiver<'a> {
             })??;
         }
 
+        // They have been printed, so they return flagged, but without using an attempt.
         for delivery in &self.held {
-            delivery.settle(Outcome::Release)?;
+            delivery.settle(Outcome::Modify {
+                failed: false,
+                undeliverable_here: false,
+            })?;
         }
         amqp::close(self.connection).await
     }

@@ -124,6 +124,7 @@ pub struct Subscription {
     pub(super) name: String,
     pub(super) durable: bool,
     pub(super) shared: bool,
+    pub(super) keeps_existing: bool,
 }
 
 impl Subscription {
@@ -133,6 +134,7 @@ impl Subscription {
             name: name.into(),
             durable: true,
             shared: false,
+            keeps_existing: false,
         }
     }
 
@@ -142,6 +144,7 @@ impl Subscription {
             name: name.into(),
             durable: false,
             shared: true,
+            keeps_existing: false,
         }
     }
 
@@ -151,6 +154,17 @@ impl Subscription {
             name: name.into(),
             durable: true,
             shared: true,
+            keeps_existing: false,
+        }
+    }
+
+    /// Never replaces an existing subscription, which would discard its messages. Another topic is
+    /// refused, and another selector only chooses among the stored messages. Other brokers ignore this.
+    #[must_use]
+    pub fn keep_existing(self) -> Subscription {
+        Subscription {
+            keeps_existing: true,
+            ..self
         }
     }
 }

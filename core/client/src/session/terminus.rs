@@ -207,14 +207,8 @@ impl Terminus {
             }
             Origin::Consume(address) | Origin::Browse(address) => {
                 source.address = Some(&address.name);
-                source.capabilities = match self.options.subscription {
-                    Some(Subscription { shared: true, .. }) if is_global => {
-                        Symbols::from_slice(&["topic", "shared", "global"])
-                    }
-                    Some(Subscription { shared: true, .. }) => {
-                        Symbols::from_slice(&["topic", "shared"])
-                    }
-                    Some(_) => Symbols::one("topic"),
+                source.capabilities = match &self.options.subscription {
+                    Some(subscription) => subscription_capabilities(subscription, is_global),
                     None => address.capabilities(),
                 };
             }
@@ -271,4 +265,17 @@ pub(super) fn unsupported(feature: &str) -> Error {
         ErrorKind::Unsupported,
         format!("this broker does not support {feature}"),
     )
+}
+
+fn subscription_capabilities(subscription: &Subscription, is_global: bool) -> Symbols<'static> {
+    const KEEP: &str = "packhorse:keep-existing";
+
+    match (subscription.shared, is_global, subscription.keeps_existing) {
+        (true, true, false) => Symbols::from_slice(&["topic", "shared", "global"]),
+        (true, true, true) => Symbols::from_slice(&["topic", "shared", "global", KEEP]),
+        (true, false, false) => Symbols::from_slice(&["topic", "shared"]),
+        (true, false, true) => Symbols::from_slice(&["topic", "shared", KEEP]),
+        (false, _, false) => Symbols::one("topic"),
+        (false, _, true) => Symbols::from_slice(&["topic", KEEP]),
+    }
 }

@@ -118,7 +118,7 @@ impl Request<'_> {
         let default_outcome = terminus::default_outcome(&source)
             .and_then(|outcome| disposition::outcome_of(&outcome.into()));
         let filters = Filters::read(&source)?;
-        let topic = match &lookup {
+        let mut topic = match &lookup {
             _ if !found.is_topic => None,
             Some(lookup) => Some(lookup.spec()),
             None => Some(subscription::requested(
@@ -128,6 +128,12 @@ impl Request<'_> {
                 filters.no_local,
             )),
         };
+        if let Some(topic) = &mut topic
+            && topic.keeps_existing
+        {
+            // The subscription may have another selector, so the consumer needs its own.
+            topic.consumer_selector.clone_from(&filters.selector);
+        }
         let termini = Termini::for_consumer(attach, &node, &source, topic.as_ref(), self.max_frame);
 
         let mut options = consumer_options(attach.properties.unwrap_or_default())?;

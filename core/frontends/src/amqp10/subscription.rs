@@ -41,6 +41,7 @@ pub(super) fn requested(
         key,
         shared,
         no_local,
+        keeps_existing: source.capabilities.contains("packhorse:keep-existing"),
         ..TopicSpec::default()
     }
 }

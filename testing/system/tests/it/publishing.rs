@@ -151,3 +151,39 @@ fn a_large_body_is_downloaded_whole() {
     rig.run("send q --size 3MiB");
     assert!(get_text(&rig.broker.url(), "/api/v1/queues/q/messages/1/body") == "x".repeat(3 << 20));
 }
+
+#[test]
+fn receiving_never_replaces_a_subscription() {
+    let rig = Rig::start();
+    rig.run("receive topic://prices --subscription audit");
+    rig.run("send topic://prices first");
+
+    assert_eq!(
+        rig.run("receive topic://prices --subscription audit --selector a=1"),
+        ""
+    );
+    rig.assert_refused("receive topic://pirces --subscription audit", "prices");
+    assert_eq!(
+        rig.run("receive topic://prices --subscription audit"),
+        "first\n"
+    );
+}
+
+#[test]
+fn a_message_that_was_printed_returns_flagged() {
+    let rig = Rig::start();
+    rig.run("send q first");
+    rig.run("receive q --no-ack");
+
+    let message: serde_json::Value = serde_json::from_str(&rig.run("receive q --json")).unwrap();
+    assert_eq!(message["delivery_count"], 1, "{message}");
+}
+
+#[test]
+fn an_empty_duplicate_id_is_no_id() {
+    let rig = Rig::start();
+    for body in ["first", "second"] {
+        rig.run(&format!("send q {body} --property _AMQ_DUPL_ID="));
+    }
+    assert_eq!(rig.bodies("q"), "first second");
+}
