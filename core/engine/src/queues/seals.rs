@@ -39,6 +39,8 @@ struct Seal {
     held_bytes: u64,
     /// A send that could neither wait nor be refused has entered the queue.
     has_overflowed: bool,
+    /// The queue was sealed as empty while consumers held messages, as AMQP 0-9-1 allows.
+    had_unacknowledged: bool,
 }
 
 #[derive(Debug, Default)]
@@ -60,11 +62,13 @@ impl Seals {
         self.0.get(&id).is_some_and(|seal| seal.has_overflowed)
     }
 
-    /// Returns whether a queue that was sealed as empty has gained messages or prepared work.
+    /// Returns whether a queue that was sealed as empty has messages or prepared work that the
+    /// deletion does not cover.
     pub(super) fn is_broken(&self, queue: &Queue) -> bool {
         let Some(Seal {
             covered: Some(covered),
             has_overflowed,
+            had_unacknowledged,
             ..
         }) = self.0.get(&queue.id())
         else {
@@ -73,7 +77,8 @@ impl Seals {
 
         // As for a subscription, a virtual topic's message counts as published after the deletion.
         let has_only_topic_copies = queue.id().has_virtual_topic() && !has_overflowed;
-        (arrivals(queue) > *covered && !has_only_topic_copies) || queue.in_doubt()
+        let has_gained = arrivals(queue) > *covered && !has_only_topic_copies;
+        has_gained || *had_unacknowledged || queue.in_doubt()
     }
 
     /// Returns whether a queue must stay empty until its deletion is decided.
@@ -153,6 +158,7 @@ impl Publisher<'_> {
         // subscription, so nothing has to wait for that.
         if if_empty && id.kind() != QueueKind::Subscription {
             seal.covered = Some(arrivals(&self.driver.slots[slot]));
+            seal.had_unacknowledged = self.driver.slots[slot].stats().acquired > 0;
             self.driver.slots.set_admission(slot, Admission::Sealed);
 
             // AMQP 0-9-1 deletes a queue despite uncommitted messages, which must stay so.

@@ -67,6 +67,7 @@ const INTENDED: &[Intended] = &[
         "A burst for an automatically acknowledging consumer of a limited quorum queue",
         recognizers::delivers_a_whole_burst,
     ),
+    avoided("A queue is deleted with `if-empty` while consumers hold messages"),
     explained(
         "A message is requeued after its queue was deleted and declared again",
         recognizers::ignores_a_stale_requeue,

@@ -153,6 +153,16 @@ fn a_consumer_on_any_node_keeps_a_queue() {
 }
 
 #[test]
+fn an_unacknowledged_message_of_a_queue_that_is_deleted_as_empty_becomes_a_dead_letter() {
+    play(&[
+        (A, "queue q; send - q a", ""),
+        (B, "consume q", "a"),
+        (C, "delete q +if-empty", ""),
+        (A, "consume DLQ +no-ack", "a"),
+    ]);
+}
+
+#[test]
 fn a_queue_expires_only_if_no_node_uses_it() {
     let used = [(B, "get q", "empty"); 4];
     play(
