@@ -396,6 +396,20 @@ fn an_exclusive_queue_with_work_in_doubt_ends_once_that_is_decided() {
 }
 
 #[test]
+fn a_queue_does_not_expire_with_the_dead_letters_of_another() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue letters x-expires=3000", "");
+        crate::address_settings::declare(world, "q", "dead_letter=letters");
+        client.expect(world, "send - q a; get q", "a");
+        client.expect(world, "reject 1", "");
+
+        world.pass(60_000);
+        assert_eq!(world.queue("letters").counters.depth, 1);
+    });
+}
+
+#[test]
 fn deleting_an_empty_queue_keeps_an_unacknowledged_message_as_a_dead_letter() {
     for command in ["get q", "consume q"] {
         each(|world| {

@@ -114,7 +114,14 @@ impl QueueRemoval {
         let is_in_use = consumers > 0
             || (unacknowledged > 0 && broker.topology.is_declared_as_quorum(&request.name));
 
+        // Nobody who names a dead-letter queue has asked for its messages to be discarded.
+        let holds_letters = depth > 0
+            && broker
+                .topology
+                .is_dead_letter_queue(broker.config(), &request.name);
+
         let force = match request.action {
+            QueueAction::Collect | QueueAction::Expire if holds_letters => return Ok(Step::Done),
             QueueAction::Delete {
                 if_unused: true, ..
             } if consumers > 0 => return refuse("in use"),
