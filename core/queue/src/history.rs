@@ -55,6 +55,8 @@ pub(crate) struct History {
     pub(crate) free_losses: u8,
     /// The consecutive rejections that were not obeyed, because the broker was refusing sends.
     pub(crate) excused_rejections: u8,
+    /// The reported failures that have used no attempt for that reason, since the last that has used one.
+    pub(crate) excused_failures: u8,
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 

@@ -17,8 +17,8 @@ const FIRST_DELAY_MS: u64 = 10_000;
 const MAX_DOUBLINGS: u32 = 7;
 /// This many consecutive messages get different delays, which splits up a batch.
 const SPREAD: u64 = 16;
-const FIRST_REJECTION_DELAY_MS: u64 = 1_000;
-const MAX_REJECTION_DOUBLINGS: u8 = 6;
+const FIRST_EXCUSE_DELAY_MS: u64 = 1_000;
+const MAX_EXCUSE_DOUBLINGS: u32 = 6;
 
 /// What a return does to a message's counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +43,8 @@ pub(crate) struct Verdict {
     waits: bool,
     /// The message has lost a consumer without using an attempt.
     is_free_loss: bool,
+    /// The application has reported a failure that is excused, and other messages may pass this one.
+    is_excused_failure: bool,
     /// A flag raises the delivery count every time, as RabbitMQ's `x-delivery-count` requires.
     counts_delivery: bool,
 }
@@ -69,6 +71,7 @@ impl Verdict {
         let is_dead_letter = cx.entries.base.dead_letters();
         let retry_type = policy.delayed_retry.map(|retry| retry.applies_to);
 
+        let is_reported = matches!(cause, Failed | Requeued);
         let cause = match cause {
             // While the broker refuses sends, consumers fail on healthy messages.
             Failed | Requeued | Lost | Abandoned if history.is_excused(cx.turn.refusal_ends_ms) => {
@@ -110,6 +113,7 @@ impl Verdict {
             reaches_limit: charge == Charge::Attempt && is_last_attempt && !is_dead_letter,
             waits,
             is_free_loss: cause == Lost && is_only_flagged && may_be_passed,
+            is_excused_failure: is_reported && cause == Refused && may_be_passed,
             counts_delivery: matches!(cause, Lost | Abandoned)
                 && is_only_flagged
                 && policy.queue_type == Some(QueueType::Quorum),
@@ -125,6 +129,10 @@ impl Verdict {
         }
         if self.charge == Charge::Attempt {
             history.free_losses = 0;
+            history.excused_failures = 0;
+        }
+        if self.is_excused_failure {
+            history.excused_failures = history.excused_failures.saturating_add(1);
         }
         if self.is_free_loss {
             record_free_loss(cx, index);
@@ -145,13 +153,24 @@ fn record_free_loss(cx: &mut Context<'_, '_>, index: u32) {
     }
 }
 
-/// Returns how long an entry waits that was rejected again while the broker refuses sends. Others must
-/// pass it, because only their removal frees the disk.
-pub(crate) fn rejection_delay_ms(history: &History) -> u64 {
-    match history.excused_rejections.checked_sub(2) {
-        Some(doublings) => FIRST_REJECTION_DELAY_MS << doublings.min(MAX_REJECTION_DOUBLINGS),
-        None => 0,
-    }
+/// Returns how long an entry waits that would have left its queue if the broker were not refusing sends.
+/// Others must pass it, because only their removal frees the disk.
+pub(crate) fn excuse_delay_ms(policy: &Policy, history: &History) -> u64 {
+    let limit = policy.queue.delivery_limit;
+    let failures = history
+        .attempts
+        .saturating_add(history.excused_failures.into());
+
+    let doublings = if history.excused_rejections > 0 {
+        u32::from(history.excused_rejections).checked_sub(2)
+    } else if history.excused_failures > 0 && limit > 0 {
+        failures.checked_sub(limit)
+    } else {
+        None
+    };
+    doublings.map_or(0, |doublings| {
+        FIRST_EXCUSE_DELAY_MS << doublings.min(MAX_EXCUSE_DOUBLINGS)
+    })
 }
 
 /// Returns how long an entry waits because of its lost consumers. The delay begins where a chosen

@@ -2,6 +2,7 @@
 //! consumers go on.
 
 use crate::amqp091::client::Rabbit;
+use crate::matching::{grouped, send};
 use crate::world::{Msg, World, each, in_one, number};
 use packhorse_model::ShardId;
 use packhorse_store::{Capacity, Store};
@@ -125,5 +126,48 @@ fn a_rejected_message_does_not_keep_the_backlog_from_draining() {
         world.memory.set_low_space(false);
         world.pass(2_000);
         worker.drain(world, "q", "*bad");
+    });
+}
+
+#[test]
+fn neither_does_one_that_keeps_failing() {
+    each(|world| {
+        world.fill("q", [1, 2]);
+        world.memory.set_low_space(true);
+        world.run();
+
+        let client = world.client("worker");
+        let link = world[client].receiver("q", 0);
+        for delivery in 0..=10 {
+            world[client].credit(link, 1);
+            world.run();
+            world[client].modify(link, delivery, true, false, &[]);
+            world.run();
+        }
+
+        assert_eq!(
+            world[client].numbers(link),
+            [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2]
+        );
+        assert_eq!(world.queue("q").counters.depth, 2);
+    });
+}
+
+#[test]
+fn a_rejected_message_does_not_hold_its_group() {
+    each(|world| {
+        send(world, [grouped(1, "a"), grouped(2, "a")]);
+        world.memory.set_low_space(true);
+        world.run();
+
+        let client = world.client("worker");
+        let link = world[client].receiver("q", 0);
+        for delivery in 0..3 {
+            world[client].credit(link, 1);
+            world.run();
+            world[client].reject(link, delivery, "app:failed", "");
+            world.run();
+        }
+        assert_eq!(world[client].numbers(link), [1, 1, 2]);
     });
 }

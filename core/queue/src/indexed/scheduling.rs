@@ -216,7 +216,12 @@ impl IndexedEntries {
     #[cold]
     pub(super) fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
         let slot = *self.base.slot(level, place);
+        let is_rejected = self.history(slot.packed.history).excused_rejections > 0;
         match self.timers.begin_backoff(&self.base, &slot, turn) {
+            // The consumer has given the message up, so its group need not wait for it.
+            Some(due_ms) if is_rejected => {
+                self.schedule(Timer::new(due_ms, slot.sequence, level), place, turn)
+            }
             Some(due_ms) => {
                 self.schedule_retry(Timer::new(due_ms, slot.sequence, level), place, turn)
             }

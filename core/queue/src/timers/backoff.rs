@@ -9,7 +9,7 @@ use crate::input::Turn;
 use crate::list::Place;
 use crate::paging::Pager;
 use crate::slot::Slot;
-use crate::verdict::{loss_delay_ms, rejection_delay_ms};
+use crate::verdict::{excuse_delay_ms, loss_delay_ms};
 use bytes::Bytes;
 use packhorse_model::{EntryKey, QueueId, Sequence, is_system_queue};
 use packhorse_store::{Meta, MetaKind, Op};
@@ -62,7 +62,7 @@ impl Timers {
         let configured_ms = policy.backoff_ms(history.attempts);
         let mut delay_ms = configured_ms
             .max(loss_delay_ms(policy, history))
-            .max(rejection_delay_ms(history));
+            .max(excuse_delay_ms(policy, history));
         if delay_ms == 0 {
             return None;
         }
