@@ -95,8 +95,13 @@ pub fn remove_origin(overlay: &mut Overlay) {
     }
 
     let kept = without(overlay.annotations.clone(), &marks.map(Mark::name));
-    let is_empty = Map::from_encoded(&kept, &lenient_limits()).is_ok_and(|map| map.is_empty());
-    overlay.annotations = if is_empty { Bytes::new() } else { kept };
+    overlay.annotations = omit_if_empty(kept);
+}
+
+fn omit_if_empty(annotations: Bytes) -> Bytes {
+    let is_empty =
+        Map::from_encoded(&annotations, &lenient_limits()).is_ok_and(|map| map.is_empty());
+    if is_empty { Bytes::new() } else { annotations }
 }
 
 /// Returns the annotations of an overlay for a consumer, who must not learn an operator's name.
@@ -109,7 +114,7 @@ pub(crate) fn shown_annotations(overlay: &Overlay) -> Bytes {
     };
 
     if hidden.iter().any(occurs) {
-        return without(overlay.annotations.clone(), &hidden);
+        return omit_if_empty(without(overlay.annotations.clone(), &hidden));
     }
     overlay.annotations.clone()
 }
