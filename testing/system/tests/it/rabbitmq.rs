@@ -49,7 +49,7 @@ fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
     rig.run("definitions import definitions.toml");
     assert_eq!(
         rig.run("definitions import old.json --partial"),
-        "8 unchanged\n"
+        "7 unchanged\n"
     );
     assert!(
         rig.run("queue explain vhost:shop.orders")

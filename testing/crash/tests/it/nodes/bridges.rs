@@ -152,6 +152,8 @@ fn cuts_lose_and_double_nothing() {
     a.cli("send volatile x --count 2000 --durable=false");
     a.cli("send large --size 5MB");
 
+    // The first return flags the message, and later ones change nothing.
+    a.cli("receive large --no-ack --json");
     let large = a.cli("receive large --no-ack --json");
     b.isolate();
     a.bridge_to(&b, "--include #");
