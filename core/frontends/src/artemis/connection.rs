@@ -215,7 +215,12 @@ impl Connection {
     /// Runs a packet. Returns false if it must run again.
     fn run_frame(&mut self, broker: &mut Broker<'_>, frame: &Frame<'_>) -> bool {
         if !matches!(frame.channel, PING_CHANNEL | CONTROL_CHANNEL) {
-            return self.run_session_frame(broker, frame);
+            let has_run = self.run_session_frame(broker, frame);
+            if let Some(why) = self.shared.close_reason.take() {
+                self.shared.session.interrupt_transactions(broker);
+                self.fail(broker, CloseReason::Stolen, why);
+            }
+            return has_run;
         }
 
         let result = match self.shared.failure.take() {

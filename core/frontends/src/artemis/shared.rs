@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(super) is_declared: bool,
     /// The error with which the waiting packet's request has failed.
     pub(super) failure: Option<Stop>,
+    /// Why the connection must close once the running packet is answered.
+    pub(super) close_reason: Option<&'static str>,
     /// The client continues after a lost connection.
     pub(super) has_reconnected: bool,
     /// The client is the JMS client, which says so on its first session.
@@ -84,6 +86,7 @@ impl Shared {
             opened: None,
             is_declared: false,
             failure: None,
+            close_reason: None,
             has_reconnected: false,
             is_jms: false,
             is_resource_adapter: false,

@@ -11,7 +11,7 @@ use packhorse_content::artemis::{Buffers, Outgoing};
 use packhorse_content::stream::{Outline, Target};
 use packhorse_content::view;
 use packhorse_engine::mail::{Answer, Deliver, Principal, TxnHandle};
-use packhorse_model::{Outcome, ReturnCause};
+use packhorse_model::{Outcome, ReturnCause, Sequence};
 use packhorse_session::links::{Broker, DeliveryId, Settlement, Window};
 use packhorse_session::session::{Delivery, Output, Pump, Sink, Stored, Unsent};
 use std::collections::VecDeque;
@@ -127,6 +127,8 @@ pub(super) struct Subscriber {
     /// Deliveries that the client has acknowledged, and that are neither settled nor part of a
     /// transaction yet.
     held: Vec<DeliveryId>,
+    /// The oldest message that a failed transaction has returned behind the client's buffer.
+    returned: Option<Sequence>,
     /// An acknowledged large message that is still being written. Settling it would delete its
     /// file, so that waits for the last chunk.
     deferred: Option<DeliveryId>,
@@ -158,6 +160,7 @@ impl Subscriber {
             guesses: 0,
             flow,
             held: Vec::new(),
+            returned: None,
             deferred: None,
         }
     }
@@ -176,6 +179,21 @@ impl Subscriber {
 
     pub(super) fn has_held_acks(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    pub(super) fn on_transaction_failed(&mut self) {
+        self.returned = self.pump.consumer.take_oldest_staged().or(self.returned);
+    }
+
+    /// Returns whether the held acknowledgements have passed a message that a failed transaction has
+    /// returned. Only the first acknowledgement after the failure can.
+    pub(super) fn take_overtaking(&mut self) -> bool {
+        let Some(first) = self.held.first() else {
+            return false;
+        };
+        self.returned
+            .take()
+            .is_some_and(|returned| self.pump.consumer.sequence_of(*first) > Some(returned))
     }
 
     pub(super) fn has_unacknowledged(&self) -> bool {
@@ -433,6 +451,8 @@ impl Subscriber {
         self.pump.take_back(broker, &shared.session.txns, &was_seen);
 
         self.held.clear();
+        self.returned = None;
+        self.pump.consumer.take_oldest_staged();
         self.flow.sent.clear();
         self.flow.streaming = None;
         self.flow.must_finish = false;

@@ -119,6 +119,12 @@ fn xa_result(code: Code) -> Packet<'static> {
     }
 }
 
+/// Returns whether an XA code reports that the broker has rolled the branch back.
+fn is_rollback(code: Code) -> bool {
+    let rollback_codes = Code::RolledBack.wire()..=Code::RolledBackTransient.wire();
+    code == Code::HeuristicRolledBack || rollback_codes.contains(&code.wire())
+}
+
 impl Transactor<'_, '_> {
     fn ask_as(&mut self, tag: u64, request: TxnRequest) {
         let link = self.replies.receipt().link;
@@ -178,12 +184,50 @@ impl Transactor<'_, '_> {
         }
     }
 
+    /// Fails, and has the connection closed, if the acknowledgements would break the order of a group.
+    ///
+    /// The client keeps its buffers when a commit fails. Only the application's rollback or a new
+    /// connection empties them.
+    fn check_order(&mut self) -> Result<(), Stop> {
+        const WHY: &str = "its buffered messages would overtake those of a failed commit; \
+                           roll back or close the consumer when a commit fails";
+
+        let mut subscribers = self.consumers.all.values_mut();
+        if subscribers.any(|subscriber| subscriber.take_overtaking()) {
+            self.shared.close_reason = Some(WHY);
+            return refuse(
+                ErrorKind::RolledBack,
+                format!("the transaction was rolled back: {WHY}"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Notes which messages the consumers have lost to a transaction that has failed.
+    fn watch_order(&mut self, response: &TxnResponse) {
+        let has_failed = match response {
+            TxnResponse::Failed(_) => true,
+            TxnResponse::Xa(reply) => is_rollback(reply.code()),
+            TxnResponse::Begun(..) => false,
+            TxnResponse::Discharged | TxnResponse::Status(_) => return,
+        };
+
+        for subscriber in self.consumers.all.values_mut() {
+            if has_failed {
+                subscriber.on_transaction_failed();
+            } else if let TxnResponse::Begun(..) = response {
+                subscriber.pump.consumer.take_oldest_staged();
+            }
+        }
+    }
+
     /// Moves the acks of a closing consumer into the transaction, because its session can still
     /// commit them.
     pub(super) fn keep_acks(&mut self, consumer: i64) -> Result<(), Stop> {
         if self.work.transacts_acks {
             self.local()?;
         }
+        self.check_order()?;
         self.pass_acks(Some(consumer));
         Ok(())
     }
@@ -200,6 +244,7 @@ impl Transactor<'_, '_> {
         {
             self.local()?;
         }
+        self.check_order()?;
         self.pass_acks(None);
 
         match std::mem::take(&mut self.work.state) {
@@ -352,6 +397,7 @@ impl Transactor<'_, '_> {
     fn leave_branch(&mut self) -> Result<(), Stop> {
         self.consumers
             .finish_streams(self.broker, self.shared, self.names)?;
+        self.check_order()?;
         self.pass_acks(None);
         self.work.state = State::Idle;
         Ok(())
@@ -380,6 +426,7 @@ impl Transactor<'_, '_> {
             response = TxnResponse::Failed(error);
             self.shared.wait = None;
         }
+        self.watch_order(&response);
 
         if tag != UNANSWERED
             && let State::Starting(xid) = &self.work.state

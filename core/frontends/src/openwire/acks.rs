@@ -244,6 +244,7 @@ impl Connection {
             is_transacted,
             ..
         } = subscriber;
+        let mut is_overtaken = false;
         covered.update(deliveries, |delivery| {
             let pump = &mut sources.get_mut(&delivery.link)?.pump;
             let outcome = match (kind, delivery.state) {
@@ -287,6 +288,14 @@ impl Connection {
                 }
             };
 
+            if kind == AckKind::Poison && pump.consumer.has_groups() && !reports_duplicate(ack) {
+                let is_refused = pump
+                    .consumer
+                    .has_met_refusal(&self.session.txns, delivery.id);
+                let returns = outcome.return_cause().is_some() || is_refused;
+                is_overtaken |= returns && pump.consumer.state().in_flight > 1;
+            }
+
             let confirm = if *browses {
                 None
             } else {
@@ -302,6 +311,14 @@ impl Connection {
                 .settle(broker, &mut self.session.txns, settlement);
             None
         });
+
+        // Only a new connection empties the client's prefetch.
+        if is_overtaken {
+            let text = "the client has given up a healthy message, and its prefetch would overtake that \
+                        message's group; connect again";
+            self.session.interrupt_transactions(broker);
+            self.fail(broker, &Error::new(ErrorKind::Stolen, text));
+        }
     }
 
     /// Acknowledges a range of deliveries in a transaction. Those that are enlisted already stay as

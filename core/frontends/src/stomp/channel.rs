@@ -710,12 +710,26 @@ impl Channel {
             {
                 self.transactions.insert(name, handle);
             }
-            Some((asker, TxnResponse::Discharged)) => self.receipts.on_answer(asker.tag),
+            Some((asker, TxnResponse::Discharged)) => {
+                if self.transactions.is_empty() {
+                    self.subscriptions.take_staged_groups();
+                }
+                self.receipts.on_answer(asker.tag);
+            }
             Some((asker, TxnResponse::Failed(error))) => {
                 if asker.tag == self.command {
                     self.wait = None;
                 }
                 self.refuse(broker, Some(asker.tag), &error);
+
+                // Nothing else takes back the later messages that the client has been sent.
+                if self.subscriptions.take_staged_groups() {
+                    let failure = Failure {
+                        text: "later messages of a group would overtake those of the failed commit; connect again",
+                        origin: FailureOrigin::Connection,
+                    };
+                    self.close_channel(broker, CloseReason::Stolen, Some(failure));
+                }
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use packhorse_engine::mail::{
     CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle,
 };
 use packhorse_model::{
-    Content, Outcome, QueueId, QueueType, Resident, ReturnCause, Sequence, TxnId,
+    Content, HeadFlags, Outcome, QueueId, QueueType, Resident, ReturnCause, Sequence, TxnId,
 };
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
 use std::collections::VecDeque;
@@ -76,6 +76,10 @@ pub struct Consumer {
     pub(super) id: ConsumerId,
     /// The latest transaction in which the consumer has settled a delivery.
     pub(super) last_txn: Option<TxnHandle>,
+    /// It has been sent a message of a group.
+    pub(super) has_groups: bool,
+    /// See [`Consumer::take_oldest_staged`].
+    pub(super) oldest_staged: Option<Sequence>,
     /// Deliveries received from the queue so far.
     received: u64,
     /// The total that the queue was last allowed to dispatch.
@@ -116,6 +120,8 @@ impl Consumer {
             unsettled: Unsettled::default(),
             id,
             last_txn: None,
+            has_groups: false,
+            oldest_staged: None,
             received: 0,
             granted: 0,
             mean_bytes: 1024,
@@ -368,6 +374,7 @@ impl Consumer {
     ) -> (Option<DeliveryId>, Option<(TxnId, TxnHandle)>) {
         let key = deliver.key;
         txns.delivered += 1;
+        self.has_groups |= deliver.head.flags.has(HeadFlags::GROUPED);
         if self.spec.subscription.pre_settled {
             return (None, None);
         }

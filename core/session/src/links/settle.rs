@@ -11,7 +11,7 @@ use super::{Broker, Consumer, DeliveryId, TxnWork};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Receipt, Request, TxnHandle};
-use packhorse_model::{Outcome, ReturnCause, TxnId};
+use packhorse_model::{Outcome, ReturnCause, Sequence, TxnId};
 use packhorse_queue::DeliveryKey;
 use packhorse_txn::{Cause, Control, NoWork, Part};
 
@@ -79,6 +79,25 @@ impl Consumer {
             .enlisted
             .get(&delivery)
             .map(|enlisted| enlisted.txn)
+    }
+
+    /// Returns whether the consumer has been sent a message of a group.
+    pub fn has_groups(&self) -> bool {
+        self.has_groups
+    }
+
+    /// Returns the oldest message that a consumer of groups has settled in a transaction since the
+    /// last call. If that transaction has failed, the consumer's prefetch can overtake the message.
+    pub fn take_oldest_staged(&mut self) -> Option<Sequence> {
+        self.oldest_staged.take()
+    }
+
+    #[inline]
+    fn note_staged(&mut self, key: DeliveryKey) {
+        if self.has_groups {
+            let oldest = self.oldest_staged.unwrap_or(key.sequence);
+            self.oldest_staged = Some(oldest.min(key.sequence));
+        }
     }
 
     /// Records that a delivery is acquired in a transaction, and returns the transaction's id.
@@ -211,6 +230,7 @@ impl Consumer {
         let Some(key) = key else {
             return txns.fail_txn(broker, handle, Cause::Stale);
         };
+        self.note_staged(key);
         if txns.recovery.is_active(broker) {
             txns.note_message(handle, self.queue, key.sequence);
         }
@@ -280,9 +300,10 @@ impl Consumer {
         let keys = txns.key_buffer();
         let removed = deliveries.map_while(|id| self.unsettled.sent.try_remove(id.0));
         keys.extend(removed.map(|sent| sent.key));
-        if keys.is_empty() {
+        let Some(first) = keys.first() else {
             return 0;
-        }
+        };
+        self.note_staged(*first);
 
         match self.add_removals(broker, txn, control, keys.len()) {
             Ok(()) => broker.queues.stage_accept(broker.cx, self.queue, txn, keys),

@@ -1,6 +1,7 @@
 //! Local transactions.
 
 use super::client::*;
+use crate::matching::{grouped, send};
 use crate::world::{World, each, each_with};
 use packhorse_artemis::{MIN_VERSION, NewSession, Packet, Trailing};
 use packhorse_broker::Command;
@@ -223,4 +224,36 @@ fn the_commit_of_the_oldest_client_version_is_answered_without_asking() {
         .ok();
         assert_eq!(peek(world, "q"), "1");
     });
+}
+
+#[test]
+fn after_a_failed_commit_a_group_goes_on_only_in_order() {
+    for rolls_back in [false, true] {
+        each_with(
+            |config| config.transactions.local_timeout_ms = 1_000,
+            |world| {
+                send(world, [grouped(1, "a"), grouped(2, "a")]);
+                let mut core = Core::connect_in(world, Mode::Transacted);
+                core.consume(world, "q");
+                assert_eq!(core.events(world), "1 2");
+                core.acknowledge(world, 1).ok();
+                core.fill(world, "out", [3]);
+                world.pass(3_000);
+                assert_eq!(core.commit(world).code(), Some(ROLLED_BACK));
+
+                if rolls_back {
+                    core.roll_back(world).ok();
+                    core.events(world);
+                    core.acknowledge(world, 1).ok();
+                    core.commit(world).ok();
+                    assert_eq!(world.queue("q").counters.depth, 1);
+                } else {
+                    core.acknowledge(world, 2).ok();
+                    assert_eq!(core.commit(world).code(), Some(ROLLED_BACK));
+                    assert!(core.is_closed(world));
+                    assert_eq!(peek(world, "q").replace('*', ""), "1 2");
+                }
+            },
+        );
+    }
 }

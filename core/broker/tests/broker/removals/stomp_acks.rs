@@ -2,7 +2,7 @@
 
 use crate::amqp091::client::Rabbit;
 use crate::stomp::{drain, sends};
-use crate::world::each;
+use crate::world::{each, each_with};
 
 #[test]
 fn an_ack_from_an_earlier_connection_removes_nothing() {
@@ -50,4 +50,31 @@ fn an_ack_without_a_subscription_names_the_copy_that_was_sent_first() {
         drain(world, "a", "y, z");
         drain(world, "b", "");
     });
+}
+
+#[test]
+fn a_failed_commit_ends_the_connection_of_a_consumer_of_groups() {
+    each_with(
+        |config| config.transactions.local_timeout_ms = 1_000,
+        |world| {
+            let producer = world.stomp("");
+            producer.exchange(world, &sends("destination:q JMSXGroupID:a", "12"));
+            let client = world.stomp("");
+            let received = client.expect(
+                world,
+                "SUBSCRIBE id:0 destination:q ack:client-individual",
+                "1, 2",
+            );
+
+            let ack = format!("ACK id:{} transaction:t", received[0].get("ack"));
+            client.exchange(
+                world,
+                &format!("BEGIN transaction:t; {ack}; SEND destination:out transaction:t|x"),
+            );
+            world.pass(3_000);
+            client.exchange(world, "COMMIT transaction:t");
+
+            drain(world, "q", "1, 2");
+        },
+    );
 }

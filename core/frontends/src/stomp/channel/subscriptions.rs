@@ -191,6 +191,15 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
+    /// Returns whether a consumer of groups has settled a message in a transaction since the last call.
+    pub(super) fn take_staged_groups(&mut self) -> bool {
+        let mut has_staged = false;
+        for subscriber in self.subscribers.values_mut() {
+            has_staged |= subscriber.pump.consumer.take_oldest_staged().is_some();
+        }
+        has_staged
+    }
+
     pub(super) fn terms(&self, subscriber: u32) -> Option<&Terms> {
         self.subscribers
             .get(&subscriber)

@@ -1,6 +1,7 @@
 //! Transactions that fail for no fault of their messages, and commits that race with a close.
 
 use super::reconnect;
+use crate::matching::{grouped, send};
 use crate::openwire::client::*;
 use crate::openwire::consuming::consuming;
 use crate::world::{World, each, each_with};
@@ -61,6 +62,25 @@ fn a_client_that_gives_up_at_a_full_target_dead_letters_nothing() {
             },
         );
     }
+}
+
+#[test]
+fn a_consumer_of_groups_that_gives_up_at_a_full_target_is_disconnected() {
+    each(|world| {
+        fill_target(world);
+        send(world, [grouped(1, "a"), grouped(2, "a")]);
+        let mut jms = consuming(world, 0, 9);
+        jms.events(world);
+
+        begin_and_send(world, &mut jms, 1);
+        acknowledge(world, &mut jms, 1);
+        jms.call(world, txn(CommitOnePhase, local(1)));
+        jms.tell(world, jms.ack(AckKind::Poison, 1, 1));
+        world.run();
+
+        let numbers = Vec::from_iter(world.take("q").into_iter().map(|(number, _)| number));
+        assert_eq!(numbers, [1, 2]);
+    });
 }
 
 #[test]
