@@ -58,9 +58,12 @@ fn receive_into_a_pipe_removes_only_what_was_read() {
         );
 
         let rest = broker.done(&["receive", queue, "--json"]);
+        let with_count = |count| rest.matches(&format!("\"delivery_count\":{count}")).count();
+        // The reader may have seen a part of the message that was in the pipe.
+        let flagged = usize::from(removed < 20);
         assert_eq!(
-            rest.matches("\"delivery_count\":0").count(),
-            20 - removed,
+            [0, 1].map(with_count),
+            [20 - removed - flagged, flagged],
             "{queue}"
         );
     }
@@ -144,7 +147,16 @@ fn a_full_device_is_an_error_and_a_closed_pipe_is_not() {
     }
 
     let received = broker.done(&["receive", "q", "--json"]);
-    assert_eq!(received.matches("\"delivery_count\":0").count(), 2);
+    let with_count = |count| {
+        received
+            .matches(&format!("\"delivery_count\":{count}"))
+            .count()
+    };
+    assert_eq!(
+        [0, 1].map(with_count),
+        [1, 1],
+        "only the message that was being written is flagged"
+    );
 
     for (line, code) in [
         ("queue show none", 1),
