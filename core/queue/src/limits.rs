@@ -287,12 +287,15 @@ impl Capacity {
 
     /// Returns whether the queue accepts an entry of `length` bytes from another queue.
     pub fn takes(&self, length: u64) -> bool {
-        self.limits.on_full == OnFull::DropOldest || self.fits(length)
+        self.limits.on_full == OnFull::DropOldest || self.full_for(length).is_none()
     }
 
     /// Returns whether an entry of `length` bytes fits without pushing another out.
     pub fn fits(&self, length: u64) -> bool {
-        self.full_for(length).is_none()
+        // The sizes of bodies are only lower bounds, so this counts whole messages.
+        let (_, bytes) = self.counts.live();
+        let may_drop = self.drops() && bytes.saturating_add(length) > self.limits.bytes;
+        !may_drop && self.full_for(length).is_none()
     }
 
     /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They

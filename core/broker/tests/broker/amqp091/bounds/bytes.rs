@@ -46,22 +46,25 @@ fn a_new_byte_limit_counts_the_messages_that_are_there() {
 }
 
 #[test]
-fn a_byte_limit_counts_messages_from_another_queue() {
+fn a_move_stops_before_a_byte_limit_drops_a_message() {
     each(|world| {
         let mut client = Rabbit::connect(world);
-        client.expect(world, "queue q x-max-length-bytes=40; queue parked", "");
-        send(world, "parked", 100..130);
+        client.expect(world, "queue q x-max-length-bytes=400; queue parked", "");
+        send(world, "parked", 100..230);
 
-        // A message counts with its headers until it is measured, so one move may stop early.
-        for _ in 0..30 {
+        for _ in 0..130 {
             world.ask(Command::QueueMove {
                 from: "parked".into(),
                 to: "q".into(),
-                limit: 30,
+                limit: 130,
             });
             world.run();
         }
-        client.drain(world, "q", &bodies(100..110));
-        client.drain(world, "parked", &bodies(110..130));
+
+        let moved = world.queue("q").counters.depth;
+        assert!((1..=100).contains(&moved), "{moved} bodies of 4 bytes");
+        let end = (100 + moved).try_into().unwrap();
+        client.drain(world, "q", &bodies(100..end));
+        client.drain(world, "parked", &bodies(end..230));
     });
 }
