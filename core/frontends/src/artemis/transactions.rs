@@ -11,7 +11,7 @@ use super::{Stop, refuse};
 use packhorse_artemis::{self as wire, NewSession, Packet, UNCORRELATED};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::TxnHandle;
-use packhorse_model::{Outcome, ReturnCause, Xid};
+use packhorse_model::{Outcome, ReturnCause, TxnId, Xid};
 use packhorse_session::cluster::ClusterXa;
 use packhorse_session::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use packhorse_txn::state::Verb;
@@ -50,6 +50,8 @@ pub(super) struct Work {
     /// The tag of the XA rollback in progress. The consumers give their messages back only when it
     /// has completed, because the branch's messages are older and must return first.
     rollback: Option<u64>,
+    /// The latest branch, if a full queue has refused a send during its work.
+    refused_branch: Option<(Xid, TxnId)>,
     /// The tag of the latest recovery.
     recovery: Option<u64>,
     /// The timeout for new branches. 0 stands for the broker's default.
@@ -352,6 +354,14 @@ impl Transactor<'_, '_> {
                 } else if verb == Verb::Rollback {
                     self.work.rollback = Some(self.replies.receipt().tag);
                 }
+                if matches!(verb, Verb::Fail | Verb::Rollback)
+                    && let Some((_, txn)) = self
+                        .work
+                        .refused_branch
+                        .take_if(|(refused, _)| *refused == xid)
+                {
+                    self.shared.session.txns.excuse_branch(self.broker, txn);
+                }
                 return Ok(self.ask(TxnRequest::Branch { xid, verb }));
             }
             Ok(_) if self.work.transacts_sends || self.work.transacts_acks => Code::Outside,
@@ -399,6 +409,11 @@ impl Transactor<'_, '_> {
             .finish_streams(self.broker, self.shared, self.names)?;
         self.check_order()?;
         self.pass_acks(None);
+
+        if let State::Branch(xid, handle) = &self.work.state {
+            let txn = self.shared.session.txns.refused_branch(*handle);
+            self.work.refused_branch = txn.map(|txn| (xid.clone(), txn));
+        }
         self.work.state = State::Idle;
         Ok(())
     }

@@ -504,6 +504,14 @@ impl TxnWork {
         }
     }
 
+    /// Keeps the coming rollback of a [refused branch](TxnWork::refused_branch) from using attempts.
+    pub fn excuse_branch(&self, broker: &mut Broker<'_>, txn: TxnId) {
+        let cause = Cause::Full;
+        broker
+            .transactions
+            .submit(broker.cx, broker.queues, Input::Failed { txn, cause });
+    }
+
     /// Makes the coming rollback count as a loss, if the client's recovery may have caused it.
     fn doubt_rollback(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
         let first_message = self.first_message(handle);

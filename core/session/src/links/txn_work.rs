@@ -259,6 +259,16 @@ impl TxnWork {
         })
     }
 
+    /// As [`TxnWork::has_met_refusal`], for an XA branch. Its rollback comes after the end of its
+    /// handle, so this returns the id for [`TxnWork::excuse_branch`].
+    pub fn refused_branch(&self, handle: TxnHandle) -> Option<TxnId> {
+        let association = self.associations.get(&handle)?;
+        let has_met_refusal = self
+            .transmission
+            .precedes_refusal(association.consumed_offset);
+        has_met_refusal.then_some(association.txn)
+    }
+
     /// Returns whether this connection could deadlock by waiting for a full queue. `work` describes
     /// how open transactions occupy that queue.
     pub(super) fn may_deadlock(&self, work: OpenWork) -> bool {

@@ -93,3 +93,28 @@ fn a_dropped_message_that_can_never_fit_is_reported_once_and_only_to_its_sender(
         assert!(!is_refused(world, &mut sender, "q"));
     });
 }
+
+#[test]
+fn the_rollback_of_a_branch_after_refused_credit_uses_no_attempt() {
+    each(|world| {
+        declare_rejecting(world, Some(1), None);
+        world.fill("q", [9]);
+        world.fill("in", [1]);
+
+        for round in 0..12 {
+            let branch = format!("branch{round}");
+            let mut core = Core::connect_in(world, Mode::Xa);
+            assert!(is_refused(world, &mut core, "q"));
+            core.consume(world, "in");
+            core.events(world);
+
+            core.xa_start(world, &branch);
+            core.acknowledge(world, 1).ok();
+            core.xa_end(world, &branch);
+            core.xa_roll_back(world, &branch);
+            core.close(world);
+
+            assert_eq!(world.queue("in").counters.depth, 1, "round {round}");
+        }
+    });
+}
