@@ -11,7 +11,7 @@ pub struct Transmission {
     written: u64,
     /// The written bytes that the socket still had when it was lost.
     discarded: u64,
-    /// The bytes that were written when a full queue last refused a send.
+    /// The bytes that were written when a full queue or disk last refused a send.
     written_at_refusal: Option<u64>,
     /// The client will fail one of its later sends by itself.
     is_refusal_deferred: bool,
@@ -74,5 +74,5 @@ impl Transmission {
 }
 
 fn is_lack_of_room(error: &Error) -> bool {
-    error.kind == ErrorKind::Full && !error.never_fits
+    matches!(error.kind, ErrorKind::Full | ErrorKind::DiskFull) && !error.never_fits
 }

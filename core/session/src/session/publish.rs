@@ -145,6 +145,9 @@ impl Session {
             pacing,
         };
         let result = broker.publish(producer, &mut self.txns, message);
+        if let Published::Refused(error) = &result {
+            self.txns.transmission.on_refused(error);
+        }
         self.reading.observe(producer, self.uses_credit);
         Ok(result)
     }

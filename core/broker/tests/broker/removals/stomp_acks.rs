@@ -78,3 +78,23 @@ fn a_failed_commit_ends_the_connection_of_a_consumer_of_groups() {
         },
     );
 }
+
+#[test]
+fn a_nack_after_a_send_that_a_full_disk_has_refused_keeps_the_order_of_a_group() {
+    each(|world| {
+        let client = world.stomp("");
+        client.exchange(world, &sends("destination:q JMSXGroupID:a", "12"));
+        client.exchange(world, &sends("destination:out", "0"));
+        world.memory.set_low_space(true);
+        world.run();
+
+        let subscribe =
+            "SUBSCRIBE id:0 destination:q ack:client-individual activemq.prefetchSize:1";
+        let mut received = client.expect(world, subscribe, "1");
+        for _ in 0..5 {
+            client.exchange(world, "SEND destination:out persistent:true receipt:r|x");
+            let nack = format!("NACK id:{}", received[0].get("ack"));
+            received = client.expect(world, &nack, "1");
+        }
+    });
+}
