@@ -33,6 +33,10 @@ class Port:
         self.number: int = self.reservation.getsockname()[1]
         self.address = f"127.0.0.1:{self.number}"
 
+    def is_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.number)) == 0
+
 
 class Node:
     def __init__(self, name: str) -> None:

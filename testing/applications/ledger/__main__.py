@@ -9,18 +9,29 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 
 from processes import INTERRUPTED, Failure
 
 from .application import Application
-from .deployments import DEPLOYMENTS, Deployment, Setup, ThreeNodes
+from .deployments import (
+    DEPLOYMENTS,
+    REPLICAS,
+    Deployment,
+    RollingRestart,
+    Setup,
+    ThreeNodes,
+)
 from .habits import Habits
 from .launcher import Launcher
 from .plan import (
     LONG_WORK_SEEDS,
+    LOST_MEMBER_SEEDS,
+    ROLLING_SEEDS,
     SAMPLE_SEEDS,
     SLOW_SEEDS,
     UPGRADE_SEEDS,
@@ -47,7 +58,11 @@ def parse_arguments() -> argparse.Namespace:
     kind = parser.add_mutually_exclusive_group().add_argument
     kind("--slow", action="store_true", help="seeds with slow links, disks and pauses")
     kind("--long-work", action="store_true", help="seeds with long work and groups")
-    kind("--old-binary", type=Path, metavar="PATH", help="seeds that upgrade from it")
+    kind(
+        "--lost-member", action="store_true", help="seeds in which a member stays dead"
+    )
+    kind("--rolling", action="store_true", help="seeds that restart a set's members")
+    add("--old-binary", type=Path, metavar="PATH", help="upgrade from this binary")
     add("--deployment", choices=DEPLOYMENTS, help="use this one instead of the seed's")
     add("--only", default="", metavar="WORDS", help="applications with all these words")
     add("--list", action="store_true", help="print the plans instead of running them")
@@ -73,6 +88,10 @@ def select_seeds(arguments: argparse.Namespace) -> list[int]:
         kind = SLOW_SEEDS
     elif arguments.long_work:
         kind = LONG_WORK_SEEDS
+    elif arguments.lost_member:
+        kind = LOST_MEMBER_SEEDS
+    elif arguments.rolling:
+        kind = ROLLING_SEEDS
     elif arguments.old_binary:
         kind = UPGRADE_SEEDS
 
@@ -86,6 +105,15 @@ def select_seeds(arguments: argparse.Namespace) -> list[int]:
             sys.exit(f"seeds of this kind must be {kind[0]} to {kind[-1]}, got {seed}")
         if seed in UPGRADE_SEEDS and not arguments.old_binary:
             sys.exit(f"seed {seed} is an upgrade, and needs --old-binary")
+        if (
+            arguments.old_binary
+            and seed not in UPGRADE_SEEDS
+            and seed not in ROLLING_SEEDS
+        ):
+            sys.exit(f"seed {seed} is no upgrade, so it cannot use --old-binary")
+        is_on_set = seed in LOST_MEMBER_SEEDS or seed in ROLLING_SEEDS
+        if is_on_set and arguments.deployment not in (None, REPLICAS):
+            sys.exit(f"seed {seed} needs a replica set, got {arguments.deployment}")
 
     if arguments.old_binary and arguments.deployment:
         if not issubclass(DEPLOYMENTS[arguments.deployment], ThreeNodes):
@@ -133,6 +161,45 @@ def describe_violations(app: Application, plan: Plan) -> list[str]:
     return [f"{app.name}: {app.habits}", *(f"  {line}" for line in lines)]
 
 
+@dataclass(frozen=True)
+class RestartCost:
+    """What a rolling restart has cost the clients."""
+
+    order: str
+    leader_changes: int
+    # For each application's client and URL, the mean of its connections.
+    disconnects: dict[str, float]
+
+    def __str__(self) -> str:
+        counts = [f"{name} {count:.2g}" for name, count in self.disconnects.items()]
+        return (
+            f"leader changes: {self.leader_changes}; disconnects: {', '.join(counts)}"
+        )
+
+
+def measure_restart(
+    order: str, restart: RollingRestart, applications: list[Application]
+) -> RestartCost:
+    disconnects = {}
+    for app in applications:
+        count = restart.disconnects(app.destinations[0])
+        if count is not None:
+            disconnects[f"{app.habits.client.name} {app.habits.url_kind}"] = count
+    return RestartCost(order, restart.leader_changes, disconnects)
+
+
+def summarize_restarts(costs: list[RestartCost]) -> Iterator[str]:
+    for order in sorted({cost.order for cost in costs}):
+        own = [cost for cost in costs if cost.order == order]
+        changes = [cost.leader_changes for cost in own]
+        disconnects = [count for cost in own for count in cost.disconnects.values()]
+        yield (
+            f"{order}: {min(changes)} to {max(changes)} leader changes in {len(own)} runs;"
+            f" {sum(count > 2 for count in disconnects)} of {len(disconnects)} applications"
+            f" were disconnected more than twice, at most {max(disconnects, default=0):.2g} times"
+        )
+
+
 class Campaign:
     def __init__(self, arguments: argparse.Namespace, directory: Path) -> None:
         self.arguments = arguments
@@ -146,6 +213,7 @@ class Campaign:
         self.deployments: list[Deployment] = []
         # The applications with message groups, of the runs that reached their checks.
         self.grouped: list[Habits] = []
+        self.restart_costs: dict[int, RestartCost] = {}
 
     def run_all(self, plans: list[Plan]) -> int:
         """Returns the number of runs that passed."""
@@ -168,7 +236,10 @@ class Campaign:
 
         result = "FAILED" if failures else "ok"
         heading = f"{result} {plan} ({time.monotonic() - began:.0f} s)"
-        print("\n  ".join([heading, *failures]) + "\n", end="", flush=True)
+        lines = [heading, *failures]
+        if cost := self.restart_costs.get(plan.seed):
+            lines.append(str(cost))
+        print("\n  ".join(lines) + "\n", end="", flush=True)
         if not failures and not self.arguments.seed:
             shutil.rmtree(directory, ignore_errors=True)
         return not failures
@@ -176,7 +247,14 @@ class Campaign:
     def run(self, plan: Plan, directory: Path) -> list[str]:
         binary = self.arguments.broker.resolve()
         first_binary = (self.arguments.old_binary or binary).resolve()
-        setup = Setup(directory, binary, first_binary, self.postgres, plan.conditions)
+        setup = Setup(
+            directory,
+            binary,
+            first_binary,
+            self.postgres,
+            plan.conditions,
+            plan.set_options,
+        )
         deployment = DEPLOYMENTS[plan.deployment](setup)
         self.deployments.append(deployment)
 
@@ -186,6 +264,11 @@ class Campaign:
                 app = Application(index, habits, deployment, self.launcher)
                 applications.append(stack.enter_context(closing(app)))
             Run(deployment, applications, self.arguments.stall).execute(plan.events)
+
+        operator = plan.set_options.operator
+        if operator and (restart := deployment.rolling_restart):
+            cost = measure_restart(operator.order, restart, applications)
+            self.restart_costs[plan.seed] = cost
 
         failures = (
             describe_refusals(deployment.refusals) if plan.forbids_refusals else []
@@ -233,6 +316,8 @@ def main() -> int:
             f"{len(campaign.grouped)} applications had their groups checked,"
             f" {movers} of them also in their output"
         )
+    for line in summarize_restarts(list(campaign.restart_costs.values())):
+        print(line)
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0
 

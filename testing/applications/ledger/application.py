@@ -6,7 +6,14 @@ from pathlib import Path
 from processes import Processes
 
 from .checker import Contract, Ledger
-from .clients import BALANCER, FAILOVER, FRAMEWORKS, HOST_LIST, JMS_FRAMEWORKS, Resend
+from .clients import (
+    BALANCER,
+    FRAMEWORKS,
+    HOST_LIST,
+    JMS_FRAMEWORKS,
+    RECONNECTING_URLS,
+    Resend,
+)
 from .deployments import Deployment
 from .habits import Habits
 from .launcher import Launcher
@@ -17,7 +24,7 @@ NUMBERS_PER_APPLICATION = 10_000
 
 def may_send_twice(habits: Habits, url_kind: str, has_one_store: bool) -> bool:
     resend = habits.client.resend_without_failover
-    if url_kind == FAILOVER:
+    if url_kind in RECONNECTING_URLS:
         resend = habits.client.resend_with_failover
 
     is_recognized = resend is Resend.NUMBERED and has_one_store
@@ -156,6 +163,7 @@ class Application:
             "client": habits.client.name,
             "url": url,
             "url_kind": url_kind,
+            "client_reconnects": url_kind in RECONNECTING_URLS,
             "client_id": self.name,
             "destinations": self.destinations,
             "sources": self.destinations * habits.consumers_per_destination,

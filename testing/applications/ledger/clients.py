@@ -7,6 +7,9 @@ from enum import Enum
 BALANCER = "balancer"
 HOST_LIST = "host-list"
 FAILOVER = "failover"
+# The client's own failover, without the options that the manual adds.
+DEFAULT_FAILOVER = "default-failover"
+RECONNECTING_URLS = (FAILOVER, DEFAULT_FAILOVER)
 PLAIN_URLS = {BALANCER: "{}", HOST_LIST: "{}"}
 
 
@@ -86,6 +89,7 @@ def activemq(name: str, runtime: str) -> Client:
             BALANCER: "{}",
             HOST_LIST: "failover:({})?maxReconnectAttempts=0",
             FAILOVER: "failover:({})?maxReconnectDelay=500",
+            DEFAULT_FAILOVER: "failover:({})",
         },
         resend_with_failover=Resend.NUMBERED,
     )
@@ -105,6 +109,7 @@ CLIENTS = [
             BALANCER: "{}?useTopologyForLoadBalancing=false",
             HOST_LIST: "({})?useTopologyForLoadBalancing=false",
             FAILOVER: "({})?ha=true&reconnectAttempts=3&failoverAttempts=-1",
+            DEFAULT_FAILOVER: "({})?ha=true&reconnectAttempts=-1",
         },
     ),
     Client(
@@ -118,6 +123,7 @@ CLIENTS = [
             BALANCER: "{}",
             HOST_LIST: "failover:({})?failover.maxReconnectAttempts=0&failover.startupMaxReconnectAttempts=-1",
             FAILOVER: "failover:({})?failover.maxReconnectDelay=500",
+            DEFAULT_FAILOVER: "failover:({})",
         },
         resend_with_failover=Resend.BLINDLY,
         releasing_modes=AUTOMATIC,
@@ -167,7 +173,11 @@ CLIENTS = [
         frameworks=["rust"],
         modes=["auto", "client", "individual", "transacted"],
         address="amqp://{}",
-        urls={BALANCER: "{}?reconnect=false", FAILOVER: "{}?reconnect_timeout=never"},
+        urls={
+            BALANCER: "{}?reconnect=false",
+            FAILOVER: "{}?reconnect_timeout=never",
+            DEFAULT_FAILOVER: "{}",
+        },
         resend_with_failover=Resend.NUMBERED,
     ),
 ]

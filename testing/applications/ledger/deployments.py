@@ -16,9 +16,18 @@ from processes import Failure, Processes
 from .conditions import PAUSE_SECONDS, Conditions, build_slow_flush
 from .link import Link, LinkProxy
 from .postgres import Postgres
-from .proxy import Direction
+from .proxy import Connection, Direction
 from .refusals import Refusal, WatchedProxy
-from .replicas import Tenure, agreed_status, request_hand_over
+from .replicas import (
+    FOLLOWER,
+    LEADER,
+    Operator,
+    SetOptions,
+    Tenure,
+    agreed_status,
+    read_own_role,
+    request_hand_over,
+)
 
 REPLICAS = "replicas"
 
@@ -26,6 +35,12 @@ PAUSE = "pause"
 UPGRADE = "upgrade"
 # The events after which another member leads a replica set.
 TAKE_OVERS = ["kill-leader", "pause-leader", "stop-leader", "hand-over"]
+# The events after which a member of a replica set never returns.
+LOSE_LEADER = "lose-leader"
+LOSE_FOLLOWER = "lose-follower"
+LOSSES = [LOSE_LEADER, LOSE_FOLLOWER]
+# An operator restarts the next member of a replica set.
+ROLL = "roll"
 
 LONGEST_UPGRADE_SECONDS = 4
 # How long a member stays away while the others serve.
@@ -43,6 +58,28 @@ class Setup:
     # The server that all runs with fast disks share.
     postgres: Postgres
     conditions: Conditions
+    set_options: SetOptions
+
+
+@dataclass
+class RollingRestart:
+    """What a rolling restart has caused so far."""
+
+    remaining: list[Node]
+    tenures: set[Tenure]
+    # The client connections that were open at its start, and all that have ended since.
+    initial: list[Connection]
+    ended: list[Connection]
+
+    @property
+    def leader_changes(self) -> int:
+        return len(self.tenures) - 1
+
+    def disconnects(self, destination: str) -> float | None:
+        """Returns the mean for the connections that use a destination, if there are any."""
+        initial = sum(connection.mentions(destination) for connection in self.initial)
+        ended = sum(connection.mentions(destination) for connection in self.ended)
+        return ended / initial if initial else None
 
 
 class Deployment(ABC):
@@ -62,6 +99,7 @@ class Deployment(ABC):
         self.serving: list[Node] = []
         self.upgraded: list[Node] = []
         self.slow_flush: Path | None = None
+        self.rolling_restart: RollingRestart | None = None
 
         self.refusals: list[str] = []
         self.node_proxies = [WatchedProxy(self.record_refusal) for _ in self.nodes]
@@ -160,7 +198,13 @@ class Deployment(ABC):
         self.serving = serving
         self.balancer.route([node.clients for node in serving])
         for node, proxy in zip(self.nodes, self.node_proxies, strict=True):
-            proxy.route([node.clients] if node in serving else [])
+            proxy.route([node.clients] if self.is_reachable(node) else [])
+
+    def is_reachable(self, node: Node) -> bool:
+        return node in self.serving
+
+    def proxy_of(self, node: Node) -> WatchedProxy:
+        return self.node_proxies[self.nodes.index(node)]
 
     def record_refusal(self, source: Port, refusal: Refusal) -> None:
         [node] = [node for node in self.nodes if node.clients is source]
@@ -333,6 +377,11 @@ class ReplicaSet(ThreeNodes):
         self.replication_ports = {node: Port() for node in self.nodes}
         self.lists_given = 0
         self.is_taking_over = False
+        self.options = setup.set_options
+        # The members that have not been lost.
+        self.members = list(self.nodes)
+        # The only member that clients can reach, if any.
+        self.entry: Node | None = None
 
     def peer_port(self, node: Node) -> Port:
         return self.replication_ports[node]
@@ -340,6 +389,8 @@ class ReplicaSet(ThreeNodes):
     def arguments(self, node: Node) -> list[str]:
         members = [f"{one.name}={self.peer_address(one)}" for one in self.nodes]
         arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
+        if self.options.advertises:
+            arguments += ["--advertise", self.proxy_of(node).port.address]
         return [*arguments, "--replicas", ",".join(members)]
 
     def variables(self, node: Node) -> dict[str, str]:
@@ -364,16 +415,38 @@ class ReplicaSet(ThreeNodes):
 
     @property
     def followers(self) -> list[Node]:
-        return [node for node in self.nodes if node is not self.leader]
+        return [node for node in self.members if node is not self.leader]
 
     def start(self) -> None:
         super().start()
         self.tenure = self.await_health()
 
+        if self.options.entry == LEADER:
+            self.set_entry(self.leader)
+        elif self.options.entry == FOLLOWER:
+            self.set_entry(self.followers[0])
+
+    def set_entry(self, member: Node | None) -> None:
+        self.entry = member
+        self.route(self.serving)
+
+    def is_reachable(self, node: Node) -> bool:
+        return super().is_reachable(node) and self.entry in (None, node)
+
     def apply(self, event: str, random: Random) -> None:
+        # A check would wait for the set's health, which is the operator's job.
+        if event == ROLL:
+            self.roll(random)
+            return
+
         self.check()
 
-        if event in TAKE_OVERS:
+        if event == LOSE_LEADER:
+            with self.taking_over():
+                self.lose(self.leader, random)
+        elif event == LOSE_FOLLOWER:
+            self.lose(self.entry or random.choice(self.followers), random)
+        elif event in TAKE_OVERS:
             with self.taking_over():
                 self.depose_leader(event, random)
         elif event in ("kill-follower", "stop-follower"):
@@ -387,7 +460,9 @@ class ReplicaSet(ThreeNodes):
 
     def depose_leader(self, event: str, random: Random) -> None:
         if event == "hand-over":
-            request_hand_over(random.choice(self.nodes), random.choice(self.followers))
+            request_hand_over(
+                random.choice(self.members), random.choice(self.followers)
+            )
             self.await_successor()
         elif event == "pause-leader":
             # The proxies still lead to it, as a balancer without health checks would.
@@ -398,6 +473,70 @@ class ReplicaSet(ThreeNodes):
             self.take_down(self.leader, is_graceful=event == "stop-leader")
             self.await_successor()
             self.bring_back(self.leader, random)
+
+    def lose(self, member: Node, random: Random) -> None:
+        self.set_entry(None)
+        self.members.remove(member)
+        self.take_down(member, is_graceful=random.random() < 0.25)
+
+    def roll(self, random: Random) -> None:
+        """Restarts the operator's next member, with the new binary if there are two."""
+        operator = self.options.operator
+        assert operator is not None
+        restart = self.rolling_restart or self.begin_rolling_restart()
+        member = operator.choose(restart.remaining, self.leader)
+        restart.remaining.remove(member)
+
+        self.take_down(member, is_graceful=True)
+        status = self.processes.wait_for(
+            f"the others serve without {member.name}",
+            lambda: agreed_status(self.serving),
+        )
+        self.tenure = status.tenure
+        restart.tenures.add(self.tenure)
+
+        time.sleep(random.uniform(0, LONGEST_ABSENCE_SECONDS))
+        self.upgraded.append(member)
+        self.launch(member)
+        self.await_operator(operator, member, asked=random.choice(self.members))
+
+        if not restart.remaining:
+            self.end_rolling_restart(restart)
+
+    def await_operator(self, operator: Operator, member: Node, asked: Node) -> None:
+        """Fails if the operator is told to go on before the restarted member votes."""
+
+        def may_proceed() -> bool:
+            # Clients that have a member's address do not wait until it is ready.
+            if member not in self.serving and member.clients.is_listening():
+                self.route([*self.serving, member])
+            return operator.may_proceed(member, asked)
+
+        self.processes.wait_until(f"{operator.signal} shows {member.name}", may_proceed)
+
+        role = read_own_role(member)
+        if role not in (LEADER, FOLLOWER):
+            raise Failure(f"{operator.signal} was good while {member.name} was {role}")
+        if member not in self.serving:
+            self.route([*self.serving, member])
+
+    def begin_rolling_restart(self) -> RollingRestart:
+        self.check()
+        self.is_taking_over = True
+
+        restart = RollingRestart(list(self.members), {self.tenure}, [], [])
+        for proxy in self.proxies:
+            restart.initial += proxy.connections.copy()
+            proxy.on_end = restart.ended.append
+        self.rolling_restart = restart
+        return restart
+
+    def end_rolling_restart(self, restart: RollingRestart) -> None:
+        self.tenure = self.await_health()
+        restart.tenures.add(self.tenure)
+        self.is_taking_over = False
+        for proxy in self.proxies:
+            proxy.on_end = None
 
     def bring_back(self, node: Node, random: Random) -> None:
         # Meanwhile the other two confirm messages that this member lacks.
@@ -431,13 +570,16 @@ class ReplicaSet(ThreeNodes):
         )
 
     def await_health(self) -> Tenure:
+        majority = len(self.nodes) // 2 + 1
+        spare = len(self.members) - majority
+
         def probe() -> Tenure | None:
-            status = agreed_status(self.nodes)
-            if status is None or status.tolerated_failures == 0:
+            status = agreed_status(self.members)
+            if status is None or status.tolerated_failures != spare:
                 return None
             return status.tenure
 
-        return self.processes.wait_for("the set tolerates a failure", probe)
+        return self.processes.wait_for(f"the set tolerates {spare} failures", probe)
 
     def check(self) -> None:
         """A take-over without a cause counts as the crash of a single broker would."""

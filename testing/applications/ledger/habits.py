@@ -64,6 +64,10 @@ class Habits:
 
 def draw_habits(random: Random) -> Habits:
     [client] = random.choices(CLIENTS, [client.weight for client in CLIENTS])
+    return draw_habits_of(random, client)
+
+
+def draw_habits_of(random: Random, client: Client) -> Habits:
     weights = [FRAMEWORKS[name].weight for name in client.frameworks]
     [framework] = random.choices(client.frameworks, weights)
 
@@ -72,8 +76,8 @@ def draw_habits(random: Random) -> Habits:
         modes = JMS_MODES
     [mode] = random.choices(modes, [MODE_WEIGHTS.get(mode, 1) for mode in modes])
 
-    weights = [URL_WEIGHTS[kind] for kind in client.urls]
-    [url_kind] = random.choices(list(client.urls), weights)
+    kinds = [kind for kind in client.urls if kind in URL_WEIGHTS]
+    [url_kind] = random.choices(kinds, [URL_WEIGHTS[kind] for kind in kinds])
 
     habits = Habits(client, framework, mode, url_kind)
     draw_consumers(random, habits)

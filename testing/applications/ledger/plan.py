@@ -1,12 +1,33 @@
 """Turns a seed into a deployment, its events and its applications."""
 
 from dataclasses import dataclass, replace
+from math import ceil
 from random import Random
 
-from .clients import BALANCER, JMS_FRAMEWORKS
+from .clients import BALANCER, CLIENTS, JMS_FRAMEWORKS
 from .conditions import Conditions
-from .deployments import DEPLOYMENTS, PAUSE, REPLICAS, TAKE_OVERS, UPGRADE, ThreeNodes
-from .habits import Habits, draw_habits
+from .deployments import (
+    DEPLOYMENTS,
+    LOSE_FOLLOWER,
+    LOSE_LEADER,
+    PAUSE,
+    REPLICAS,
+    ROLL,
+    TAKE_OVERS,
+    UPGRADE,
+    ThreeNodes,
+)
+from .habits import Habits, draw_habits, draw_habits_of
+from .replicas import (
+    DESCENDING,
+    FOLLOWER,
+    FOLLOWERS_FIRST,
+    LEADER,
+    READYZ,
+    STATUS,
+    Operator,
+    SetOptions,
+)
 
 APPLICATIONS_PER_RUN = 3
 REDEPLOY = "redeploy"
@@ -15,6 +36,8 @@ REDEPLOY = "redeploy"
 SAMPLE_SEEDS = [198, 458, 488, 1015, 1180, 1219]
 # What CI runs on a replica set. A test checks that they cover every take-over.
 SAMPLE_REPLICA_SEEDS = [16, 185]
+# What CI runs of lost members and rolling restarts. A test checks what they cover.
+SAMPLE_OPERATION_SEEDS = [4_000_002, 4_000_009, 5_000_006]
 
 # More than the broker's default delivery limit, and that of any client.
 SERIES_LENGTH = 11
@@ -23,6 +46,8 @@ SERIES_LENGTH = 11
 SLOW_SEEDS = range(1_000_001, 2_000_001)
 UPGRADE_SEEDS = range(2_000_001, 3_000_001)
 LONG_WORK_SEEDS = range(3_000_001, 4_000_001)
+LOST_MEMBER_SEEDS = range(4_000_001, 5_000_001)
+ROLLING_SEEDS = range(5_000_001, 6_000_001)
 
 SLOW_DEPLOYMENT_WEIGHTS = {"single": 1, "pair": 2, "cluster": 7}
 FLUSH_WEIGHTS = {0: 2, 5: 3, 20: 2, 100: 2, 400: 2, 1000: 2}
@@ -32,11 +57,26 @@ BACKLOG_MS = 10_000
 LONG_WORK_DEPLOYMENTS = ["single", "pair", REPLICAS]
 LONG_WORK_MS = [500, 1000, 2000, 3000, 5000]
 
+# Each client with each kind of URL that lists the members of a replica set.
+CLIENT_URLS = [
+    (client, kind) for client in CLIENTS for kind in client.urls if kind != BALANCER
+]
+# So many consecutive seeds of lost members or rolling restarts have all of those.
+RUNS_PER_ROUND = ceil(len(CLIENT_URLS) / APPLICATIONS_PER_RUN)
+
+# The role of the member that all clients use, if any, and the loss that follows.
+LOSS_CASES = [(LEADER, LOSE_LEADER), (FOLLOWER, LOSE_FOLLOWER), ("", LOSE_LEADER)]
+OPERATORS = [
+    Operator(signal, order)
+    for signal in (READYZ, STATUS)
+    for order in (FOLLOWERS_FIRST, DESCENDING)
+]
+
 
 @dataclass
 class Event:
     kind: str
-    # How many new messages each application processes first.
+    # How many new messages each application processes first. With 0, nobody waits.
     after_messages: int
     # Decides the details, such as the node.
     seed: int
@@ -53,10 +93,12 @@ class Plan:
     conditions: Conditions = Conditions()
     # Whether no client may be refused, or closed by a node that is not shutting down.
     forbids_refusals: bool = False
+    set_options: SetOptions = SetOptions()
 
     def __str__(self) -> str:
         events = " ".join(event.kind for event in self.events)
         parts = [f"seed {self.seed}", self.deployment, str(self.conditions)]
+        parts.append(str(self.set_options))
         return f"{', '.join(filter(None, parts))}: {events}"
 
 
@@ -68,6 +110,10 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
         return draw_upgrade_plan(seed, deployment or "cluster")
     if seed in LONG_WORK_SEEDS:
         return draw_long_work_plan(seed, deployment)
+    if seed in LOST_MEMBER_SEEDS:
+        return draw_lost_member_plan(seed)
+    if seed in ROLLING_SEEDS:
+        return draw_rolling_plan(seed)
 
     if deployment is None:
         weights = [kind.weight for kind in DEPLOYMENTS.values()]
@@ -86,7 +132,7 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
 
 
 def draw_sample() -> list[Plan]:
-    plans = [draw_plan(seed) for seed in SAMPLE_SEEDS]
+    plans = [draw_plan(seed) for seed in SAMPLE_SEEDS + SAMPLE_OPERATION_SEEDS]
     return plans + [draw_plan(seed, REPLICAS) for seed in SAMPLE_REPLICA_SEEDS]
 
 
@@ -262,11 +308,15 @@ def draw_upgrade_plan(seed: int, deployment: str) -> Plan:
     ]
     for habits in applications:
         habits.redeclares = habits.framework == "spring-amqp"
-        # The producers must last until the final upgrade, and the run then stops them.
-        habits.live = True
-        habits.live_messages = 5000
-        habits.live_pause_ms = 200
+        send_throughout(habits)
     return Plan(seed, deployment, events, applications, forbids_refusals=True)
+
+
+def send_throughout(habits: Habits) -> None:
+    """Makes the producer last until the final event. The run then stops it."""
+    habits.live = True
+    habits.live_messages = 5000
+    habits.live_pause_ms = 200
 
 
 def draw_user_of(random: Random, framework: str) -> Habits:
@@ -274,3 +324,66 @@ def draw_user_of(random: Random, framework: str) -> Habits:
         habits = draw_habits(random)
         if habits.framework == framework:
             return habits
+
+
+def draw_lost_member_plan(seed: int) -> Plan:
+    index = LOST_MEMBER_SEEDS.index(seed)
+    entry, loss = LOSS_CASES[case_number(index) % len(LOSS_CASES)]
+
+    # After a cut, clients know only what they have learned on their second connection.
+    random = Random(f"events {seed}")
+    before = random.choice([[], [], [], ["cut"]])
+    after = random.choice([[], [REDEPLOY], ["cut"], ["hand-over"]])
+    events = [
+        Event(kind, random.randint(1, 8), random.getrandbits(32))
+        for kind in [*before, loss, *after]
+    ]
+
+    options = SetOptions(entry, advertises=random.random() < 0.5)
+    applications = draw_round_applications(seed, index)
+    return Plan(seed, REPLICAS, events, applications, set_options=options)
+
+
+def draw_rolling_plan(seed: int) -> Plan:
+    index = ROLLING_SEEDS.index(seed)
+    operator = OPERATORS[case_number(index) % len(OPERATORS)]
+
+    # A hand-over varies the leader's place in a fixed order.
+    random = Random(f"events {seed}")
+    kinds = [ROLL]
+    if operator.order == DESCENDING and random.random() < 2 / 3:
+        kinds = ["hand-over", ROLL]
+    events = [
+        Event(kind, random.randint(1, 8), random.getrandbits(32)) for kind in kinds
+    ]
+    # Between two members, the operator does not wait for the applications.
+    events += [
+        Event(ROLL, 0, random.getrandbits(32)) for _ in ThreeNodes.node_names[1:]
+    ]
+
+    return Plan(
+        seed,
+        REPLICAS,
+        events,
+        draw_round_applications(seed, index),
+        forbids_refusals=True,
+        set_options=SetOptions(operator=operator),
+    )
+
+
+def case_number(index: int) -> int:
+    """Advances by one from run to run, and for the same clients from round to round."""
+    round_number, place = divmod(index, RUNS_PER_ROUND)
+    return round_number + place
+
+
+def draw_round_applications(seed: int, index: int) -> list[Habits]:
+    """The clients and URLs take turns, so that a short campaign has all of them."""
+    applications = []
+    for client, url_kind in CLIENT_URLS[index % RUNS_PER_ROUND :: RUNS_PER_ROUND]:
+        habits = draw_habits_of(Random(f"application {seed} {client.name}"), client)
+        habits.url_kind = url_kind
+        habits.backlog = min(habits.backlog, 120)
+        send_throughout(habits)
+        applications.append(habits)
+    return applications

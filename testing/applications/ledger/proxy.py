@@ -2,12 +2,14 @@
 
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Flag, auto
 
 from cluster import Port
 
 HOST = "127.0.0.1"
+OPENING_BYTES = 16_384
 
 
 class Direction(Flag):
@@ -21,6 +23,8 @@ class Connection:
         self.client = client
         self.broker = broker
         self.dropped = Direction.NEITHER
+        # The client's first bytes, which name its destinations.
+        self.opening = b""
 
     def run(self) -> None:
         replies = threading.Thread(
@@ -36,6 +40,8 @@ class Connection:
         try:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := self.receive(source, way):
+                if way is Direction.TO_BROKER:
+                    self.opening += data[: OPENING_BYTES - len(self.opening)]
                 if way not in self.dropped:
                     sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
@@ -44,6 +50,10 @@ class Connection:
 
     def receive(self, source: socket.socket, way: Direction) -> bytes:
         return source.recv(65536)
+
+    def mentions(self, name: str) -> bool:
+        """Returns whether the client has sent this name. Core sends UTF-16."""
+        return name.encode() in self.opening.replace(b"\0", b"")
 
     def cut(self) -> None:
         for end in (self.broker, self.client):
@@ -57,6 +67,8 @@ class Proxy:
         self.targets: list[Port] = []
         self.listener: socket.socket | None = None
         self.connections: set[Connection] = set()
+        # Receives each connection when it has ended.
+        self.on_end: Callable[[Connection], None] | None = None
 
     def route(self, targets: list[Port]) -> None:
         """Sets where new connections go. Without a target, the port refuses them."""
@@ -91,6 +103,8 @@ class Proxy:
             self.connections.add(connection)
             connection.run()
             self.connections.remove(connection)
+            if on_end := self.on_end:
+                on_end(connection)
 
     def join(
         self, client: socket.socket, broker: socket.socket, target: Port

@@ -1,13 +1,69 @@
-"""What the members of a replica set report, and the request for a hand-over."""
+"""What the members of a replica set report, and how an operator treats them."""
 
 import json
 from contextlib import closing
 from dataclasses import dataclass
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
+from typing import Any
 
 from cluster import Node
 from processes import TIMEOUT_SECONDS, Failure
+
+LEADER = "leader"
+FOLLOWER = "follower"
+
+# What an operator waits for after the restart of a member.
+READYZ = "/readyz"
+STATUS = "replica status"
+# The orders in which an operator restarts the members.
+FOLLOWERS_FIRST = "followers first"
+DESCENDING = "c, b, a"
+
+
+@dataclass(frozen=True)
+class Operator:
+    """Restarts one member after another, and goes on as soon as one signal allows it."""
+
+    signal: str
+    order: str
+
+    def __str__(self) -> str:
+        return f"{self.order} by {self.signal}"
+
+    def choose(self, remaining: list[Node], leader: Node) -> Node:
+        if self.order == DESCENDING:
+            return remaining[-1]
+        followers = [member for member in remaining if member is not leader]
+        return followers[0] if followers else leader
+
+    def may_proceed(self, restarted: Node, asked: Node) -> bool:
+        if self.signal == READYZ:
+            return restarted.is_ready()
+
+        report = read_report(asked)
+        if report is None or report["leader"] is None:
+            return False
+        return bool(report["tolerated_failures"] > 0)
+
+
+@dataclass(frozen=True)
+class SetOptions:
+    # The role of the only member that clients can reach until one is lost, if any.
+    entry: str = ""
+    # Whether the members announce their proxies, instead of their own listeners.
+    advertises: bool = True
+    operator: Operator | None = None
+
+    def __str__(self) -> str:
+        words = []
+        if self.entry:
+            words.append(f"clients at the {self.entry}")
+        if not self.advertises:
+            words.append("without --advertise")
+        if self.operator:
+            words.append(str(self.operator))
+        return ", ".join(words)
 
 
 @dataclass(frozen=True)
@@ -27,17 +83,27 @@ class Status:
     tolerated_failures: int
 
 
+def read_report(member: Node) -> Any:
+    """Returns what `replica status` prints, or None if the member does not answer."""
+    page = member.get("/api/v1/replicas")
+    return None if page is None else json.loads(page)
+
+
+def read_own_role(member: Node) -> str:
+    report = read_report(member)
+    if report is None:
+        return "unreachable"
+    roles: dict[str, str] = {one["name"]: one["role"] for one in report["members"]}
+    return roles[member.name]
+
+
 def read_status(member: Node) -> Status | None:
     """Returns the set as a member sees it, if that member serves clients."""
     if not member.is_ready():
         return None
 
-    page = member.get("/api/v1/replicas")
-    if page is None:
-        return None
-
-    report = json.loads(page)
-    if report["leader"] is None:
+    report = read_report(member)
+    if report is None or report["leader"] is None:
         return None
 
     tenure = Tenure(report["leader"], report["term"])

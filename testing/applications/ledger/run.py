@@ -8,7 +8,7 @@ from processes import POLL_SECONDS, Failure
 
 from . import audit
 from .application import Application
-from .deployments import PAUSE, Deployment
+from .deployments import LOSSES, PAUSE, ROLL, Deployment
 from .plan import REDEPLOY, Event
 
 FINAL_MESSAGES = 10
@@ -44,7 +44,8 @@ class Run:
                 app.start_producer(app.habits.live_messages, app.habits.live_pause_ms)
 
         for event in events:
-            self.await_work(event.after_messages)
+            if event.after_messages > 0:
+                self.await_work(event.after_messages)
             time.sleep(event.delay_ms / 1000)
             self.apply(event)
 
@@ -87,6 +88,12 @@ class Run:
     def await_producers(self) -> None:
         self.require("its producer ends", lambda app: not app.is_running(app.producer))
 
+    def await_sending(self) -> None:
+        self.require(
+            "its producer has connected",
+            lambda app: not app.is_running(app.producer) or app.has_begun_sending(),
+        )
+
     def await_work(self, messages: int) -> None:
         """Lets each application complete some work, so no message is always the one in hand."""
         goals = {}
@@ -110,6 +117,10 @@ class Run:
             self.pause(event)
             return
 
+        # These events test how established connections move.
+        if event.kind in (*LOSSES, ROLL):
+            self.await_sending()
+
         self.record(f"fault {event.kind}")
         self.deployment.apply(event.kind, Random(event.seed))
         self.record("recovered")
@@ -117,10 +128,7 @@ class Run:
     def pause(self, event: Event) -> None:
         """Pauses a node. That is no fault, so it excuses neither an error nor a resend."""
         # Some clients give up a login sooner than the pause ends.
-        self.require(
-            "its producer has connected",
-            lambda app: not app.is_running(app.producer) or app.has_begun_sending(),
-        )
+        self.await_sending()
         self.record("note a node pauses")
         self.deployment.apply(PAUSE, Random(event.seed))
         self.record("note the node is ready again")

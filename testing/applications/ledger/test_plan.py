@@ -5,12 +5,21 @@ from collections import Counter
 from pathlib import Path
 
 from .application import contract_of
-from .clients import BALANCER, CLIENTS, FRAMEWORKS, JMS_FRAMEWORKS
+from .clients import (
+    BALANCER,
+    CLIENTS,
+    DEFAULT_FAILOVER,
+    FRAMEWORKS,
+    JMS_FRAMEWORKS,
+    RECONNECTING_URLS,
+)
 from .conditions import Conditions
 from .deployments import (
     DEPLOYMENTS,
+    LOSSES,
     PAUSE,
     REPLICAS,
+    ROLL,
     TAKE_OVERS,
     UPGRADE,
     Pair,
@@ -18,8 +27,13 @@ from .deployments import (
 )
 from .link import Link
 from .plan import (
+    CLIENT_URLS,
     LONG_WORK_SEEDS,
+    LOSS_CASES,
+    LOST_MEMBER_SEEDS,
+    OPERATORS,
     REDEPLOY,
+    ROLLING_SEEDS,
     SAMPLE_SEEDS,
     SERIES_LENGTH,
     SLOW_SEEDS,
@@ -61,6 +75,7 @@ class PlanTest(unittest.TestCase):
 
         for client in CLIENTS:
             expected = {*client.modes, *client.urls, *DRAWN_DEPLOYMENTS}
+            expected.discard(DEFAULT_FAILOVER)
             self.assertEqual(drawn[client.name], expected, client.name)
 
     def test_the_sample_has_every_take_over_and_no_seed_twice(self) -> None:
@@ -162,9 +177,45 @@ class PlanTest(unittest.TestCase):
         for plan in plans:
             self.assertFalse(any(habits.groups for habits in plan.applications), plan)
 
+    def test_each_client_and_url_meets_each_loss(self) -> None:
+        drawn = set()
+        for plan in map(draw_plan, LOST_MEMBER_SEEDS[:18]):
+            [loss] = [event.kind for event in plan.events if event.kind in LOSSES]
+            for habits in plan.applications:
+                case = (plan.set_options.entry, loss)
+                drawn.add((habits.client.name, habits.url_kind, case))
+
+        self.assertEqual({name for name, _, _ in drawn}, {one.name for one in CLIENTS})
+        self.assertEqual(len(drawn), len(CLIENT_URLS) * len(LOSS_CASES))
+
+    def test_each_client_and_url_meets_each_operator(self) -> None:
+        drawn = set()
+        for plan in map(draw_plan, ROLLING_SEEDS[:24]):
+            rolls = [event for event in plan.events if event.kind == ROLL]
+            self.assertEqual([one.after_messages for one in rolls[1:]], [0, 0], plan)
+            for habits in plan.applications:
+                drawn.add(
+                    (habits.client.name, habits.url_kind, plan.set_options.operator)
+                )
+
+        self.assertEqual(len(drawn), len(CLIENT_URLS) * len(OPERATORS))
+
+    def test_the_sample_takes_the_member_of_each_reconnecting_core_url(self) -> None:
+        plans = draw_sample()
+        urls = {
+            habits.url_kind
+            for plan in plans
+            for habits in plan.applications
+            if plan.set_options.entry and habits.client.name == "core"
+        }
+        self.assertEqual(urls, set(RECONNECTING_URLS))
+
+        events = {event.kind for plan in plans for event in plan.events}
+        self.assertLessEqual({*LOSSES, ROLL}, events)
+
     def test_the_manual_gives_the_urls_that_are_drawn(self) -> None:
         guide = GUIDE.read_text()
         for client in CLIENTS:
-            for kind in set(client.urls) - {BALANCER}:
+            for kind in set(client.urls) - {BALANCER, DEFAULT_FAILOVER}:
                 url = client.format_url(kind, ["a:5672", "b:5672"])
                 self.assertTrue(f"`{url}`" in guide, f"{GUIDE} lacks {url}")

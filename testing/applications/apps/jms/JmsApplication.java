@@ -100,7 +100,7 @@ abstract class JmsApplication implements Application {
     /** An application with a failover URL leaves reconnecting to its client. */
     void onError(Exception error) {
         instance.report(error);
-        if (!instance.is("url_kind", "failover")) {
+        if (!instance.flag("client_reconnects")) {
             isBroken = true;
         }
     }
