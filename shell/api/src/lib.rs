@@ -20,6 +20,7 @@ pub mod catalog;
 pub mod clients;
 pub mod config;
 pub mod definitions;
+pub mod deployment;
 pub mod escape;
 pub mod filter;
 pub mod impact;

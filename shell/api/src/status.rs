@@ -1,5 +1,6 @@
 //! The health and the status of the broker.
 
+use crate::deployment::Deployment;
 use crate::queues::Counts;
 use crate::replicas::ReplicaSetStatus;
 use crate::retention::RetainedSpace;
@@ -76,6 +77,8 @@ pub struct Status {
     pub redundancy: Option<Redundancy>,
     /// Null unless the broker is a replica set.
     pub replica_set: Option<ReplicaSetStatus>,
+    /// Null while a broker that is no replica set recovers.
+    pub deployment: Option<Deployment>,
     /// Blocked producers by cause, those with the most producers first; at most 100 causes.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required))]
@@ -93,8 +96,8 @@ pub struct Status {
 
 merge_rules!(Status {
     Own: version, name, broker_id, state, uptime_ms, shards, totals, discarded, retention, store,
-        disk, compaction, scrub, transactions, database, redundancy, replica_set, blocked, alarms,
-        warnings, process;
+        disk, compaction, scrub, transactions, database, redundancy, replica_set, deployment,
+        blocked, alarms, warnings, process;
     Sum: connections, sessions, links, memory_bytes;
     Shared: queues;
 });

@@ -331,9 +331,12 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
 ))]
 pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<ClusterStatus> {
     request.query.allow(&[])?;
-    Ok(Json(shapes::cluster_status(
-        cluster(&app, NetworkCommand::ClusterStatus).await?,
-    )))
+    cluster_status(&app).await.map(Json)
+}
+
+pub(crate) async fn cluster_status(app: &App) -> Result<ClusterStatus, Problem> {
+    let report = cluster(app, NetworkCommand::ClusterStatus).await?;
+    Ok(shapes::cluster_status(report))
 }
 
 /// Start moving all messages to other nodes

@@ -31,6 +31,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Json, Router};
 use call::Call;
+pub(crate) use health::is_process_check;
 use percent_encoding::percent_decode_str;
 use policies::OPERATOR_POLICIES;
 use serde_json::json;

@@ -7,6 +7,7 @@ use crate::client::scope::Scope;
 use crate::output::format::{blocked_producers, entries, text};
 use crate::output::nodes;
 use crate::output::table::Table;
+use packhorse_api::deployment::Deployment;
 use packhorse_api::field;
 use packhorse_api::nodes::{items, parts};
 use packhorse_api::replicas::ReplicaSetStatus;
@@ -98,7 +99,9 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
         }
     }
 
-    if let Some(set) = &status.replica_set {
+    if let Some(deployment) = &status.deployment {
+        add_deployment_rows(&mut table, deployment);
+    } else if let Some(set) = &status.replica_set {
         add_replica_rows(&mut table, set);
     }
 
@@ -112,6 +115,30 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
     nodes::print_status(&answer.json);
 }
 
+fn add_deployment_rows(table: &mut Table, deployment: &Deployment) {
+    let processes = &deployment.processes;
+    let up = processes.iter().filter(|process| process.up).count();
+
+    table.row(cells!["deployment.kind", deployment.kind.to_string()]);
+    table.row(cells![
+        "deployment.up",
+        format!("{up} of {}", processes.len())
+    ]);
+    table.row(cells![
+        "deployment.tolerated_failures",
+        deployment.tolerated_failures
+    ]);
+
+    for process in processes {
+        let mut description = format!("{} ({})", process.name, process.state());
+        if let Some(address) = &process.address {
+            description += &format!(" at {address}");
+        }
+        table.row(cells!["deployment.process", description]);
+    }
+}
+
+/// Shows the set of a broker that is too old to describe its deployment.
 fn add_replica_rows(table: &mut Table, set: &ReplicaSetStatus) {
     let members = set.members.iter();
     let members = members.map(|member| format!("{} ({})", member.name, member.role));

@@ -2,7 +2,7 @@
 
 use super::Call;
 use crate::problem::Problem;
-use crate::{parameters, routes};
+use crate::{deployment, parameters, routes};
 use axum::http::StatusCode;
 use packhorse_api::routing::GlobalParameterArguments;
 use packhorse_broker::GlobalParameter;
@@ -36,20 +36,13 @@ pub(super) async fn public_value(call: &Call, name: &str) -> Result<Option<Value
     Ok(found.map(|parameter| parameters::shape(parameter).value))
 }
 
-/// Returns the name that was set, or else that of the cluster, or else that of the broker.
+/// Returns the name that was set, or else that of the deployment.
 pub(super) async fn cluster_name(call: &Call) -> Result<Value, Problem> {
     if let Some(name) = public_value(call, CLUSTER_NAME).await? {
         return Ok(name);
     }
 
-    let configured = match call.get(routes::get_cluster()).await {
-        Err(problem) if problem.status == StatusCode::FORBIDDEN => None,
-        result => result?.cluster.name,
-    };
-    Ok(configured
-        .as_deref()
-        .unwrap_or(&call.app().node.name)
-        .into())
+    Ok(deployment::describe(call.app()).await?.name.into())
 }
 
 pub(super) async fn set_cluster_name(call: &Call) -> Result<StatusCode, Problem> {

@@ -8,7 +8,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use packhorse_api::catalog::LogMember;
+use packhorse_api::deployment::{DeploymentKind, ProcessRole};
 use packhorse_api::status::{BrokerState, Status};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -19,6 +19,26 @@ const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 /// Why a check has failed, or `None` if it has passed.
 type Failure = Option<String>;
+
+/// Returns whether a path is that of a check which concerns the process that is asked. A member of
+/// a replica set runs such a check itself, and leaves the others to its leader.
+pub(crate) fn is_process_check(path: &str) -> bool {
+    let Some(check) = path.strip_prefix("/api/health/checks/") else {
+        return path.trim_end_matches('/') == "/api/healthchecks/node";
+    };
+
+    matches!(
+        check.split('/').next(),
+        Some(
+            "is-in-service"
+                | "ready-to-serve-clients"
+                | "virtual-hosts"
+                | "metadata-store"
+                | "port-listener"
+                | "protocol-listener"
+        )
+    )
+}
 
 /// Runs a check. Returns `None` for one that is not supported.
 pub(super) async fn check(call: &Call, path: &[&str]) -> Result<Option<Response>, Problem> {
@@ -67,8 +87,18 @@ async fn readiness(call: &Call) -> Result<(), Problem> {
 }
 
 async fn node_state(call: &Call, name: &str) -> Result<Failure, Problem> {
-    let status = call.get(routes::status().query("node", name)).await?;
-    if status.state == BrokerState::Ready {
+    let deployment = node::deployment(call).await?;
+    let is_ready = match deployment.node(name) {
+        Some(member) if deployment.kind == DeploymentKind::ReplicaSet => {
+            member.up && member.role != ProcessRole::CatchingUp
+        }
+        _ => {
+            let status = call.get(routes::status().query("node", name)).await?;
+            status.state == BrokerState::Ready
+        }
+    };
+
+    if is_ready {
         return Ok(None);
     }
     Ok(Some(format!("node {name} is not ready")))
@@ -143,53 +173,20 @@ fn protocol_listener(call: &Call, names: &str) -> Failure {
     Some(format!("no listener has the protocol {missing:?}"))
 }
 
-/// Fails if the other nodes would have no majority for the catalog without this one. No queue is
-/// replicated, so none has a quorum of its own.
+/// Fails if the others would have no majority without this node. In a replica set the leader answers,
+/// because only it knows which followers keep up. The check then fails if no member may stop.
 async fn quorum(call: &Call) -> Result<Failure, Problem> {
-    let status = call.get(routes::get_cluster()).await?;
-    let members = status.log.map(|log| log.members).unwrap_or_default();
-
-    if is_critical(&members, &status.cluster.node) {
-        let reason = "without this node, the others have no majority for changing definitions";
-        return Ok(Some(reason.into()));
+    let deployment = node::deployment(call).await?;
+    let this_node = deployment.node(&call.app().node.name);
+    if !this_node.is_some_and(|node| node.quorum_critical) {
+        return Ok(None);
     }
-    Ok(None)
-}
 
-fn is_critical(members: &[LogMember], node: &str) -> bool {
-    let voters = Vec::from_iter(members.iter().filter(|member| member.voter));
-    let others_up = voters
-        .iter()
-        .filter(|voter| voter.node != node && voter.current && !voter.stopped)
-        .count();
-
-    let is_voter = voters.iter().any(|voter| voter.node == node);
-    is_voter && members.len() > 1 && others_up <= voters.len() / 2
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_voter_is_critical_if_the_rest_is_no_majority() {
-        let member = |node: &str, voter, current| LogMember {
-            node: node.into(),
-            broker_id: String::new(),
-            voter,
-            current,
-            stopped: false,
-            lag: 0,
-        };
-        let up = |node| member(node, true, true);
-
-        assert!(!is_critical(&[up("a")], "a"));
-        assert!(is_critical(&[up("a"), up("b")], "a"));
-        assert!(!is_critical(&[up("a"), up("b"), up("c")], "a"));
-        assert!(is_critical(
-            &[up("a"), up("b"), member("c", true, false)],
-            "a"
-        ));
-        assert!(!is_critical(&[member("a", false, true), up("b")], "a"));
-    }
+    let reason = match deployment.kind {
+        DeploymentKind::ReplicaSet => {
+            "the replica set tolerates no further failure; see `packhorse replica status`"
+        }
+        _ => "without this node, the others have no majority for changing definitions",
+    };
+    Ok(Some(reason.into()))
 }

@@ -34,14 +34,19 @@ pub(super) fn show_metadata(host: &Vhost) -> Value {
 }
 
 pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
-    let node = call.app().node.name.as_str();
+    let mut cluster_state = json!({});
+    for node in crate::deployment::describe(call.app()).await?.nodes() {
+        let state = if node.up { "running" } else { "nodedown" };
+        cluster_state[&node.name] = state.into();
+    }
+
     let show = |host: &Vhost| {
         let mut shown = show_metadata(host);
         shown["metadata"] = show_metadata(host);
         shown["name"] = host.name.as_str().into();
         shown["tracing"] = false.into();
         shown["protected_from_deletion"] = false.into();
-        shown["cluster_state"] = json!({ node: "running" });
+        shown["cluster_state"] = cluster_state.clone();
         shown
     };
     Ok(fetch(call, None).await?.iter().map(show).collect())

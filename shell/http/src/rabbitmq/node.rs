@@ -7,6 +7,7 @@ use crate::problem::Problem;
 use crate::routes;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use packhorse_api::deployment::{Deployment, Process, ProcessRole};
 use packhorse_api::status::Status;
 use packhorse_broker::RABBITMQ_VERSION;
 use serde_json::{Value, json};
@@ -96,30 +97,39 @@ pub(super) async fn local_status(call: &Call) -> Result<Status, Problem> {
     call.get(routes::status().query("cluster", "false")).await
 }
 
-/// Returns the name of each other node, with its status if it answers.
-async fn other_nodes(call: &Call) -> Result<Vec<(String, Option<Status>)>, Problem> {
-    let status = call.get(routes::get_cluster()).await?;
-    let names = status
-        .cluster
-        .peers
-        .into_iter()
-        .filter_map(|peer| peer.node);
-
-    Ok(join_all(names.map(|name| ask_node(call, name))).await)
+/// Returns the deployment, if the user may read the status.
+pub(super) async fn deployment(call: &Call) -> Result<Deployment, Problem> {
+    take_deployment(call, &mut local_status(call).await?).await
 }
 
-async fn ask_node(call: &Call, name: String) -> (String, Option<Status>) {
-    let status = call.get(routes::status().query("node", &name)).await;
-    (name, status.ok())
-}
-
-/// Returns the status of each node that answers.
-pub(super) async fn statuses(call: &Call) -> Result<Vec<Status>, Problem> {
-    let mut all = vec![local_status(call).await?];
-    for (_, status) in other_nodes(call).await? {
-        all.extend(status);
+/// Takes the deployment out of a status. If it is missing, a second attempt reports the cause.
+async fn take_deployment(call: &Call, status: &mut Status) -> Result<Deployment, Problem> {
+    match status.deployment.take() {
+        Some(deployment) => Ok(deployment),
+        None => crate::deployment::describe(call.app()).await,
     }
-    Ok(all)
+}
+
+/// Returns the status of this node, and of each other active node that answers.
+async fn survey(call: &Call) -> Result<(Deployment, Vec<Status>), Problem> {
+    let mut local = local_status(call).await?;
+    let deployment = take_deployment(call, &mut local).await?;
+
+    let mut requests = Vec::new();
+    for node in deployment.nodes() {
+        if node.role == ProcessRole::Active && node.name != local.name {
+            requests.push(call.get(routes::status().query("node", &node.name)));
+        }
+    }
+
+    let mut statuses = vec![local];
+    statuses.extend(join_all(requests).await.into_iter().flatten());
+    Ok((deployment, statuses))
+}
+
+/// Returns the status of each node that runs a broker and answers.
+pub(super) async fn statuses(call: &Call) -> Result<Vec<Status>, Problem> {
+    Ok(survey(call).await?.1)
 }
 
 fn show_node(status: &Status) -> Value {
@@ -141,12 +151,39 @@ fn show_node(status: &Status) -> Value {
     })
 }
 
+/// Shows a node that has given no status: it is down, or a follower, which runs no broker.
+fn show_without_status(node: &Process, local: &Status) -> Value {
+    let is_running = node.up && node.role != ProcessRole::Active;
+    let mut shown = json!({
+        "name": node.name,
+        "type": "disc",
+        "running": is_running,
+        "partitions": [],
+    });
+
+    if is_running {
+        // The leader's watermark applies to all members.
+        let limit = local.disk.map(|disk| disk.watermark_bytes);
+        let is_low = node.free_bytes.is_some_and(|free| Some(free) < limit);
+        shown["mem_alarm"] = false.into();
+        shown["disk_free"] = node.free_bytes.into();
+        shown["disk_free_limit"] = limit.into();
+        shown["disk_free_alarm"] = is_low.into();
+    }
+    shown
+}
+
 pub(super) async fn list(call: &Call) -> Result<Vec<Value>, Problem> {
-    let mut nodes = vec![show_node(&local_status(call).await?)];
-    for (name, status) in other_nodes(call).await? {
+    let (deployment, statuses) = survey(call).await?;
+    let local = &statuses[0];
+
+    // Tools that expect one node read the first, so that must be the one with all statistics.
+    let mut nodes = vec![show_node(local)];
+    for node in deployment.nodes().filter(|node| node.name != local.name) {
+        let status = statuses.iter().find(|status| status.name == node.name);
         nodes.push(match status {
-            Some(status) => show_node(&status),
-            None => json!({ "name": name, "type": "disc", "running": false, "partitions": [] }),
+            Some(status) => show_node(status),
+            None => show_without_status(node, local),
         });
     }
     Ok(nodes)
