@@ -42,6 +42,65 @@ test("a follower shows the leader, each member's lag and the tolerated failures"
   await ui.sees(/Tolerated failures\s*0/, ".tiles > div");
   await ui.sees("replica-degraded", ".banner");
   await ui.inspect("replica-set");
+  assert.match(await ui.page.locator("#health").textContent(), /Nodes up\s*2 of 3/);
+
+  await ui.follow("Nodes up");
+  await ui.sees(new RegExp(`${other.name}\\s*down`), "#processes tr");
+  await ui.sees("no bridges", "#neighbors");
+  await ui.inspect("replica-set-members");
+});
+
+test("a form survives a hand-over and the login after it", async (t) => {
+  const [leader, follower, other] = await Broker.startReplicaSet(t);
+  const ui = await Console.open(follower, "admin");
+  await ui.page.goto("/console/actions/create-queue");
+
+  await leader.cli("replica", "hand-over", "--to", other.name);
+  await until("the new leader", async () => (await follower.api("GET", "/status").catch(() => undefined))?.name === other.name);
+  await ui.submit("Create", { Name: "orders" });
+  assert.match(await ui.page.locator("main").innerText(), /session has ended, because the leader .* has changed[^]*form has changed nothing/);
+  await ui.inspect("login-after-hand-over");
+
+  await ui.submit("Log in", { "User name": "admin", Password: PASSWORD });
+  await ui.sees("entries were restored", "#restored:visible");
+  await ui.submit("Create");
+  assert.equal((await follower.queue("orders")).depth, 0);
+});
+
+test("without a leader, a page names the cause, and leads back to the form", async (t) => {
+  const [leader, follower, other] = await Broker.startReplicaSet(t, { open: true });
+  const ui = await Console.open(follower);
+  await ui.page.goto("/console/actions/create-queue");
+
+  for (const member of [leader, other]) member.server.child.kill("SIGSTOP");
+  await until("the lost majority", async () => {
+    const { leader, alarms } = await follower.api("GET", "/replicas");
+    return !leader && alarms.some(({ code }) => code === "replica-no-majority");
+  });
+  await ui.submit("Create", { Name: "orders" });
+  assert.match(await ui.page.locator("body").innerText(), /reaches no majority[^]*form was not confirmed/);
+  assert.ok((await ui.page.request.get("/console/style.css")).ok());
+  await ui.inspect("no-leader");
+
+  // The page waits for a leader by itself.
+  await ui.follow("Back to the form");
+  await ui.sees("No leader", "h1");
+  for (const member of [leader, other]) member.server.child.kill("SIGCONT");
+  await ui.sees("entries were restored", "#restored:visible");
+  assert.equal(await ui.page.getByLabel("Name", { exact: true }).inputValue(), "orders");
+});
+
+test("a form whose token has expired is shown again as it was typed", async (t) => {
+  const broker = await Broker.start(t, { open: true });
+  const ui = await Console.open(broker);
+  await ui.page.goto("/console/actions/create-queue");
+  await ui.page.locator("[name=csrf]").evaluate((field) => (field.value = "of an earlier process"));
+
+  await ui.submit("Create", { Name: "orders" });
+  await ui.sees("the form has expired");
+  await assert.rejects(broker.queue("orders"));
+  await ui.submit("Create");
+  assert.equal((await broker.queue("orders")).depth, 0);
 });
 
 test("an operator logs in, finds a stuck queue and frees it", async (t) => {

@@ -1,4 +1,4 @@
-// Live updates, local time, the theme switch, the file chooser and the search key. Pages work without this script.
+// Live updates, local time, the theme switch, the file chooser, the search key and the drafts of forms. Pages work without this script.
 "use strict";
 
 const INTERVAL_MS = 2000;
@@ -112,7 +112,9 @@ function patch(current, fresh) {
 async function refresh() {
   const response = await fetch(location.href, { headers: { "x-refresh": "1" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (!response.ok) return page.getElementById("problem")?.textContent ?? `The server answered ${response.status}.`;
+  // The page about a missing leader is updated like any other, because the cause can change.
+  const isStillWithoutLeader = document.getElementById("no-leader") && page.getElementById("no-leader");
+  if (!response.ok && !isStillWithoutLeader) return page.getElementById("problem")?.textContent ?? `The server answered ${response.status}.`;
   showLocalTimes(page);
   for (const region of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(region.id);
@@ -173,12 +175,69 @@ function enableFileChooser() {
   chooser.hidden = false;
 }
 
+/**
+ * What was typed into the form of an action. It is kept for this tab until the broker has answered.
+ * @typedef {object} Draft
+ * @property {string} url
+ * @property {Record<string, string | boolean>} values
+ * @property {boolean} isInterrupted The answer was the login form, or that there is no leader.
+ */
+
+/**
+ * Returns the fields of an action's form that a draft may hold.
+ * @returns {NodeListOf<HTMLInputElement | HTMLTextAreaElement | HTMLSelectElement>}
+ */
+function draftFields() {
+  return document.querySelectorAll("#action-form :is(input, textarea, select)[name]:not([type=hidden], [type=password])");
+}
+
+/** @returns {void} */
+function saveDraft() {
+  /** @type {Draft} */
+  const draft = { url: location.href, values: {}, isInterrupted: false };
+  for (const field of draftFields()) {
+    draft.values[field.name] = field instanceof HTMLInputElement && field.type === "checkbox" ? field.checked : field.value;
+  }
+  try {
+    sessionStorage.setItem("draft", JSON.stringify(draft));
+  } catch {
+    // A form that exceeds the browser's quota is submitted without a draft.
+  }
+}
+
+/**
+ * Keeps a draft during an interruption, and fills its form in afterwards. Any other page discards it.
+ * @returns {void}
+ */
+function restoreDraft() {
+  /** @type {Draft | null} */
+  const draft = JSON.parse(sessionStorage.getItem("draft") ?? "null");
+  if (!draft) return;
+  if (document.querySelector("[data-interruption]")) {
+    sessionStorage.setItem("draft", JSON.stringify({ ...draft, isInterrupted: true }));
+    return;
+  }
+
+  sessionStorage.removeItem("draft");
+  if (!draft.isInterrupted || draft.url !== location.href) return;
+  for (const field of draftFields()) {
+    const value = draft.values[field.name];
+    if (typeof value === "boolean" && field instanceof HTMLInputElement) field.checked = value;
+    if (typeof value === "string" && value !== field.value) {
+      field.value = value;
+      field.closest("details")?.setAttribute("open", "");
+    }
+    document.getElementById("restored")?.removeAttribute("hidden");
+  }
+}
+
 // A double click would run an action, such as a replay, twice. Each answer is a new page.
 let submitted = false;
 document.addEventListener("submit", (event) => {
   if (!(event.target instanceof HTMLFormElement && event.target.matches(".dialog[method=post]"))) return;
   if (submitted) event.preventDefault();
   submitted = true;
+  if (event.target.matches("#action-form")) saveDraft();
 });
 window.addEventListener("pageshow", () => (submitted = false));
 
@@ -194,6 +253,7 @@ document.addEventListener("DOMContentLoaded", () => {
   showLocalTimes(document);
   enable("theme", switchTheme);
   enableFileChooser();
+  restoreDraft();
   const banner = document.getElementById("stale");
   if (!banner || !document.querySelector("[data-live]")) return;
   enable("pause", (button) => {

@@ -13,6 +13,7 @@ mod history;
 mod layout;
 mod login;
 mod meters;
+mod no_leader;
 mod nodes;
 mod pages;
 mod sessions;
@@ -20,6 +21,8 @@ mod snapshot;
 mod sso;
 mod visit;
 mod zone;
+
+pub(crate) use no_leader::explain_missing_leader;
 
 use crate::access::browser;
 use crate::api::{App, limit_time};
@@ -127,10 +130,14 @@ pub(crate) fn start(app: Arc<App>, service: Service, timeout: Duration) -> Route
 
 /// Refuses requests from foreign pages, and restricts what the browser does with a response.
 async fn protect(State(console): State<Arc<Console>>, request: Request, next: Next) -> Response {
-    let mut response = match browser::check(&console.app.node.access(), request.headers()) {
+    let response = match browser::check(&console.app.node.access(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
+    with_security_headers(response)
+}
+
+fn with_security_headers(mut response: Response) -> Response {
     response
         .headers_mut()
         .extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));

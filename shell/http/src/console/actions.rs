@@ -185,9 +185,16 @@ pub(super) async fn perform(visit: Visit, Path(name): Path<String>, body: Body) 
 
 async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, Problem> {
     let form = Fields::read(body, FORM_BYTES).await?;
-    check_csrf(&visit.csrf, form.get("csrf"))?;
-    let mut action = describe(visit, name, &form).await?;
-    let result = if name == definitions::IMPORT {
+    let token_check = check_csrf(&visit.csrf, form.get("csrf"));
+    let mut action = match describe(visit, name, &form).await {
+        Ok(action) => action,
+        Err(problem) => return Err(token_check.err().unwrap_or(problem)),
+    };
+
+    // A token ends with its session or its process, which must not cost the user what was typed.
+    let result = if let Err(problem) = token_check {
+        Err(problem)
+    } else if name == definitions::IMPORT {
         action.import(visit, &form).await
     } else {
         action.run(visit, &form).await

@@ -85,13 +85,14 @@ impl Page {
 
     /// Renders the page without navigation.
     pub(super) fn for_anyone(&self, console: &Console) -> Response {
-        self.frame(console, None)
+        self.frame(&console.app.node.name, None)
     }
 
-    fn frame(&self, console: &Console, visit: Option<&Visit>) -> Response {
-        let notice = visit.and_then(|visit| console.notices.take(visit.query.get("notice")));
+    /// Renders the page for the broker with this name, with navigation if there is a visit.
+    pub(super) fn frame(&self, broker: &str, visit: Option<&Visit>) -> Response {
+        let notice = visit.and_then(|visit| visit.console.notices.take(visit.query.get("notice")));
         let layout = Layout {
-            broker: &console.app.node.name,
+            broker,
             page: self,
             visit,
             notice,
@@ -111,7 +112,7 @@ pub(super) fn refusal(console: &Console, problem: &Problem) -> Response {
 impl Visit {
     pub(super) fn respond(&self, page: Result<Page, Problem>) -> Response {
         page.unwrap_or_else(|problem| Page::failure(&problem))
-            .frame(&self.console, Some(self))
+            .frame(&self.console.app.node.name, Some(self))
     }
 
     /// Returns the label and path of each section, and whether this page belongs to it.

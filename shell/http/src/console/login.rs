@@ -23,12 +23,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const FORM_BYTES: usize = 16 << 10;
+/// The parameter which says that the missing login has stopped the form of an action.
+const INTERRUPTED: &str = "interrupted";
 
 #[derive(Template)]
 #[template(path = "login.html")]
 struct Login<'a> {
     user: &'a str,
     error: Option<&'a str>,
+    /// Why the browser's session has ended, if it had one.
+    ended: Option<&'a str>,
+    /// Whether the missing login has stopped the form of an action.
+    has_interrupted: bool,
     /// Where the form is posted. It must be explicit, because the form is also shown under other
     /// paths.
     action: String,
@@ -83,6 +89,8 @@ pub(super) fn form_page(
         &Login {
             user,
             error,
+            ended: why_session_ended(console, head),
+            has_interrupted: query.find(INTERRUPTED).is_some(),
             action: link("/console/login"),
             sso_url,
         },
@@ -94,6 +102,35 @@ pub(super) fn form_page(
         StatusCode::OK
     };
     page.with_status(status).for_anyone(console)
+}
+
+/// Sends a browser to the login form, and from there back to the page of its request.
+pub(super) fn redirect(head: &Parts) -> Response {
+    let is_action = !head.method.is_safe() && head.uri.path().starts_with("/console/actions/");
+    let interrupted = if is_action { "true" } else { "" };
+    let next = head.uri.to_string();
+
+    let parameters = [("next", next.as_str()), (INTERRUPTED, interrupted)];
+    Redirect::to(&url("/console/login", &parameters)).into_response()
+}
+
+/// Returns `None` if the browser has no session cookie, or a valid one.
+fn why_session_ended(console: &Console, head: &Parts) -> Option<&'static str> {
+    let node = &console.app.node;
+    let sessions = &console.sessions;
+    let cookie = cookie(&head.headers);
+    let user = sessions.user(&node.access(), cookie, Instant::now());
+    if cookie.is_empty() || user.is_some() {
+        return None;
+    }
+
+    Some(if sessions.has_issued(cookie) {
+        "it has expired, or its user has changed"
+    } else if node.replica_set().is_some() {
+        "the leader of the replica set has changed or restarted"
+    } else {
+        "the broker has restarted, or another process has taken over"
+    })
 }
 
 /// Checks the submitted password, and returns the cookie of a new session.

@@ -111,6 +111,11 @@ impl Visit {
         self.notes().unknown.values().cloned().collect()
     }
 
+    /// Returns whether a node has failed to answer a request for this page.
+    pub(super) fn is_unknown(&self, node: &str) -> bool {
+        self.notes().unknown.contains_key(node)
+    }
+
     pub(super) fn shares(&self, name: &str) -> Option<String> {
         self.notes().shares.get(name).cloned()
     }

@@ -39,6 +39,8 @@ pub(super) struct Sessions {
     /// Keyed by the cookie's digest, so that the time of a lookup reveals nothing.
     by_digest: Mutex<SortedMap<[u8; 32], Session>>,
     csrf_key: String,
+    /// Begins each cookie of this process, so that those of another one can be recognized.
+    cookie_prefix: String,
 }
 
 impl Sessions {
@@ -46,6 +48,7 @@ impl Sessions {
         Sessions {
             by_digest: Mutex::default(),
             csrf_key: new_token(),
+            cookie_prefix: format!("{}.", uuid::Uuid::new_v4().simple()),
         }
     }
 
@@ -68,7 +71,7 @@ impl Sessions {
             sessions.remove(&oldest);
         }
 
-        let cookie = new_token();
+        let cookie = format!("{}{}", self.cookie_prefix, new_token());
         let password = access
             .user(principal.name())
             .and_then(|user| user.password.clone());
@@ -92,6 +95,11 @@ impl Sessions {
         Some(session.principal.clone())
     }
 
+    /// Returns whether a cookie is from this process, even if its session has ended.
+    pub(super) fn has_issued(&self, cookie: &str) -> bool {
+        cookie.starts_with(&self.cookie_prefix)
+    }
+
     pub(super) fn close(&self, cookie: &str) {
         self.lock().remove(&Token::digest(cookie));
     }
@@ -111,7 +119,7 @@ pub(super) fn check_csrf(expected: &str, submitted: &str) -> Result<(), Problem>
         return Ok(());
     }
     let detail = "nothing was changed, because the form has expired or comes from another site; \
-                  reload it and try again";
+                  check it, and submit it again";
     Err(Problem::new(StatusCode::FORBIDDEN, "csrf", detail))
 }
 

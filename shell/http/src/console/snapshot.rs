@@ -11,6 +11,7 @@ use crate::routes;
 use crate::service::Reply;
 use crate::status::node_report;
 use crate::stuck::OFFLINE;
+use packhorse_api::deployment::Deployment;
 use packhorse_api::status::Status;
 use packhorse_broker::{Counters, QueueFilter, QueueStatistics, ShardReport};
 use packhorse_model::{QueueId, holds_private_letters, is_system_queue};
@@ -69,6 +70,7 @@ pub(super) struct Snapshot {
     pub(super) retained_bytes: u64,
     pub(super) dead_letters: u64,
     pub(super) status: ShardReport,
+    pub(super) deployment: Deployment,
     /// The status of the cluster, if this node is in one.
     pub(super) cluster: Option<Reply<Status>>,
 }
@@ -126,6 +128,7 @@ impl Snapshots {
         let totals = survey.all.counters;
         let dead_letters = survey.dead_letters;
         let status = node_report(&visit.console.app).await?;
+        let deployment = crate::deployment::describe(&visit.console.app).await?;
         let cluster = if visit.is_cluster() {
             Some(visit.call(routes::status()).await?)
         } else {
@@ -143,6 +146,7 @@ impl Snapshots {
             retained_bytes: survey.all.retained_bytes,
             dead_letters,
             status,
+            deployment,
             cluster,
         });
 

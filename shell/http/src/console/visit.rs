@@ -13,7 +13,7 @@ use crate::slots::Slot;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::Response;
 use packhorse_access::{Access, Principal, Role};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -43,8 +43,7 @@ impl FromRequestParts<Arc<Console>> for Visit {
     ) -> Result<Visit, Response> {
         Visit::begin(head, console).await.map_err(|problem| {
             if problem.code == "login-required" {
-                Redirect::to(&url("/console/login", &[("next", &head.uri.to_string())]))
-                    .into_response()
+                login::redirect(head)
             } else {
                 layout::refusal(console, &problem)
             }

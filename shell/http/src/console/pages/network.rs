@@ -1,4 +1,4 @@
-//! The map of cluster nodes and bridges, and the state of each lane.
+//! The members of a replica set, the map of cluster nodes and bridges, and the state of each lane.
 
 use super::table::Table;
 use crate::console::format::{Number, Text};
@@ -8,6 +8,7 @@ use crate::problem::Problem;
 use crate::routes;
 use askama::Template;
 use packhorse_api::catalog::CatalogLog;
+use packhorse_api::deployment::{Deployment, DeploymentKind, Process, ProcessRole};
 use packhorse_api::network::{Bridge, BridgePage, Cluster, ClusterStatus, Lane, Progress};
 use packhorse_api::nodes::{NODE, items};
 use packhorse_api::{Response, field};
@@ -16,7 +17,7 @@ use packhorse_model::{SortedMap, sort_by_key};
 /// The height that the map gives each neighbor, in SVG units.
 const ROW_HEIGHT: usize = 76;
 
-/// How the page shows the state of a lane, a bridge or a node.
+/// How the page shows the state of a lane, a bridge, a node or a process.
 trait Badge {
     fn label(&self) -> &str;
 
@@ -37,6 +38,20 @@ impl Badge for Progress {
             "up" => "good",
             "stopped" => "",
             _ => "bad",
+        }
+    }
+}
+
+impl Badge for Process {
+    fn label(&self) -> &str {
+        self.state()
+    }
+
+    fn tone(&self) -> &'static str {
+        match self.role {
+            _ if !self.up => "bad",
+            ProcessRole::CatchingUp => "warn",
+            _ => "good",
         }
     }
 }
@@ -64,6 +79,7 @@ struct Neighbor<'a> {
 #[template(path = "network.html")]
 struct Network<'a> {
     visit: &'a Visit,
+    deployment: Deployment,
     cluster: &'a Cluster,
     catalog: Option<CatalogLog>,
     neighbors: Vec<Neighbor<'a>>,
@@ -102,6 +118,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 
     let content = Network {
         visit,
+        deployment: crate::deployment::describe(&visit.console.app).await?,
         cluster: &cluster,
         catalog: log,
         elsewhere,

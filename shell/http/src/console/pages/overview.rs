@@ -16,8 +16,8 @@ use crate::stuck::OFFLINE;
 use askama::Template;
 use futures_util::future::join_all;
 use packhorse_api::config::{Config, Setting};
+use packhorse_api::deployment::DeploymentKind;
 use packhorse_api::field;
-
 use packhorse_api::nodes::{NodePart, items, parts};
 use packhorse_api::queues::Counts;
 use packhorse_api::replicas::ReplicaSetStatus;
@@ -151,6 +151,14 @@ struct Overview<'a> {
 impl Overview<'_> {
     fn unknown_nodes(&self) -> usize {
         self.visit.unknown_nodes().len()
+    }
+
+    /// Counts the nodes or members that are up. One that is connected but does not answer is not.
+    fn nodes_up(&self) -> usize {
+        let nodes = self.snapshot.deployment.nodes();
+        nodes
+            .filter(|node| node.up && !self.visit.is_unknown(&node.name))
+            .count()
     }
 
     fn blocked_producers(&self) -> u64 {
