@@ -27,10 +27,11 @@ x-member: &member
   stop_grace_period: 30s
 
 # No member may depend on another's health, because the set is founded only when all of them answer.
+# Clients fail over to the addresses that the members advertise, so those are the published ones.
 services:
   a:
     <<: *member
-    command: ["serve", "--node", "a"]
+    command: ["serve", "--node", "a", "--advertise", "127.0.0.1:5672"]
     ports:
       - "127.0.0.1:5672:5672"
       - "127.0.0.1:8672:8672"
@@ -39,7 +40,7 @@ services:
 
   b:
     <<: *member
-    command: ["serve", "--node", "b"]
+    command: ["serve", "--node", "b", "--advertise", "127.0.0.1:5673"]
     ports:
       - "127.0.0.1:5673:5672"
       - "127.0.0.1:8673:8672"
@@ -48,7 +49,7 @@ services:
 
   c:
     <<: *member
-    command: ["serve", "--node", "c"]
+    command: ["serve", "--node", "c", "--advertise", "127.0.0.1:5674"]
     ports:
       - "127.0.0.1:5674:5672"
       - "127.0.0.1:8674:8672"

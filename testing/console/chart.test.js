@@ -35,6 +35,7 @@ const CONFLICTS = {
   "mode=replica-set,postgres.existingSecret=db": /postgres\.existingSecret must not be set/,
   "mode=replica-set,postgres.cloudNativePG=db": /postgres\.cloudNativePG must not be set/,
   "mode=replica-set,postgres.caSecret=db": /postgres\.caSecret must not be set/,
+  "mode=replica-set,auth.previousReplicationKey=replication-secret": /must differ/,
   "mode=replica-set,tls.betweenNodes=true": /tls\.betweenNodes must not be set/,
 };
 
@@ -99,16 +100,22 @@ async function checkRelease(t, api, namespace, values) {
     const env = { PACKHORSE_AMQP: amqp, PACKHORSE_CA_FILE: caFile, PACKHORSE_USER: "admin", PACKHORSE_PASSWORD: auth["admin-password"] };
     return (await run(process.env.PACKHORSE_BIN, args, { env })).stdout;
   };
-  const scrape = async (pod) => {
+  const get = (pod, path) => {
     const headers = { authorization: `Basic ${btoa(`admin:${auth["admin-password"]}`)}`, connection: "close" };
-    return (await fetch(`http://${pod.address("http")}/metrics?cluster=false`, { headers })).text();
+    return fetch(`http://${pod.address("http")}${path}`, { headers });
   };
+  const scrape = async (pod) => (await get(pod, "/metrics?cluster=false")).text();
   const leading = () =>
     until("a leader", async () => {
       for (const pod of pods) if (/^packhorse_replica_leader 1$/m.test(await scrape(pod))) return pod;
     });
   const first = values.mode === "replica-set" ? await leading() : await serving(pods);
   await cli(first, "send", "orders", "two saddles");
+  await until("the status to describe all pods", async () => {
+    const { deployment } = await (await get(first, "/api/v1/status")).json();
+    const up = deployment.processes.filter((process) => process.up);
+    return deployment.kind === (values.mode ?? "single") && up.length === pods.length && (pods.length === 1 || deployment.tolerated_failures > 0);
+  });
   const { query } = parse(read(join(CHART, "../keda.yaml"))).spec.triggers[0].metadata;
   assert.match(await scrape(first), new RegExp(`^${/\((.*)\}/.exec(query)[1]}.* 1$`, "m"));
 
@@ -150,6 +157,51 @@ async function checkFiveMembers(api) {
 
   const budget = await render(api, "PodDisruptionBudget", ...flags);
   assert.equal(budget.spec.maxUnavailable, 1);
+}
+
+/** Follows the manual's rotation of the secret, and replaces one pod after the other as the StatefulSet would. */
+async function checkRotation(t, api) {
+  const namespace = "rotation";
+  const name = "shop-packhorse";
+  const hosts = [privateHost(), privateHost(), privateHost()];
+  const helm = (command, ...args) => api.helm(command, "shop", CHART, "-n", namespace, "--set=mode=replica-set,settings.replication.time_scale=2", ...args);
+  const describePods = async () => {
+    const set = await api.call("GET", { apiVersion: "apps/v1", kind: "StatefulSet", metadata: { namespace, name } });
+    return hosts.map((_, index) => new Pod(api, set, hosts, index));
+  };
+
+  await api.apply({ kind: "Namespace", metadata: { name: namespace } });
+  await helm("install");
+  const before = await api.files("Secret", namespace, name);
+  const pods = await describePods();
+  await Promise.all(pods.map((pod) => pod.start(t)));
+  assert.equal(pods[0].container.readinessProbe.httpGet.path, "/readyz");
+  assert.ok(pods[0].spec.terminationGracePeriodSeconds > 25 + pods[0].container.lifecycle.preStop.sleep.seconds);
+
+  const cli = async (pod, ...args) => {
+    const env = { PACKHORSE_AMQP: pod.address("amqp"), PACKHORSE_USER: "admin", PACKHORSE_PASSWORD: before["admin-password"] };
+    return (await run(process.env.PACKHORSE_BIN, args, { env })).stdout;
+  };
+  const upgrade = async (values) => {
+    await helm("upgrade", `--set=${values}`);
+    const updated = await describePods();
+    for (const index of [2, 1, 0]) {
+      pods[index].server.child.kill("SIGTERM");
+      await until("the shutdown", () => pods[index].server.child.exitCode !== null);
+      await until("the other two to confirm", () => cli(pods[(index + 1) % 3], "send", "orders", "text").then(() => true, () => false));
+      pods[index] = Object.assign(updated[index], { root: pods[index].root });
+      await pods[index].start(t);
+    }
+  };
+
+  await assert.rejects(helm("upgrade", "--set=auth.replicationKey=second"), ({ stderr }) => /would refuse a new secret/.test(stderr));
+  await upgrade("auth.previousReplicationKey=second");
+  await upgrade("auth.replicationKey=second,auth.previousReplicationKey=replication-secret");
+  await upgrade("auth.replicationKey=second");
+
+  const { second, ...kept } = await api.files("Secret", namespace, name);
+  assert.deepEqual(kept, before);
+  assert.notEqual(second, before["replication-secret"]);
 }
 
 async function checkProjectedToken(api) {
@@ -209,6 +261,7 @@ test("the Helm chart", async (t) => {
   for (const [name, values] of Object.entries(RELEASES)) await t.test(name, (t) => checkRelease(t, api, name, values));
   await t.test("pods are spread, and unready ones can be evicted", () => checkScheduling(api));
   await t.test("a replica set can have five members, and IPv6", () => checkFiveMembers(api));
+  await t.test("the secret of a replica set rotates without an outage", (t) => checkRotation(t, api));
   await t.test("a token can be projected", () => checkProjectedToken(api));
   await t.test("a service account logs in", (t) => checkServiceAccountLogin(t, api));
   for (const [value, error] of Object.entries(CONFLICTS)) {
@@ -224,7 +277,10 @@ async function startService(t, service, host, localize) {
   writeFileSync(env.PACKHORSE_CONFIG, config);
   for (const [name, value] of Object.entries(service.environment)) env[name] = localize(value);
 
-  const server = await serve(t, process.env.PACKHORSE_BIN, service.command, /ready amqp=/, { env });
+  const published = service.ports[0].replace(/:5672$/, "");
+  assert.deepEqual(service.command.slice(-2), ["--advertise", published]);
+  const command = service.command.map((word) => (word === published ? `${host}:5672` : word));
+  const server = await serve(t, process.env.PACKHORSE_BIN, command, /ready amqp=/, { env });
   return Object.assign(new Broker(), { server, amqp: `${host}:5672`, url: `http://${host}:8672` });
 }
 

@@ -16,6 +16,10 @@ auth:
   # A Secret with the key admin-password. A replica set also needs replication-secret, and a cluster without PostgreSQL
   # cluster-secret. The default generates one.
   existingSecret: ""
+  # The key of that Secret which has a replica set's secret, and a second key whose secret the members accept as well.
+  # docs/operations/kubernetes.md shows how they rotate the secret without an outage.
+  replicationKey: replication-secret
+  previousReplicationKey: ""
   # Accept passwords and tokens without TLS.
   allowPlaintext: false
 
@@ -71,6 +75,8 @@ serviceMonitor:
 
 # With several pods, lets a node drain evict only one ready pod at a time.
 disruptionBudget: true
+# Must exceed broker.shutdown_timeout_ms, which is 25 s by default, plus the 5 s for which a member of a replica set delays its shutdown.
+terminationGracePeriodSeconds: 45
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}

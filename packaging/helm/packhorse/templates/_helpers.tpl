@@ -33,6 +33,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- join "," $members }}
 {{- end }}
 
+{{/* The key with the secret of a replica set. "helm upgrade --reuse-values" lacks the defaults of newer values. */}}
+{{- define "packhorse.replicationKey" -}}
+{{ or .Values.auth.replicationKey "replication-secret" }}
+{{- end }}
+
 {{/* Fails if a value conflicts with a replica set. 0 replicas stop it. */}}
 {{- define "packhorse.checkReplicaSet" -}}
 {{- $replicas := include "packhorse.replicas" . | int }}
@@ -41,6 +46,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if get $.Values.postgres . }}{{ fail (printf "postgres.%s must not be set in mode replica-set, which copies the journal; use mode ha" .) }}{{ end }}
 {{- end }}
 {{- if .Values.tls.betweenNodes }}{{ fail "tls.betweenNodes must not be set in mode replica-set, whose members always use TLS" }}{{ end }}
+{{- if eq (include "packhorse.replicationKey" .) (or .Values.auth.previousReplicationKey "") }}
+{{- fail "auth.previousReplicationKey must differ from auth.replicationKey" }}
+{{- end }}
 {{- end }}
 
 {{/* The ports for clients, by name. */}}

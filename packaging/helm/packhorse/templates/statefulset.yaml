@@ -27,6 +27,10 @@ spec:
   replicas: {{ $replicas }}
   # A node may need another one to become ready, and a replica set is founded only when all members answer.
   podManagementPolicy: Parallel
+  {{- if eq $mode "replica-set" }}
+  # A member is ready once it votes and has caught up. An update then lets clients settle before it stops the next one.
+  minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels: {{- include "packhorse.selector" . | nindent 6 }}
   template:
@@ -38,6 +42,7 @@ spec:
       serviceAccountName: {{ quote . }}
       {{- end }}
       automountServiceAccountToken: false
+      terminationGracePeriodSeconds: {{ or .Values.terminationGracePeriodSeconds 45 }}
       # Variables such as PACKHORSE_PORT would be read as settings.
       enableServiceLinks: false
       securityContext: {{ toJson .Values.podSecurityContext }}
@@ -94,7 +99,10 @@ spec:
             {{- if eq $mode "replica-set" }}
             - --replicas={{ include "packhorse.members" . }}
             - --set=replication.listen={{ $listen }}:5680
-            - --set=replication.secret_file=/run/packhorse/auth/replication-secret
+            - --set=replication.secret_file=/run/packhorse/auth/{{ include "packhorse.replicationKey" . }}
+            {{- with .Values.auth.previousReplicationKey }}
+            - --set=replication.previous_secret_file=/run/packhorse/auth/{{ . }}
+            {{- end }}
             {{- else if ne $mode "single" }}
             - --advertise=$(POD_NAME).{{ $domain }}:{{ $nodePort }}
             {{- if .Values.tls.betweenNodes }}
@@ -138,10 +146,15 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            # Rolling updates and the disruption budget must count a standby as available.
+            # Rolling updates and the disruption budget must count a standby as available, but not a member that only relays.
             httpGet: {path: {{ eq $mode "ha" | ternary "/readyz?standby=ok" "/readyz" | quote }}, port: http}
             periodSeconds: 2
             timeoutSeconds: 2
+          {{- if and (eq $mode "replica-set") (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+          # The Service must have dropped the pod by the time that its clients reconnect.
+          lifecycle:
+            preStop: {sleep: {seconds: 5}}
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
