@@ -37,7 +37,9 @@ SAMPLE_SEEDS = [198, 458, 488, 1015, 1180, 1219]
 # What CI runs on a replica set. A test checks that they cover every take-over.
 SAMPLE_REPLICA_SEEDS = [16, 185]
 # What CI runs of lost members and rolling restarts. A test checks what they cover.
-SAMPLE_OPERATION_SEEDS = [4_000_002, 4_000_009, 5_000_006]
+SAMPLE_OPERATION_SEEDS = [4_000_014, 4_000_015, 5_000_006]
+# To save time, those runs keep only the clients that depend on announced addresses.
+SAMPLE_OPERATION_CLIENTS = ("core", "qpid")
 
 # More than the broker's default delivery limit, and that of any client.
 SERIES_LENGTH = 11
@@ -132,8 +134,17 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
 
 
 def draw_sample() -> list[Plan]:
-    plans = [draw_plan(seed) for seed in SAMPLE_SEEDS + SAMPLE_OPERATION_SEEDS]
-    return plans + [draw_plan(seed, REPLICAS) for seed in SAMPLE_REPLICA_SEEDS]
+    plans = [draw_plan(seed) for seed in SAMPLE_SEEDS]
+    plans += [draw_plan(seed, REPLICAS) for seed in SAMPLE_REPLICA_SEEDS]
+
+    for plan in map(draw_plan, SAMPLE_OPERATION_SEEDS):
+        plan.applications = [
+            habits
+            for habits in plan.applications
+            if habits.client.name in SAMPLE_OPERATION_CLIENTS
+        ]
+        plans.append(plan)
+    return plans
 
 
 def draw_applications(seed: int) -> list[Habits]:
