@@ -87,7 +87,7 @@ pub use packhorse_engine::io::{
 pub use packhorse_engine::options::{AddressPrefixes, Options};
 pub use packhorse_engine::options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
-    HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret, Window,
+    HostPort, LaneOptions, NetworkOptions, ReplicaSetOptions, RestoreOptions, Secret, Window,
 };
 #[doc(hidden)]
 pub use packhorse_engine::queues::check_retention_formats;

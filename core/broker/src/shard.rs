@@ -303,9 +303,10 @@ impl<S: Store> Shard<S> {
                     Lost::Suspended => {
                         "the broker is suspended, or has lost the member that relays the client"
                     }
+                    Lost::RelayStopping => "this member of the replica set is stopping",
                 };
                 if let Some(frontend) = connections.by_id(connection) {
-                    if how == Lost::Suspended {
+                    if matches!(how, Lost::Suspended | Lost::RelayStopping) {
                         frontend.keep_messages(&mut owners.broker(), text);
                     }
                     frontend.close(&mut owners.broker(), Closing::Lost(text));

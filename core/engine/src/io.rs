@@ -64,6 +64,8 @@ pub struct Security {
     pub protocol: Protocol,
     /// The connection exceeds the limit for clients, so the peer must be a node of the cluster.
     pub is_for_nodes: bool,
+    /// The member of a replica set that the client has connected to, if that relays it.
+    pub relayed_by: Option<std::sync::Arc<str>>,
 }
 
 impl Security {
@@ -86,6 +88,8 @@ pub enum Lost {
     Error(String),
     /// The shell has closed the socket, because the broker may not serve.
     Suspended,
+    /// The member that relays the client is shutting down. Output still reaches the client.
+    RelayStopping,
 }
 
 /// An event that the shell gives to a shard.

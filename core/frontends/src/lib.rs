@@ -29,6 +29,7 @@ pub mod openwire;
 pub mod stomp;
 
 mod ack_timeouts;
+mod failover;
 mod names;
 mod store_outbox;
 mod takeovers;

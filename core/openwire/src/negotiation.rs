@@ -35,6 +35,8 @@ pub struct WireFormatInfo<'a> {
     pub provider_name: Option<Text<'a>>,
     /// The version of that product.
     pub provider_version: Option<Text<'a>>,
+    /// The host that a client has dialed.
+    pub host: Option<Text<'a>>,
 }
 
 impl<'a> WireFormatInfo<'a> {
@@ -68,6 +70,7 @@ impl<'a> WireFormatInfo<'a> {
             max_frame_size,
             provider_name: text("ProviderName"),
             provider_version: text("ProviderVersion"),
+            host: text("Host"),
         })
     }
 
@@ -102,6 +105,9 @@ impl<'a> WireFormatInfo<'a> {
                 self.provider_version
                     .map_or(Primitive::Null, Primitive::String),
             );
+            if let Some(host) = self.host {
+                options.put("Host", Primitive::String(host));
+            }
         });
     }
 }

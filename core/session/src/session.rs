@@ -54,6 +54,8 @@ pub struct Peer {
     pub origin: LinkRef,
     /// The network address.
     pub address: Arc<str>,
+    /// See [`Security::relayed_by`].
+    pub relayed_by: Option<Arc<str>>,
     /// The user whose permissions apply.
     pub user: Principal,
     /// The name under which operators and transactions know the client. The front end sets it.
@@ -233,7 +235,9 @@ impl Session {
             encrypted: security.encrypted,
             identity: security.identity.clone(),
         };
-        Session::on_channel(broker, origin, channel, secret, options)
+        let mut session = Session::on_channel(broker, origin, channel, secret, options);
+        session.peer.relayed_by.clone_from(&security.relayed_by);
+        session
     }
 
     fn on_channel(
@@ -259,6 +263,7 @@ impl Session {
                 is_authenticated: false,
                 has_reconnected: false,
                 is_lost: false,
+                relayed_by: None,
                 pause: None,
             },
             txns: TxnWork::default(),
@@ -276,13 +281,10 @@ impl Session {
     /// than the listener's.
     pub fn restart(&self, broker: &Broker<'_>, options: SessionOptions) -> Session {
         let channel = self.login.channel.clone();
-        Session::on_channel(
-            broker,
-            self.peer.origin,
-            channel,
-            self.login.secret,
-            options,
-        )
+        let origin = self.peer.origin;
+        let mut session = Session::on_channel(broker, origin, channel, self.login.secret, options);
+        session.peer.relayed_by.clone_from(&self.peer.relayed_by);
+        session
     }
 
     /// Returns whether the transport is encrypted.

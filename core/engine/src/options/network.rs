@@ -387,6 +387,8 @@ pub struct NetworkOptions {
     pub lanes: LaneOptions,
     /// Where clients can connect when this broker is lost, best first.
     pub failover_servers: Vec<FailoverServer>,
+    /// Set if the broker runs on a replica set. Its members are the failover servers.
+    pub replica_set: Option<ReplicaSetOptions>,
     /// The plain listeners of this node's standbys, advertised or not.
     pub standbys: Vec<HostPort>,
     /// Whether a transaction that this node does not know may belong to another node; see
@@ -401,6 +403,15 @@ pub struct NetworkOptions {
     pub restore: RestoreOptions,
 }
 
+/// How the members of a replica set are announced to clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaSetOptions {
+    /// No member is missing from [`NetworkOptions::failover_servers`].
+    pub has_all_servers: bool,
+    /// See [`Cluster::core_failover`].
+    pub core_failover: bool,
+}
+
 /// The listener of another broker, to which clients can fail over. A client is told only of the
 /// listeners that match its own use of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -409,16 +420,40 @@ pub struct FailoverServer {
     pub address: HostPort,
     #[doc(hidden)]
     pub tls: bool,
+    /// A listener for AMQP also serves Core.
+    pub protocol: crate::io::Protocol,
+    /// The member of a replica set that has the listener.
+    pub member: Option<String>,
+    /// An operator has set the address. Otherwise clients may be unable to reach it.
+    pub is_advertised: bool,
 }
 
 impl FailoverServer {
-    /// Describes an AMQP listener with or without TLS.
+    /// Describes an advertised AMQP listener with or without TLS.
     pub fn new(address: HostPort, tls: bool) -> FailoverServer {
-        FailoverServer { address, tls }
+        FailoverServer {
+            address,
+            tls,
+            protocol: crate::io::Protocol::Amqp10,
+            member: None,
+            is_advertised: true,
+        }
     }
 }
 
 impl NetworkOptions {
+    /// Returns whether another process can serve a client that loses this one.
+    pub fn has_other_servers(&self) -> bool {
+        self.cluster.is_some() || self.shares_database || self.replica_set.is_some()
+    }
+
+    /// Returns whether Core clients are told where to fail over.
+    pub fn has_core_failover(&self) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_none_or(|cluster| cluster.core_failover)
+            && self.replica_set.is_none_or(|set| set.core_failover)
+    }
+
     /// Checks every setting.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut names = SortedSet::default();

@@ -40,8 +40,8 @@ const SHARE_FROM_BYTES: usize = 64 << 10;
 pub(super) struct Listener {
     /// The broker's address that the peer connected to.
     pub(super) address: String,
-    /// Whether the failover servers announced to the peer must be those with TLS. `None` for a
-    /// WebSocket connection, to which no servers are announced.
+    /// Whether the failover servers announced to the peer must be those with TLS. `None` if no
+    /// servers are announced, as to a WebSocket connection.
     pub(super) failover_tls: Option<bool>,
     /// Set if the peer's first bytes belong to another protocol than AMQP 1.0.
     pub(super) foreign: Option<Greeting>,

@@ -13,10 +13,9 @@ const ENTRY_BYTES: usize = 112;
 
 /// Adds as many servers as fit. An empty list is omitted, because a client would replace its own
 /// list with it.
-pub(super) fn put_servers(
+pub(super) fn put_servers<'a>(
     map: &mut ValueWriter<'_>,
-    servers: &[FailoverServer],
-    tls: bool,
+    servers: impl Iterator<Item = &'a FailoverServer>,
     max_frame_size: u32,
 ) {
     let mut size = OTHER_FIELDS_BYTES;
@@ -24,11 +23,7 @@ pub(super) fn put_servers(
         size += ENTRY_BYTES + 2 * server.address.host.len();
         size <= MAX_OPEN_BYTES.min(max_frame_size as usize)
     };
-    let mut servers = servers
-        .iter()
-        .filter(|server| server.tls == tls)
-        .take_while(fits)
-        .peekable();
+    let mut servers = servers.take_while(fits).peekable();
 
     if servers.peek().is_some() {
         codec::put_symbol(map.next(), "failover-server-list");
@@ -40,7 +35,7 @@ pub(super) fn put_servers(
     }
 }
 
-fn put_server(out: &mut Vec<u8>, FailoverServer { address, tls }: &FailoverServer) {
+fn put_server(out: &mut Vec<u8>, FailoverServer { address, tls, .. }: &FailoverServer) {
     ValueWriter::map(out, |map| {
         let scheme = if *tls { "amqps" } else { "amqp" };
         for (key, value) in [

@@ -41,6 +41,10 @@ impl Connection {
             .filter(|(name, _)| !name.starts_with("packhorse:"))
             .collect();
 
+        if !crate::failover::may_announce(broker.env().network, open.hostname) {
+            self.listener.failover_tls = None;
+        }
+
         let product = properties.get("product").and_then(|value| value.as_text());
         if product == Some(super::stale_prefetch::PRODUCT) {
             let stale = self.stale_prefetch.insert(Box::default());
@@ -152,8 +156,7 @@ impl Connection {
             if let Some(tls) = self.listener.failover_tls {
                 super::failover::put_servers(
                     map,
-                    &broker.env().network.failover_servers,
-                    tls,
+                    crate::failover::servers_for(broker, &self.session.peer, tls),
                     self.engine.peer_max_frame_size(),
                 );
             }

@@ -10,9 +10,11 @@
 //! backup withdraws its own member.
 
 use super::shared::Shared;
+use crate::failover::{dialed_member, is_in_scope, servers_for};
 use packhorse_artemis::{Connector, PING_CHANNEL, Packet, Topology, VERSION};
 use packhorse_engine::options::HostPort;
 use packhorse_session::links::Broker;
+use packhorse_session::session::Peer;
 
 /// How long a client tries to connect to a backup. With its default of a minute, a backup behind a
 /// firewall would keep it from returning to the primary.
@@ -48,7 +50,7 @@ impl Subscription {
         if !peer.is_authenticated {
             return;
         }
-        let backups = backups_for(broker, &peer.address, is_encrypted);
+        let backups = backups_for(broker, peer, is_encrypted);
         if backups.is_empty() && self.backups.is_empty() {
             return self.withdraw(broker, shared);
         }
@@ -73,8 +75,7 @@ impl Subscription {
 
     /// Empties the client's topology, if another process could serve the client.
     fn withdraw(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
-        let network = broker.env().network;
-        let is_alone = network.cluster.is_none() && !network.shares_database;
+        let is_alone = !broker.env().network.has_other_servers();
         // The resource adapter can be set to reconnect whenever a member leaves.
         let is_plain_jms = shared.is_jms && !shared.is_resource_adapter;
         if is_alone || !is_plain_jms || self.members == 0 {
@@ -84,7 +85,7 @@ impl Subscription {
         self.members = 0;
         let member = Topology {
             has_left: true,
-            ..self.next_update(broker, 0)
+            ..self.next_update(broker, &shared.session.peer, 0)
         };
         shared.write(PING_CHANNEL, &Packet::Topology { member });
     }
@@ -102,18 +103,22 @@ impl Subscription {
     ) {
         let member = Topology {
             backup,
-            ..self.next_update(broker, member)
+            ..self.next_update(broker, &shared.session.peer, member)
         };
         shared.write(PING_CHANNEL, &Packet::Topology { member });
     }
 
-    fn next_update(&mut self, broker: &Broker<'_>, member: usize) -> Topology {
+    fn next_update(&mut self, broker: &Broker<'_>, peer: &Peer, member: usize) -> Topology {
         let env = broker.env();
-        let id = u128::from_be_bytes(env.id.0);
-        let node = match member {
-            0 => format!("{id:032x}"),
-            _ => format!("{id:032x}-{member}"),
-        };
+        let mut node = format!("{:032x}", u128::from_be_bytes(env.id.0));
+
+        // The connections of a factory share one topology, and the members of a set have one id.
+        if env.network.replica_set.is_some() {
+            node = format!("{node}-{}", dialed_member(broker, peer));
+        }
+        if member > 0 {
+            node = format!("{node}-{member}");
+        }
 
         self.event = env.wall_ms.max(self.event + 1);
         Topology {
@@ -127,24 +132,16 @@ impl Subscription {
 }
 
 /// Returns the addresses that a client may fail over to, best first.
-fn backups_for(broker: &Broker<'_>, client: &str, is_encrypted: bool) -> Vec<HostPort> {
+fn backups_for(broker: &Broker<'_>, peer: &Peer, is_encrypted: bool) -> Vec<HostPort> {
     let env = broker.env();
-    if env
-        .network
-        .cluster
-        .as_ref()
-        .is_some_and(|cluster| !cluster.core_failover)
-    {
+    if !env.network.has_core_failover() {
         return Vec::new();
     }
 
     // The list from a shared database also has the standbys.
     if !env.network.failover_servers.is_empty() {
-        let servers = env.network.failover_servers.iter();
-        return servers
-            .filter(|server| server.tls == is_encrypted)
-            .map(|server| server.address.clone())
-            .collect();
+        let servers = servers_for(broker, peer, is_encrypted);
+        return servers.map(|server| server.address.clone()).collect();
     }
 
     // A TLS client could not verify a standby under an address that nobody has advertised.
@@ -160,15 +157,6 @@ fn backups_for(broker: &Broker<'_>, client: &str, is_encrypted: bool) -> Vec<Hos
         backups.extend(nodes.filter_map(|node| node.advertised.clone()));
     }
 
-    backups.retain(|address| is_in_scope(&address.host, client));
+    backups.retain(|address| is_in_scope(&address.host, &peer.address));
     backups
-}
-
-/// Returns false for a loopback host and a remote client, which would dial its own machine.
-fn is_in_scope(host: &str, client: &str) -> bool {
-    let is_host_local = matches!(host, "localhost" | "::1") || host.starts_with("127.");
-    let is_client_local = ["127.", "[::1]", "[::ffff:127."]
-        .iter()
-        .any(|prefix| client.starts_with(prefix));
-    is_client_local || !is_host_local
 }

@@ -24,6 +24,8 @@ const SEQUENCES_PER_MS: i64 = 4096;
 #[derive(Default)]
 pub(super) struct Client {
     pub(super) broker_url: String,
+    /// Empty if the client has not said.
+    pub(super) dialed_host: Box<str>,
     pub(super) inactivity_ms: u64,
     /// The peer is a network connector.
     pub(super) is_broker: bool,
@@ -190,6 +192,7 @@ impl Connection {
         if let Err(error) = self.session.admit(broker, xa_mode) {
             return self.refuse_login(broker, &error, &error);
         }
+        self.announce_servers(broker);
 
         let Peer {
             user,

@@ -28,6 +28,7 @@ mod producers;
 mod progress;
 mod redelivery;
 mod replies;
+mod servers;
 mod subscriber;
 mod transactions;
 

@@ -25,6 +25,7 @@ pub(super) fn offer() -> WireFormatInfo<'static> {
         max_frame_size: i64::MAX,
         provider_name: Some("Packhorse".into()),
         provider_version: Some(packhorse_model::broker_version!().into()),
+        host: None,
     }
 }
 
@@ -52,6 +53,7 @@ impl Connection {
         };
         self.session.start_heartbeats(broker, intervals);
         self.client.inactivity_ms = timeout_ms;
+        self.client.dialed_host = info.host.unwrap_or_default().to_str().into();
         self.output.frame_limit = FrameLimit::new(info.max_frame_size);
 
         let version = parse_version(&info.provider_version.unwrap_or_default().to_str());
